@@ -1,14 +1,19 @@
-"""Run or dead-letter many queued messages. `prepare` fixes the selection, and each call of `apply` takes one batch.
+"""Apply the actions "Run now" and "Dead-letter" to many queued messages.
 
-Nothing is stored in between. The selection travels in a signed token, as the messages' positions, which compress well.
-A message that is sent later has another position, and so is left out.
+`prepare` selects the messages and returns a preview for the user to confirm. Each call of `apply` then processes one
+batch. Between requests, the `Selection` travels in a signed token, and nothing is stored on the server. It identifies
+messages by their *positions* (their sequence numbers in the queue), which compress better than IDs. A message that is
+sent later has another position, and so is left out.
 
-Batches go from the last position to the first. When the first message of a stream is removed, the other selected ones
-have therefore gone already, even if the action is interrupted.
+Batches go from the last position to the first. Removing the first message of a stream can let the later ones run, so
+the later selected messages must already be gone, even if the action is interrupted.
 
-The queue keeps moving while the user reads the confirmation. An operator's later decision stands: a message that was
-stopped is not run, and a letter that was released or recovered is left alone. Any other letter of a selected message is
-held by Dead-letter, or else a policy would send the message that the user meant to remove.
+The queue keeps moving while the user reads the confirmation, so a selected message may have changed:
+
+- If an operator has stopped the message since, "Run now" skips it.
+- If the message has failed and become a letter, "Dead-letter" holds that letter. Otherwise a policy would send the
+  message that the user meant to remove.
+- If an operator has since released or recovered that letter, the letter is left alone.
 """
 
 from collections import Counter, defaultdict
@@ -53,26 +58,34 @@ PERMISSIONS = {RUN_NOW: permissions.RECOVER, DEAD_LETTER: permissions.TRIAGE}
 MAX_MESSAGES = 100_000
 BATCH_ROWS = 2_000
 BATCH_BYTES = 20_000_000
-"""A batch ends with the message that takes its payloads to this size."""
+"""A batch ends early once its payloads add up to this size. The message that reaches the limit is included."""
 TOKEN_LIFETIME = timedelta(days=1)
 MAX_COMMIT_DELAY = timedelta(minutes=10)
-"""A letter is dated before its transaction commits, so it can be older than a selection that still saw its message."""
+"""The margin for finding the letters of selected messages, whose timestamps can be earlier than the selection.
+
+A letter gets its timestamp before its transaction commits. Until the commit, `prepare` still sees the message.
+"""
 _SALT = "deadletters.selection"
 
 
 @dataclass(frozen=True, kw_only=True)
 class Selection:
-    """An action on a fixed set of messages, and how far it has got.
+    """A bulk action on a fixed set of queued messages, with its progress so far.
 
     Attributes:
-        description: The selection, masked and in English, for the audit log.
+        action: `RUN_NOW` or `DEAD_LETTER`.
+        description: How the messages were selected, masked and in English, for the audit log.
         selected_at: The database time of the selection, in ISO format.
-        positions: The messages that remain, last first, by the name of their queue.
-        stopped_ids: The stopped messages that the confirmation of Run now has counted, and that it may therefore start.
+        total: The number of messages that were selected.
+        positions: The positions of the messages that are still to be processed, highest first, by queue name.
+        stopped_ids: The messages that were already stopped when they were selected. The user saw their number in the
+            confirmation, so "Run now" may start them.
         changed: How many messages the action has changed.
-        held: How many had become letters, which it has held.
-        running, stopped, gone: How many it has skipped for each reason.
-        busy_streams: The streams of the current queue that a worker had claimed. Their earlier messages stay too.
+        held: How many messages had already become letters, which the action has held instead.
+        running, stopped, gone: How many messages were skipped because a worker had claimed them, an operator had
+            stopped them, or they had left the queue.
+        busy_streams: The streams of the current queue in which a message was skipped as running. Later batches skip
+            the earlier messages of these streams too.
     """
 
     source: str
@@ -94,7 +107,8 @@ class Selection:
         return self.changed + self.held + self.running + self.stopped + self.gone
 
     def sign(self) -> str:
-        """Return a token. It grants nothing, because `apply` checks the permission."""
+        """Serialize the selection as a signed token. The token grants no access, because `apply` checks permissions."""
+        # Store the differences between the positions, which compress well: [103, 102, 101] becomes [103, -1, -1].
         gaps = {}
         for queue, positions in self.positions.items():
             gaps[queue] = [second - first for first, second in pairwise([0, *positions])]
@@ -115,16 +129,18 @@ class Selection:
 
 @dataclass(frozen=True, kw_only=True)
 class Preview:
-    """What a confirmation shows.
+    """The data for the page on which a user confirms a bulk action.
 
     Attributes:
-        description: The selection, masked and translated.
-        messages: The selected messages by type, destination or perspective.
+        description: How the messages were selected, masked and translated.
+        messages: The numbers of selected messages by type, destination or perspective.
+        effects: The effects of the action on hooks and on other messages.
         has_more: More than `MAX_MESSAGES` match. Those that were sent last are selected.
         left_out: The number of matching messages that the user's permission does not cover.
         unexamined: The number of messages that are left out because their payloads could not be searched.
-        paused, stopped: The numbers of selected messages that a pause covers, and that an operator has stopped.
-        delayed: The number that their sender or handler has scheduled for later.
+        paused: The number of selected messages that a pause covers.
+        stopped: The number of selected messages that an operator has stopped.
+        delayed: The number of selected messages that their sender or handler has scheduled for later.
     """
 
     selection: Selection
@@ -140,7 +156,13 @@ class Preview:
 
 
 def prepare(*, source: str, action: str, scope: MessageFilter | Collection[UUID], user: Any) -> Preview:
-    """Select the messages that match a filter now, or those with the given IDs. Nothing is changed.
+    """Select the messages for a bulk action, and return a preview of its effects. Nothing is changed.
+
+    Args:
+        source: The table of the queue.
+        action: `RUN_NOW` or `DEAD_LETTER`.
+        scope: A filter that the messages must match now, or the IDs of the messages.
+        user: Needs the action's permission (see `PERMISSIONS`). Messages that it does not cover are left out.
 
     Raises:
         PermissionDenied: The user lacks the action's permission, or has it for none of the messages.
@@ -156,7 +178,7 @@ def prepare(*, source: str, action: str, scope: MessageFilter | Collection[UUID]
     lanes = {row.lane for row in matching}
     permitted_lanes = {lane for lane in lanes if allowed.covers(get_affected_sources(source, lane or None))}
     if not permitted_lanes:
-        _authorize(user, action, source, lanes)
+        _authorize(user, action, source, lanes)  # Raises PermissionDenied, unless no message matches.
     rows = [row for row in matching[:MAX_MESSAGES] if row.lane in permitted_lanes]
 
     positions = defaultdict(list)
@@ -209,13 +231,14 @@ def _select(source: str, scope: MessageFilter | Collection[UUID], now: datetime)
 
 @transaction.atomic
 def apply(selection: Selection, *, user: Any, reason: str = "") -> Selection:
-    """Act on the next batch of a selection, and return the rest of it. Messages that are running or gone are skipped.
+    """Process the next batch of a selection, and return the selection with its new counts and remaining messages.
 
-    The audit log gets one entry for the request, and one for each changed message.
+    Messages that are running or have left the queue are skipped. The audit log gets one entry for the whole action,
+    and one for each changed message.
 
     Raises:
         PermissionDenied: The user lacks the action's permission for one of the messages.
-        ValidationError: Dead-lettering needs a reason.
+        ValidationError: The action is `DEAD_LETTER`, and `reason` is blank.
     """
     source, action = selection.source, selection.action
     authorize_ignoring_limits(user, PERMISSIONS[action])
@@ -239,6 +262,7 @@ def apply(selection: Selection, *, user: Any, reason: str = "") -> Selection:
         updated = _run_now(selection, rows, actor, reason)
 
     remaining = {**selection.positions, queue_name: positions[batch_size:]}
+    # Any message of the batch that was not counted as changed, held, running or stopped is gone.
     accounted_for = updated.done - selection.done
     return replace(
         updated,
@@ -249,7 +273,11 @@ def apply(selection: Selection, *, user: Any, reason: str = "") -> Selection:
 
 
 def _lock_messages(selection: Selection, rows: Sequence[Row]) -> tuple[set[UUID], list[Row]]:
-    """Lock the messages that no worker has claimed. Return their IDs, and the other rows that are still queued."""
+    """Lock the messages among `rows` that no worker has claimed, skipping the selection's `busy_streams`.
+
+    Returns:
+        The IDs of the locked messages, and the rows of the skipped messages that are still queued.
+    """
     source = selection.source
     busy_streams = set(selection.busy_streams)
     Store().lock([row.dead_letter_id for row in rows if row.dead_letter_id])
@@ -268,9 +296,14 @@ def _dead_letter(
     actor: Actor,
     reason: str,
 ) -> Selection:
-    """Dead-letter a batch, and return the selection with its new counts. `rows` are still queued at the `positions`."""
+    """Dead-letter one batch of messages, and return the selection with its new counts.
+
+    `positions` are all positions of the batch, and `rows` are the messages that are still queued there. If a message
+    has meanwhile become a letter by failing, that letter is held.
+    """
     selected_at = datetime.fromisoformat(selection.selected_at)
-    # Letters are locked before streams. Only a message that fails during this batch needs the second lookup.
+    # The lock order is letters before streams, so first lock the letters of the messages that have left the queue. The
+    # second lookup finds only the letters of messages that failed after `rows` was loaded.
     letter_ids = _lock_new_letters(queue, positions - {row.position for row in rows}, selected_at)
     locked, running = _lock_messages(selection, rows)
     still_queued = locked.union(row.pk for row in running)
@@ -291,7 +324,7 @@ def _dead_letter(
 
 
 def _run_now(selection: Selection, rows: Sequence[Row], actor: Actor, reason: str) -> Selection:
-    """Make a batch due, and return the selection with its new counts."""
+    """Make one batch of messages due immediately, and return the selection with its new counts."""
     source = selection.source
     locked, running = _lock_messages(selection, rows)
     stopped = _find_new_stops(selection, locked)
@@ -310,13 +343,19 @@ def _run_now(selection: Selection, rows: Sequence[Row], actor: Actor, reason: st
 
 
 def _load_batch(queue: Queue, positions: Sequence[int], selected_at: datetime) -> tuple[list[Row], int]:
-    """Return the messages at the first of the positions, up to `BATCH_BYTES`, and the number of those positions."""
-    # No index starts with the position. The range needs one scan, where the list would need one for each of its values.
+    """Load the messages that are still queued at `positions`, stopping once their size reaches `BATCH_BYTES`.
+
+    Returns:
+        The messages, highest position first, and how many entries of `positions` the batch has used up.
+    """
+    # No index starts with `position`, so PostgreSQL would scan once for each value of an IN list. A range needs only
+    # one scan. Adding 0 keeps the IN list from being used as an index condition.
     messages = get_queued(queue.source).filter(position__range=(positions[-1], positions[0]))
     messages = messages.alias(place=F("position") + 0).filter(place__in=positions)
     if queue.perspective:
         messages = messages.filter(perspective_name=queue.perspective)
-    # A recovery returns to the position of its letter's message.
+    # A recovery is queued at the position of the original message. Skip the recovery if an operator asked for it after
+    # the selection.
     decided = DeadLetter.objects.filter(_is_decided_since(selected_at), pk=OuterRef("dead_letter_id"))
     messages = messages.filter(Q(dead_letter_id=None) | ~Exists(decided))
     rows = list(
@@ -338,7 +377,11 @@ def _is_decided_since(selected_at: datetime) -> Q:
 
 
 def _lock_new_letters(queue: Queue, positions: Collection[int], selected_at: datetime) -> list[UUID]:
-    """Lock the letters of the messages that were at some positions. Return those that no operator wants sent."""
+    """Lock the letters that the selected messages at `positions` have become, and return the IDs of those to hold.
+
+    A letter is not returned if an operator has released, reopened or recovered it since the selection, or has marked it
+    "Retry now".
+    """
     if not positions:
         return []
     letters = DeadLetter.objects.filter(
@@ -353,7 +396,10 @@ def _lock_new_letters(queue: Queue, positions: Collection[int], selected_at: dat
 
 
 def _find_new_stops(selection: Selection, locked: Collection[UUID]) -> set[UUID]:
-    """Return the locked messages that have been stopped since the selection, even if they were also stopped before."""
+    """Return the IDs of the `locked` messages that an operator has stopped since the selection.
+
+    A message that was already stopped at the time of the selection counts only if the audit log has a later stop.
+    """
     messages = get_queued(selection.source).filter(pk__in=locked, scheduled_for__gte=STOPPED_UNTIL)
     stopped = set(messages.values_list("pk", flat=True))
     confirmed = stopped.intersection(map(UUID, selection.stopped_ids))
@@ -363,6 +409,7 @@ def _find_new_stops(selection: Selection, locked: Collection[UUID]) -> set[UUID]
 
 
 def _authorize(user: Any, action: str, source: str, lanes: Collection[str | None]) -> Actor:
+    """Check the action's permission for each lane (message type, destination or perspective), and return the actor."""
     for lane in lanes:
         authorize(user, PERMISSIONS[action], sources=get_affected_sources(source, lane or None))
     return authorize_ignoring_limits(user, PERMISSIONS[action])

@@ -1,4 +1,9 @@
-"""Pause and resume processing, and retry unreachable destinations. Each action is authorized and audited."""
+"""Pause and resume processing, and retry unreachable destinations. Each action is authorized and audited.
+
+The *scope* of a pause is either a whole source (the inbox, the outbox or the perspectives) or one of its *lanes*: a
+message type, a destination or a perspective. `value` names the lane, and is "" for a whole source. Several users can
+each have a pause of the same scope, and processing resumes only when all of these pauses have ended.
+"""
 
 from collections.abc import Iterable
 from datetime import datetime
@@ -37,7 +42,12 @@ UNKNOWN_MESSAGES = {
 
 
 class ResumeResult(NamedTuple):
-    """`is_changed` is true if a pause has ended, even if others remain. `message` is meant for the user."""
+    """The result of an attempt to resume processing.
+
+    Attributes:
+        is_changed: At least one pause has ended. Other pauses may remain.
+        message: A translated description of the result, for the user.
+    """
 
     is_changed: bool
     message: str
@@ -46,11 +56,13 @@ class ResumeResult(NamedTuple):
 def get_affected_sources(source: str, destination: str | None) -> list[str] | None:
     """Return the sources for which a user needs a permission to act on queued messages, or None for every source.
 
-    The outbox also carries the recoveries of connectors, and everyone's alerts.
+    Usually this is just `source`, but the outbox has exceptions. The recovery of a connector's letter needs the
+    permission for that connector's source. Alerts, and the outbox as a whole, need the permission for every source.
 
     Args:
         source: The queue's table.
-        destination: For the outbox, the destination of the messages, or "" for all of them.
+        destination: For the outbox, the destination of the messages, "" for the whole outbox, or None for messages that
+            have no destination. Ignored for other sources.
     """
     if source != Source.OUTBOX or destination is None:
         return [source]
@@ -72,15 +84,24 @@ def pause(
     until: datetime | None = None,
     allow_unknown: bool = False,
 ) -> SourcePause:
-    """Stop drainers from claiming messages of a source, or of the type, destination or perspective named by `value`.
+    """Stop drainers from claiming the messages of a source, or of one message type, destination or perspective.
 
     Messages that are already claimed still finish. An expired pause with the same scope is replaced.
 
+    Args:
+        source: The queue's table.
+        kind: `PauseKind.SOURCE` for the whole source, or else the source's entry in `LANE_KINDS`.
+        value: The message type, destination or perspective, or "" for the whole source.
+        user: Needs the triage permission.
+        reason: A comment that is stored with the pause and in the audit log.
+        until: When the pause expires, or None if it lasts until it is removed.
+        allow_unknown: Accept a `value` that is not known, and may therefore be misspelt.
+
     Raises:
         PermissionDenied: The user lacks the triage permission.
-        ValidationError: The scope is invalid, `until` is not in the future, or the name is unknown and
-            `allow_unknown` is not set.
-        AlreadyPaused: The user has an active pause of the same scope. That of another user is no conflict.
+        ValidationError: The scope is invalid, `until` is not in the future, or `value` is unknown and `allow_unknown`
+            is not set.
+        AlreadyPaused: This user already has an active pause of the same scope. Another user's pause is no conflict.
     """
     actor = authorize(user, permissions.TRIAGE, sources=get_affected_sources(source, value.strip()))
     check_pause(source=source, kind=kind, value=value, until=until, allow_unknown=allow_unknown)
@@ -137,7 +158,7 @@ def resume(*, pause_id: int, user: Any, reason: str = "") -> SourcePause:
 
 @transaction.atomic
 def resume_scope(*, source: str, value: str = "", user: Any, reason: str = "", force: bool = False) -> ResumeResult:
-    """Remove the user's pause of a whole source, or of the lane named by `value`.
+    """Remove the user's pause of a whole source, or of the type, destination or perspective named by `value`.
 
     Without `force`, the pauses of other users remain, so that a deploy script cannot end one made in an emergency.
 
@@ -165,13 +186,17 @@ def resume_scope(*, source: str, value: str = "", user: Any, reason: str = "", f
 
 @transaction.atomic
 def resume_shown(*, newest_id: int, user: Any, reason: str = "") -> str:
-    """Remove the pauses that a page has shown for one scope, whoever made them. Return the message for the user.
+    """Remove the pauses of one source or lane that the user saw on a page, including those of other users.
 
-    `newest_id` is the newest of them. A later pause remains, because the user has not read its reason.
+    `newest_id` is the ID of the newest pause that the page showed. A pause that was added later remains, because the
+    user has not read its reason.
+
+    Returns:
+        A translated description of the result, for the user.
 
     Raises:
         PermissionDenied: The user lacks the triage permission.
-        SourcePause.DoesNotExist: That pause has already been removed.
+        SourcePause.DoesNotExist: The pause `newest_id` has already been removed.
     """
     authorize_ignoring_limits(user, permissions.TRIAGE)
     newest = SourcePause.objects.get(pk=newest_id)
@@ -206,7 +231,7 @@ def _describe_resume(source: str, *, is_changed: bool) -> str:
 
 @transaction.atomic
 def retry_destination(*, name: str, user: Any) -> bool:
-    """Retry an unreachable destination now. Return False if its circuit is already closed.
+    """Retry an unreachable destination now. Return False if it is already reachable (its circuit breaker is closed).
 
     Raises:
         PermissionDenied: The user lacks the recover permission.
@@ -259,13 +284,19 @@ def check_pause(
 
 
 def has_paused(username: str, *, source: str, value: str) -> bool:
-    """Return True if a user has an active pause of a whole source, or of the lane named by `value`."""
+    """Return True if a user has an active pause with exactly this scope.
+
+    `value` names a message type, destination or perspective, or is "" for the whole source.
+    """
     active = get_active(controls.database_now())
     return active.filter(source=source, value=_get_lane(source, value), paused_by=username).exists()
 
 
 def _get_lane(source: str, name: str) -> str:
-    """Return the stored form of a name. A perspective keeps its key when it is renamed."""
+    """Return the `SourcePause.value` for the name of a message type, destination or perspective.
+
+    A perspective is stored under its key, which stays the same when the perspective is renamed.
+    """
     perspective = find_perspective(name.strip()) if source == Source.PERSPECTIVE else None
     return perspective.key if perspective else name.strip()
 

@@ -1,4 +1,8 @@
-"""Operator actions on queued messages and blocked streams. Each is authorized and audited in one transaction."""
+"""Operator actions on queued messages and blocked streams. Each is authorized and audited in one transaction.
+
+`source` is the table of a message's queue. A message that has a `dead_letter_id` is a *recovery*, which sends that
+letter again. Locks are taken in this order: letters, streams, messages.
+"""
 
 from collections.abc import Collection, Iterable
 from typing import Any
@@ -52,7 +56,7 @@ def run_now(*, source: str, message_id: UUID, user: Any, reason: str = "") -> Ru
     if result is None:
         raise ObjectDoesNotExist(str(message_id))
     if result is not RunNowResult.IN_FLIGHT:
-        ignore_etas(letter_ids)  # The deadlines of a recovery move with its message.
+        ignore_etas(letter_ids)  # If the message is a recovery that waits for its task's ETA, end that wait too.
         _audit(actor, "run_now", source, before, result, reason)
         wakeups.wake(source)
     return result
@@ -75,7 +79,7 @@ def stop(*, source: str, message_id: UUID, user: Any, reason: str = "") -> StopR
     if result is None:
         raise ObjectDoesNotExist(str(message_id))
     if result is StopResult.REVOKED and is_redelivery(source, getattr(before, "destination", None)):
-        # This rolls back. Without its lease, the message would look unsent.
+        # Raising rolls back the stop. Without its lease, a recovery that may have been published would look unsent.
         raise ValidationError(_("Not stopped: a worker has claimed this recovery, and may have published it."))
     if result is not StopResult.ALREADY:
         _audit(actor, "stop", source, before, result, reason)
@@ -85,7 +89,7 @@ def stop(*, source: str, message_id: UUID, user: Any, reason: str = "") -> StopR
 
 @transaction.atomic
 def dead_letter(*, source: str, message_id: UUID, user: Any, reason: str) -> UUID:
-    """Dead-letter a waiting or in-flight message and return the letter's id. See `move_locked`.
+    """Turn a waiting or running message into a held dead letter, and return the letter's ID.
 
     Raises:
         PermissionDenied: The user lacks the triage permission.
@@ -102,16 +106,18 @@ def dead_letter(*, source: str, message_id: UUID, user: Any, reason: str) -> UUI
 
 
 def move_locked(source: str, message_ids: Collection[UUID], actor: Actor, reason: str) -> dict[UUID, UUID]:
-    """Dead-letter messages, hold their letters and audit that. Return the letters' ids by message id.
+    """Turn locked messages into held dead letters, write the audit entries, and return the letter IDs by message ID.
 
-    A letter's error text is `reason`, followed by the message's last error. It gets a warning if a non-atomic handler
-    may have started, or a connector's recovery may have been published. The caller checks the permission, and locks the
-    messages after their streams and any letters.
+    A letter's error text is `reason`, followed by the message's last error. The letter gets a warning if a non-atomic
+    handler may have started, or if the message is a connector's recovery that may have been published.
+
+    The caller must check the permission, and lock any existing letters, then the streams, and then the messages.
     """
     if not message_ids:
         return {}
     columns = ("cycle", "lease_token", "suspect", "started_at", "failure_reason", "attempts", "scheduled_for")
     rows = list(select_facts(source, MODELS[source].objects.filter(pk__in=message_ids), *columns))
+    # A connector's recovery that a worker has claimed may already have been published, so its outcome is unknown.
     unconfirmed = [
         RecoveryAttempt(
             dead_letter_id=row.dead_letter_id, source=source, cycle=row.cycle, outcome=OutcomeKind.UNCONFIRMED
@@ -125,7 +131,7 @@ def move_locked(source: str, message_ids: Collection[UUID], actor: Actor, reason
     letter_ids = move_manually(source, moves, error=reason, is_held=True)
     if unconfirmed:
         Store().settle(unconfirmed)
-    hold_letters(letter_ids.values(), actor, reason)  # A new letter is held from the start, but a reopened one is not.
+    hold_letters(letter_ids.values(), actor, reason)  # `is_held` covers only new letters, not those of recoveries.
     entries = [
         {**describe_message(source, row), "dead_letter_id": letter_ids[row.pk], "after": {"source": source}}
         for row in rows
@@ -141,7 +147,7 @@ def _has_started(row: Row) -> bool:
 
 
 def _may_have_run(source: str, row: Row) -> bool:
-    """Return True if an attempt has started that cannot have been rolled back."""
+    """Return True if the message's handler has started and is not known to be atomic, so its effects may remain."""
     if not _has_started(row) or source == Source.OUTBOX:
         return False
     handler = get_handler(source, row.lane)
@@ -149,19 +155,22 @@ def _may_have_run(source: str, row: Row) -> bool:
 
 
 def _was_claimed(source: str, row: Row) -> bool:
+    """Return True if a worker has claimed the message or its stream, even if the worker has since crashed."""
     leased = Stream.objects.filter(queue=source, stream_id=row.stream_id).exclude(lease_token=None)
+    # `suspect` marks a message whose worker crashed while it held the claim.
     if _has_started(row) or row.suspect or row.lease_token:
         return True
     return bool(row.stream_id) and leased.exists()
 
 
 def hold_letters(letter_ids: Iterable[UUID], actor: Actor, reason: str) -> int:
-    """Hold those of the letters that are unfinished and have no hold of their own, and return their number.
+    """Hold letters on an operator's behalf, and return the number of letters that were changed.
 
-    The caller checks the permission and locks the letters.
+    Letters that are finished, or already have a hold of their own, are skipped. A letter that is held only through its
+    group gets its own hold. The caller must check the permission and lock the letters.
     """
     hold = ACTIONS["hold"]
-    # As an annotation, the disposition cannot lead the planner away from the primary key.
+    # Adding 0 keeps the planner from using an index on the disposition instead of the primary key.
     letters = DeadLetter.objects.filter(pk__in=letter_ids).alias(disposition=F("operator_disposition") + 0)
     letters = letters.filter(~Q(disposition=Disposition.HOLD_INDEFINITELY) | Q(held_by_group__isnull=False))
     unheld = [letter for letter in letters.only(*TRIAGE_COLUMNS) if not hold.get_obstacle(letter)]
@@ -197,7 +206,7 @@ def unblock_stream(*, queue: str, stream_id: UUID, held_by: UUID, user: Any, rea
 
 
 def _authorize_message(user: Any, permission: str, source: str, message_id: UUID) -> tuple[Actor, Any]:
-    """Return the actor, and the message as it is before the action."""
+    """Check the user's permission for a queued message. Return the actor, and the message's row before the action."""
     authorize_ignoring_limits(user, permission)
     columns = ["attempts", "scheduled_for", "dead_letter_id"]
     if source == Source.OUTBOX:

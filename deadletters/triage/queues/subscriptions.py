@@ -1,4 +1,9 @@
-"""Retire a stored subscription that the running code lacks."""
+"""Retire a perspective or a dead-letter hook whose code has been removed.
+
+A *subscription* is a database record which says that a perspective receives an event type, or that a hook is called for
+the dead letters of a message type. The record outlives the code, so work is still queued for it. A subscription is
+*missing* if neither this process nor any live worker has its code. Only a missing subscription can be retired.
+"""
 
 from typing import Any
 from uuid import UUID
@@ -33,14 +38,24 @@ _EVENT_IDS_SQL = "SELECT deadletters_get_event_id(l) AS event_id FROM wh_dead_le
 
 @transaction.atomic
 def retire_subscription(*, key: str = "", type: str = "", user: Any, reason: str = "") -> int:  # noqa: A002
-    """Retire a perspective (`key`), one of its event types (both), or the dead-letter hook of a type (`type`).
+    """Retire a perspective, one event type of a perspective, or a dead-letter hook, after its code has been removed.
+
+    The unfinished letters of the perspective, or of its retired event type, are given up.
+
+    Args:
+        key: The key of the perspective, or "" to retire a hook.
+        type: With `key`, the event type to retire, or "" for the whole perspective. Without `key`, the message type of
+            the hook.
+        user: Needs the triage permission.
+        reason: A comment for the audit log.
 
     Returns:
-        The number of letters that were given up. Each also records that in its own history.
+        The number of letters that were given up.
 
     Raises:
         PermissionDenied: The user lacks the triage permission.
-        ValidationError: The subscription is not missing, or a lock was not granted within `LOCK_TIMEOUT_SECONDS`.
+        ValidationError: Running code still has the subscription, it does not exist, or a lock was not granted within
+            `LOCK_TIMEOUT_SECONDS`.
     """
     actor = authorize(user, permissions.TRIAGE, sources=get_affected_sources(key))
     set_lock_timeout(LOCK_TIMEOUT_SECONDS)
@@ -64,12 +79,19 @@ def retire_subscription(*, key: str = "", type: str = "", user: Any, reason: str
 
 
 def get_affected_sources(key: str) -> list[str] | None:
-    """Return the sources for which a user needs the permission, or None for a hook, which watches every source."""
+    """Return the sources for which a user needs the permission to retire a subscription, or None for every source.
+
+    `key` is the key of a perspective. An empty key stands for a hook, which is called for the letters of every source.
+    """
     return [PERSPECTIVES] if key else None
 
 
 def get_missing(key: str, message_type: str) -> MissingSubscription:
-    """Return a subscription that can be retired, or raise ValidationError."""
+    """Return the subscription to be retired, identified by its perspective `key` and its message type.
+
+    Raises:
+        ValidationError: The subscription does not exist, or running code still has it.
+    """
     for missing in find_missing_everywhere():
         if (missing.key, missing.type) == (key, message_type):
             return missing
@@ -114,8 +136,9 @@ def _select_letters(missing: MissingSubscription) -> DeadLetterQuerySet:
 
 
 def _give_up_letters(perspective: Perspective, missing: MissingSubscription, actor: Actor) -> list[UUID]:
+    """Give up the unfinished letters of a perspective or event type that is being retired, and return their IDs."""
     letter_ids = list(_select_unfinished_letters(missing).locked().values_list("pk", flat=True))
-    # No drainer would ever finish these recoveries.
+    # Take the letters' queued recoveries out of the queue first, because no drainer has the code to finish them.
     recoveries = perspective.queued_events.filter(dead_letter_id__in=_select_letters(missing).values("pk"))
     for work_id, failure_reason in recoveries.order_by("stream_id").values_list("pk", "failure_reason"):
         move_manually(PERSPECTIVES, [ManualMove(work_id, failure_reason, blocks_stream=False)], error=_LETTER_REASON)

@@ -1,12 +1,15 @@
-"""Search the payloads and headers of queued messages, which have no index.
+"""Search the payloads or headers (the *bodies*) of queued messages, without revealing the secrets in them.
 
-Only a masked body can match, so no result confirms a masked value. Masking is slow, however. If the search term decided
-which bodies are masked, the time of a request would show whether a secret contains the term. Therefore:
+A body is masked before it is compared with the search term, so a result never confirms a guess at a secret. But masking
+is slow. If the term decided which bodies are masked, the response time would show whether a secret contains the term.
+`_run` therefore treats bodies as follows:
 
-- Large bodies, and those that are stored only as bytes, are masked whatever the term is, until the time runs out.
-- So are the small bodies, if there are at most `MIN_MASKED`.
-- A longer queue cannot be masked within a request, so PostgreSQL chooses candidates among its small bodies. It compares
-  only whole values. Never compare a part of a stored value, because a secret could then be guessed piece by piece.
+- Large bodies, and those that are stored only as bytes, are all masked, whatever the term is, until the time runs out.
+- Small bodies are all masked too, if there are at most `MIN_MASKED` of them.
+- A queue with more small bodies is *long*, and cannot be masked within a request. PostgreSQL then chooses *candidates*:
+  the small bodies that contain the term as a whole value. Only these are masked and compared.
+
+Never let PostgreSQL compare a part of a stored value, because a secret could then be guessed piece by piece.
 """
 
 import json
@@ -36,11 +39,12 @@ from queues.masking.text import find_secret_keys
 from queues.models import StoredEvent
 
 MIN_MASKED = 200
-"""The number of small bodies that a search masks even if fewer are candidates."""
+"""The minimum number of small bodies that a search masks, so that its duration does not reveal a few matches."""
 MAX_CANDIDATES = 200_000
-"""More than can be masked in the time of a request."""
+"""The limit on the messages that one query lists for masking. This is more than a request has time to mask."""
 BODIES_PER_QUERY = 200
 
+# Matches a term that could be a JSON value other than a string, such as 42, -1.5, true or null.
 _LITERAL = re.compile(r"true|false|null|-?(?:0|[1-9][0-9]{0,99})(?:\.[0-9]{1,99})?")
 
 
@@ -49,7 +53,7 @@ class Matches:
     """The result of a search.
 
     Attributes:
-        ids: The matching messages, in no particular order. They include the first `limit` matches of the query.
+        ids: The matching messages, in no particular order. They include the queryset's first `limit` matches.
         unexamined: The number of other messages that might match, because their body is partly hidden or because the
             time ran out. It is 0 if there was not even time to count the messages.
         is_timed_out: The time ran out before the small bodies had been searched.
@@ -62,16 +66,18 @@ class Matches:
 
 @dataclass(frozen=True, kw_only=True)
 class _Search:
-    """A search of either payloads or headers. The expressions read the row that stores a body.
+    """The parts in which a search of payloads differs from a search of headers.
+
+    The query expressions apply to the row that stores the body: the message or, for a perspective, its `StoredEvent`.
 
     Attributes:
         value: The value to find.
-        size: The size of the searched document, in bytes.
-        is_large: Matches the bodies that PostgreSQL must not compare with the value.
-        is_candidate: Matches the bodies that have the whole value, whether or not it is masked.
-        names: The names of the members that have the value, as a JSON array.
-        read: Takes a source and the IDs of bodies, and yields each ID with its masked document.
-        is_match: Tests a masked document.
+        size: The size of the body, in bytes.
+        is_large: Matches the bodies that are always masked, instead of being compared by PostgreSQL.
+        is_candidate: Matches the bodies that contain the whole value, even if masking would hide it.
+        names: The names of the fields that have the value, as a JSON array.
+        read: Takes a source and the IDs of bodies, and yields each ID with its masked body.
+        is_match: Returns True if a masked body matches the search.
     """
 
     value: str
@@ -90,7 +96,14 @@ class _Message(NamedTuple):
 
 @dataclass
 class _Findings:
-    """The messages that match, and the numbers of those that do not and of those whose hidden part might."""
+    """The result of masking and searching a list of messages.
+
+    Attributes:
+        matching_ids: The messages that match.
+        ruled_out: The number of messages that do not match, or have left the queue.
+        hidden: The number of messages that might match, because their body is wholly or partly hidden.
+        is_timed_out: The time ran out before all messages had been searched.
+    """
 
     matching_ids: list[UUID] = field(default_factory=list)
     ruled_out: int = 0
@@ -103,14 +116,17 @@ class _Findings:
 
 
 def find_by_payload(source: str, messages: QuerySet[Any], term: str, *, limit: int) -> Matches:
-    """Find the messages whose payload has a value, within PAGE_TIMEOUT_SECONDS.
+    """Find the `messages` whose payload contains `term` as a whole value.
 
-    The term is a whole string or number at any depth, or "name=value" for a field of that name. A part of a value does
-    not match, because an action on customer 7 must not reach customer 70.
+    The term is a string or number at any depth, or "name=value" for a field of that name. A part of a value does not
+    match, because an action on customer 7 must not reach customer 70. The PAGE_TIMEOUT_SECONDS setting limits the time
+    of the search.
     """
+    # "customer=7" matches a field `customer` with the value 7 or "7", and also the string "customer=7" in any field.
     name, has_name, value = term.partition("=")
     texts = [term, value] if has_name else [term]
     literals = [*map(json.dumps, texts), *filter(_LITERAL.fullmatch, texts)]
+    # These are jsonpath conditions. `@` is the current item, and `$.**` below visits the items at every depth.
     item_matches = " || ".join(f"@ == {literal}" for literal in literals)
     member_matches = " || ".join(f"@.value == {literal}" for literal in literals)
     size = select_size("event_data")
@@ -135,15 +151,18 @@ def find_by_payload(source: str, messages: QuerySet[Any], term: str, *, limit: i
 
 
 def find_by_identifier(source: str, messages: QuerySet[Any], identifiers: list[str], *, limit: int) -> Matches:
-    """Find the messages with any of the normalized identifiers, within SECTION_TIMEOUT_SECONDS.
+    """Find the `messages` whose headers contain any of `identifiers`, such as a request or trace ID.
 
-    In a long queue, an identifier must be the whole value of a header, or a field of a tracing header.
+    `identifiers` must be normalized by `parse_search_term`. In a queue with more than `MIN_MASKED` small bodies, an
+    identifier is found only as the whole value of a header, or as a whole field of a tracing header such as
+    `traceparent`. The search stops after the SECTION_TIMEOUT_SECONDS setting.
     """
     spellings = "|".join("-?".join(map(re.escape, identifier)) for identifier in identifiers)
-    pattern = f"[0-]*({spellings})"  # A hexadecimal ID may have hyphens and leading zeros.
+    pattern = f"[0-]*({spellings})"  # Allows hyphens and leading zeros: "ab12" also matches "00ab-12".
     trace_headers = [name for name in TRACE_FORMATS if not _are_secret([name], identifiers[0])]
     is_whole_value = _like_regex("@.value", f"^{pattern}$")
     is_trace_header = _like_regex("@.key", f"^({'|'.join(trace_headers)})$")
+    # Matches the identifier between separators, as in "00-<identifier>-01". "%3A" is a URL-encoded colon.
     has_field = _like_regex("@.value", f"(^|[^0-9a-z]|%3A){pattern}([^0-9a-z]|$)")
     condition = f"{is_whole_value} || ({is_trace_header} && {has_field})"
     size = select_stored_size("metadata")
@@ -177,6 +196,7 @@ def _has_path(column: str, path: str) -> Q:
 
 
 def _select_names(column: str, condition: str) -> Func:
+    """Return an expression for the names of the JSON members in `column` that satisfy a jsonpath condition."""
     path = f"{_build_member_path(condition)}.key"
     return Func(column, Value(path), function="jsonb_path_query_array", output_field=JSONField())
 
@@ -195,6 +215,7 @@ def _select_from_body(source: str, expression: Func) -> Func | Subquery:
 
 
 def _run(search: _Search, source: str, messages: QuerySet[Any], limit: int, seconds: float) -> Matches:
+    """Search the small bodies of `messages`, and then the large ones, for at most `seconds` in total."""
     deadline = monotonic() + seconds
     small = messages.filter(_match_body(source, ~search.is_large))
     large = messages.filter(_match_body(source, search.is_large)).order_by(_select_from_body(source, search.size))
@@ -214,7 +235,7 @@ def _run(search: _Search, source: str, messages: QuerySet[Any], limit: int, seco
             raise
         return Matches(unexamined=total, is_timed_out=True)
 
-    # The number of candidates depends on masked values, so `unexamined` must never be derived from it.
+    # The number of candidates depends on secret values, so it must not affect `unexamined`, which the user sees.
     in_small = _examine(search, source, small_messages, limit, deadline)
     if in_small.is_timed_out or (is_capped and len(in_small.matching_ids) < limit):
         return Matches(in_small.matching_ids, unexamined=max(total - in_small.decided, 0), is_timed_out=True)
@@ -232,10 +253,14 @@ def _list_messages(source: str, messages: QuerySet[Any], limit: int) -> list[_Me
 def _choose_candidates(
     search: _Search, source: str, messages: QuerySet[Any], *, padding: Sequence[_Message]
 ) -> tuple[list[_Message], bool]:
-    """Return the messages of a long queue that are worth masking, and whether there are more than `MAX_CANDIDATES`.
+    """Let PostgreSQL choose which messages to mask, when there are too many to mask them all.
 
-    PostgreSQL cannot tell whether a value is masked. So that a correct guess at a whole secret causes no more masking,
-    values under secret names are left out, and messages from `padding` fill the list up to `MIN_MASKED`.
+    PostgreSQL compares unmasked values, so a correct guess at a secret could add candidates and slow the response. Two
+    measures hide this. A message is left out if the value occurs only in fields with secret names, such as "password".
+    And messages from `padding` fill the list up to `MIN_MASKED`.
+
+    Returns:
+        The chosen messages, and whether the query reached `MAX_CANDIDATES`.
     """
     names_as_text = Cast(_select_from_body(source, search.names), TextField())
     candidates = messages.filter(_match_body(source, search.is_candidate))
@@ -274,11 +299,15 @@ def _examine(search: _Search, source: str, messages: Sequence[_Message], limit: 
 
 
 def _are_secret(names: list[str], value: str) -> bool:
+    """Return True if `names` is not empty, and every one of these field names would cause `value` to be masked."""
     return bool(names) and all(find_secret_keys([(name, value)]) for name in names)
 
 
 def _iter_values(name: str, value: Any) -> Iterator[tuple[str, str]]:
-    """Yield the text of each value that is not masked, with the name of its field. An array's items have its name."""
+    """Yield (field name, value as text) for each scalar in a JSON document, skipping masked values.
+
+    The items of an array are yielded with the name of the array's field.
+    """
     if isinstance(value, dict):
         for key, item in value.items():
             yield from _iter_values(key, item)

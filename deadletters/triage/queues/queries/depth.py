@@ -1,4 +1,9 @@
-"""Bounded counts of each source's messages by state, cheap enough for pages that poll."""
+"""Count the messages in a queue table by state, cheaply enough for pages that poll.
+
+A queue can be very long, so the query reads at most `SCAN_LIMIT` messages from each of three ranges of due times: due
+now, due in the future, and stopped by an operator. If a range has more messages, the counts of the states that can
+occur in that range are only lower bounds. `messages.with_state` explains the states.
+"""
 
 from collections.abc import Mapping, Set
 from dataclasses import dataclass
@@ -11,7 +16,7 @@ from queues.db import fetch_all
 from queues.models import Source
 
 SCAN_LIMIT = 1_000
-"""Messages examined in each range of due times: due, future and stopped."""
+"""How many messages are examined in each range of due times: due, future and stopped."""
 COUNT_CAP = 1_000
 
 STATES = ("waiting", "in_flight", "retrying", "delayed", "held", "paused", "stopped")
@@ -20,8 +25,17 @@ STATES_BY_RANGE = {
     "future": {"delayed", "paused", "held", "retrying"},
     "stopped": {"stopped", "paused"},
 }
+"""The states whose counts become lower bounds when a range has more than `SCAN_LIMIT` messages."""
 
-# The CASE must agree with `messages.with_state`. The redundant `cycle > 0` lets PostgreSQL use the partial index.
+# The steps of the query:
+# - scanned: the first messages of each range. One extra row, marked `is_over_limit`, shows that the range has more.
+#   `cycle > 0` is always true, but lets PostgreSQL use the partial index.
+# - messages: adds each message's stream. `is_next` means that no earlier message or blocking letter holds it up.
+# - paused_lanes: the message types, destinations or perspectives that a pause covers.
+# - unavailable: the unreachable destinations, or the perspectives that are not running.
+# - states: the counts by range and state. The CASE must agree with `messages.with_state`. `oldest_due_at` leaves out
+#   the messages that are paused, unavailable or claimed by the workers of another service (`remote_prefix`).
+# The final LEFT JOIN returns the number of blocked streams even if there are no messages. `state` is then NULL.
 _DEPTH_SQL = """
 WITH ranges (name, starts_at, ends_before) AS (
     VALUES ('due', '-infinity'::timestamptz, %(now)s + interval '1 microsecond'),
@@ -105,7 +119,11 @@ class Depth:
     scan_limit: int | None
 
     def total(self, counter_depth: int | None) -> int | None:
-        """Return the number of messages. If the scan was capped, use the source's counters when they are available."""
+        """Return the number of messages in the source, or None if it is unknown.
+
+        If the scan reached its limit, the result relies on `counter_depth`, the number of messages according to the
+        source's stored counters. Pass None if that number is not available.
+        """
         scanned = sum(self.counts.values())
         if not self.capped:
             return scanned

@@ -20,10 +20,12 @@ from queues.store.controls import database_now
 
 @dataclass(frozen=True, kw_only=True)
 class MessageDetail:
-    """A queued message with its body and last error.
+    """A queued message with its payload, headers and last error.
 
-    `error` must still be masked. `payload` is None if a perspective message refers to an event that is missing from
-    the event store.
+    Attributes:
+        error: The last error, with the message's own secrets hidden. It must still be masked before it is shown.
+        payload: None if the message belongs to a perspective, and its event is missing from the event store.
+        now: The database time at which the message's state was determined.
     """
 
     message: QueuedMessage
@@ -42,11 +44,13 @@ def get_message(source: str, message_id: UUID) -> MessageDetail:
     rows = with_state(source, now).annotate(full_error=F("error"), detail_start=select_json(F("failure_detail")))
     row = rows.get(pk=message_id)
     (message,) = add_contents(source, build_messages(source, [row], now))
+    # A perspective's message only refers to an event. Its type, payload and headers are in the event store.
     if source == PERSPECTIVES:
         bodies, type_field = StoredEvent.objects.filter(event_id=row.event_id), "event_type"
     else:
         bodies, type_field = rows.model.objects.filter(pk=message_id), "message_type"
     columns = (type_field, "envelope_bytes", select_payload(F("event_data")), select_json(F("metadata")), PARAMETERS)
+    # The default values stand in for a row that is missing.
     body = bodies.values_list(*columns).first() or ("", None, None, "{}", "")
     message_type, size, payload, metadata, parameters = body
     context: dict[str, Any] = {

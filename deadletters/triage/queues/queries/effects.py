@@ -1,4 +1,10 @@
-"""What running or dead-lettering queued messages does to hooks, and to the rest of their streams."""
+"""Predict the side effects of running or dead-lettering queued messages, for the page that confirms the action.
+
+Dead-lettering a message calls the dead-letter hook of its type, if there is one. Both actions also affect the later
+messages of the same stream, which run in order: these either become free to run, or are *blocked* by the new letter.
+
+Start reading at `get_effects`. Its input is rows from `select_facts`.
+"""
 
 from collections import Counter
 from collections.abc import Collection, Sequence
@@ -24,7 +30,12 @@ from queues.sql import WORK_TABLES, render_sql
 MAX_LISTED = 10
 MAX_NAMED_STREAMS = 100
 
-# Messages that another letter already blocks are left out, because the action changes nothing for them.
+# Counts the unselected messages that come after a selected message in the same stream, by name and by whether a new
+# letter will block them. The first four parameters are parallel arrays with one entry for each stream: its queue, its
+# ID, the position of its first selected message, and the position at which it will be blocked (NULL if it will not).
+# The last parameter has the IDs of the selected messages. `render_sql` fills in the placeholders for the queue's table.
+#
+# `queues_last_runnable` leaves out the messages that another letter already blocks, since nothing changes for them.
 _LATER_SQL = f"""
 SELECT {{{{type}}}}::text AS name, (w.position > s.blocks_at) IS TRUE AS is_blocked, count(*),
        (array_agg(w.{{{{id}}}} ORDER BY w.position))[:{MAX_LISTED}] AS ids
@@ -42,7 +53,12 @@ SELECT {{{{type}}}}::text AS name, (w.position > s.blocks_at) IS TRUE AS is_bloc
 
 @dataclass(frozen=True)
 class Tally:
-    """Numbers of messages by name. The names are not masked. `ids` are the first few messages, if they are known."""
+    """A count of messages by name, such as their message type.
+
+    Attributes:
+        counts: The number of messages for each name. The names are not masked.
+        ids: The IDs of the first few messages, or empty if they are unknown.
+    """
 
     counts: Counter[str] = field(default_factory=Counter)
     ids: Sequence[UUID] = ()
@@ -62,7 +78,12 @@ class Tally:
 
 
 class BlockedStream(NamedTuple):
-    """A stream that an action blocks. `stream_name` is "" if it is unknown, and `perspective` in the other queues."""
+    """A stream that will be blocked if the selected messages are dead-lettered.
+
+    Attributes:
+        stream_name: The stream's name, or "" if it is unknown.
+        perspective: The name of the stream's perspective, or "" in the inbox and the outbox.
+    """
 
     stream_id: UUID | None
     stream_name: str
@@ -74,12 +95,14 @@ class Effects:
     """The effects of an action beyond the selected messages.
 
     Attributes:
-        hooks: The calls of each dead-letter hook, by its function, or by its type if this process lacks the function.
-        released: The other messages that wait behind the selected ones, and will then run.
-        blocked: Those that will wait for one of the new letters.
-        unblocked: Those that wait for a letter whose recovery is selected to run.
-        blocked_stream_count: The streams that the letters will block, whether or not a message waits in them yet.
-        blocked_streams: The first `MAX_NAMED_STREAMS` of those.
+        hooks: The number of calls of each dead-letter hook. A hook is named by its function, or by its message type if
+            this process does not have the function.
+        released: The messages that wait behind the selected ones in their streams, and can run after the action.
+        blocked: The messages that one of the new letters will block.
+        unblocked: For "Run now", the messages that are blocked by a letter whose recovery is among the selected
+            messages. None if no selected message is a recovery in a stream.
+        blocked_stream_count: The number of streams that the new letters will block, even if no message waits in them.
+        blocked_streams: The first `MAX_NAMED_STREAMS` of those streams.
     """
 
     hooks: Tally
@@ -95,7 +118,11 @@ class Effects:
 
 
 def select_facts(source: str, messages: QuerySet[Any], *columns: str) -> QuerySet[Any, Any]:
-    """Select the named columns that `get_effects` and `blocks_stream` read, and any others."""
+    """Return `messages` as named tuples, with the fields that this module's functions need and any extra `columns`.
+
+    Two fields are computed. `lane` is the message type, destination or perspective, depending on the source.
+    `letter_type` is the `message_type` that the message's dead letter would have.
+    """
     event_type = Subquery(StoredEvent.objects.filter(pk=OuterRef("event_id")).values("event_type"))
     letter_type = event_type if source == PERSPECTIVES else F("message_type")
     messages = messages.annotate(lane=F(LANE_FIELDS[Source(source)]), letter_type=letter_type)
@@ -109,12 +136,16 @@ def get_queue(source: str, row: Row) -> Queue:
 
 
 def is_redelivery(source: str, destination: str | None) -> bool:
-    """Return True for the recovery of a connector's letter."""
+    """Return True if a message with this source and destination is the recovery of a letter from a connector."""
     return source == OUTBOX and (destination or "").startswith(CONNECTOR_PREFIX)
 
 
 def blocks_stream(source: str, row: Row) -> bool | None:
-    """Return True if a message's letter blocks its stream. With None, it does only if that is blocked already."""
+    """Return whether dead-lettering a message (a row from `select_facts`) blocks the later messages of its stream.
+
+    None means that no handler or setting decides this. The letter then blocks the stream only if another letter already
+    does.
+    """
     if source == OUTBOX:
         return True if conf().holds_outbox_stream(row.letter_type) else None
     if handler := get_handler(source, row.lane):
@@ -123,8 +154,15 @@ def blocks_stream(source: str, row: Row) -> bool | None:
 
 
 def get_effects(source: str, rows: Collection[Row], *, makes_letters: bool) -> Effects:
-    """Return the effects of running rows from `select_facts` or, with `makes_letters`, of dead-lettering them."""
+    """Predict how an action on some queued messages affects hooks and other messages.
+
+    Args:
+        source: The table of the queue.
+        rows: The selected messages, from `select_facts`.
+        makes_letters: True if the action is "Dead-letter", and False if it is "Run now".
+    """
     in_streams = sorted((row for row in rows if row.stream_id), key=lambda row: row.position)
+    # The position of the first selected message in each stream, by (queue name, stream ID).
     starts: dict[tuple[str, UUID], int] = {}
     for row in in_streams:
         starts.setdefault((get_queue(source, row).name, row.stream_id), row.position)
@@ -151,9 +189,10 @@ def get_effects(source: str, rows: Collection[Row], *, makes_letters: bool) -> E
 
 
 def _find_blockers(source: str, rows: Sequence[Row]) -> dict[tuple[str, UUID], Row]:
-    """Return the first of the rows whose letter will block each stream, by the queue's name and the stream's ID.
+    """Return, for each stream that dead-lettering `rows` will block, the first message whose letter blocks it.
 
-    This predicts the result of `deadletters_lock_streams` and `deadletters_block_streams`.
+    `rows` must be in order of position. The keys of the result are (queue name, stream ID). The logic mirrors the SQL
+    functions `deadletters_lock_streams` and `deadletters_block_streams`.
     """
     queues = {get_queue(source, row).name for row in rows}
     blocks = list(StreamBlock.objects.filter(queue__in=queues, stream_id__in={row.stream_id for row in rows}))
@@ -163,7 +202,7 @@ def _find_blockers(source: str, rows: Sequence[Row]) -> dict[tuple[str, UUID], R
     for row in rows:
         stream = get_queue(source, row).name, row.stream_id
         will_block = blocks_stream(source, row)
-        if row.dead_letter_id:  # A recovery adds no block, but its letter keeps the one that it has.
+        if row.dead_letter_id:  # A recovery blocks the stream only if its existing letter already does.
             will_block = row.dead_letter_id in blocking_letters
         elif will_block is None:
             will_block = stream in blocked_streams
@@ -175,7 +214,8 @@ def _find_blockers(source: str, rows: Sequence[Row]) -> dict[tuple[str, UUID], R
 def _name_streams(source: str, rows: Sequence[Row]) -> list[BlockedStream]:
     streams = []
     for message in get_messages(source, [row.pk for row in rows]):
-        # A sequential perspective has one stream for all events, so the event's own stream would understate the block.
+        # A sequential perspective queues all events in one stream, `ALL_STREAMS`. Showing the name of the event's own
+        # stream would wrongly suggest that only that stream is blocked.
         name = "" if message.stream_id == ALL_STREAMS else message.stream_name
         perspective = message.name if source == PERSPECTIVES else ""
         streams.append(BlockedStream(message.stream_id, name, perspective))
@@ -183,12 +223,14 @@ def _name_streams(source: str, rows: Sequence[Row]) -> list[BlockedStream]:
 
 
 def _add_up(rows: Sequence[Row]) -> Tally:
+    """Combine rows of `_LATER_SQL` into a `Tally`."""
     counts = Counter({row.name: row.count for row in rows})
     message_ids = [message_id for row in rows for message_id in row.ids]
     return Tally(counts, message_ids[:MAX_LISTED])
 
 
 def _count_hooks(source: str, rows: Collection[Row]) -> Tally:
+    """Count the calls of each dead-letter hook that dead-lettering `rows` would cause."""
     by_type = Counter(row.letter_type for row in rows if not is_redelivery(source, row.lane))
     calls: Counter[str] = Counter()
     for name in DeadLetterSubscription.objects.filter(message_type__in=by_type).values_list("message_type", flat=True):

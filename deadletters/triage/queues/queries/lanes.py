@@ -1,4 +1,8 @@
-"""Sum up the queues by lane. A *lane* is a message type, a destination or a perspective."""
+"""Count the queued and retrying messages of each *lane*: a message type, a destination or a perspective.
+
+`list_lanes` describes every lane of one queue table. `get_retrying` finds the lanes with the most retrying messages in
+several tables. In the SQL, `_render` replaces `table` and `lane` with a source's table and its lane column.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -19,13 +23,13 @@ from queues.models import Perspective, Source, SourcePause
 MAX_LANES = 200
 MAX_EXACT_DEPTH = 50_000
 COUNT_CAP = 1_000
-"""Where the counts of waiting and delayed messages stop, in a queue of more than `MAX_EXACT_DEPTH` messages."""
+"""The limit on each lane's waiting and delayed counts, if the queue has more than `MAX_EXACT_DEPTH` messages."""
 HOURS = 24
 
 _IS_QUEUED = "processed_at IS NULL AND cycle > 0"  # As in `get_queued`.
 _IS_RETRYING = f"{_IS_QUEUED} AND failing_since IS NOT NULL"
 
-# The order makes the planner use the index, even if its statistics promise an early match in the table.
+# ORDER BY makes the planner use the index. Otherwise it may scan the table, expecting to find a match early.
 _ANY_RETRYING_SQL = f"(SELECT true FROM {{table}} WHERE {_IS_RETRYING} ORDER BY {{lane}} LIMIT 1)"  # noqa: S608 - constants
 
 _RETRYING_SQL = f"""
@@ -33,6 +37,7 @@ SELECT '{{table}}' AS source, {{lane}}::text AS key, count(*) AS retrying, min(f
   FROM {{table}} WHERE {_IS_RETRYING} GROUP BY {{lane}}
 """  # noqa: S608 - built from constants
 
+# For each lane in `keys`, counts the messages that are not retrying: those that are due, and those that are due later.
 _NOT_RETRYING_SQL = f"""
 SELECT lanes.key, due.count AS waiting, due.first AS oldest_due_at, later.count AS delayed
   FROM unnest(%(keys)s::text[]) AS lanes(key)
@@ -51,15 +56,18 @@ SELECT lanes.key, due.count AS waiting, due.first AS oldest_due_at, later.count 
 
 @dataclass(frozen=True, kw_only=True)
 class Lane:
-    """The messages of one lane. Only `latest` is masked.
+    """The message counts of one lane: a message type, a destination or a perspective. Only `latest` is masked.
 
     Attributes:
-        key: The value in the messages' rows, or None for those without a destination.
-        name: The key, or the newest name of a perspective.
-        retrying: The exact number of retrying messages. The first of them failed at `failing_since`.
-        latest: The retrying message that began to fail last.
-        waiting, delayed: The other messages that are due, and that are not. Each is at most `count_cap` + 1.
-        successes, failures: The attempts in each of the last `HOURS` hours, oldest first.
+        key: The lane's value in the queue table, or None for outbox messages without a destination.
+        name: The name to show. It equals `key`, except that a renamed perspective has its newest name.
+        retrying: The exact number of retrying messages.
+        failing_since: The earliest time at which one of the retrying messages began to fail.
+        latest: The retrying message that began to fail most recently.
+        waiting: The number of due messages that are not retrying, up to `count_cap` + 1.
+        delayed: The number of messages that are due later and are not retrying, up to `count_cap` + 1.
+        oldest_due_at: The earliest due time of the waiting messages.
+        successes, failures: The numbers of attempts in each of the last `HOURS` hours, oldest first.
     """
 
     source: str
@@ -78,13 +86,19 @@ class Lane:
 
     @property
     def oldest_at(self) -> datetime | None:
-        """Since when the oldest message has been due or retrying."""
+        """The earliest time at which one of the lane's messages became due or began to fail, or None if none has."""
         return min(filter(None, (self.oldest_due_at, self.failing_since)), default=None)
 
 
 @dataclass(frozen=True, kw_only=True)
 class Retrying:
-    """The lanes with the most retrying messages, and the numbers of all such lanes and messages."""
+    """A summary of the messages that are retrying, by lane (message type, destination or perspective).
+
+    Attributes:
+        lanes: The lanes with the most retrying messages.
+        lane_count: The number of lanes that have retrying messages, including those that `lanes` omits.
+        total: The number of retrying messages in all lanes.
+    """
 
     lanes: Sequence[Lane]
     lane_count: int
@@ -102,7 +116,10 @@ def is_any_retrying() -> bool:
 
 
 def get_retrying(sources: Sequence[str], *, now: datetime, limit: int) -> Retrying:
-    """Count the retrying messages of some queues. The `limit` largest lanes get their latest error and their pause."""
+    """Count the retrying messages in `sources`, and describe the `limit` lanes that have the most of them.
+
+    Each returned lane (message type, destination or perspective) has its name, its pause and its `latest` message.
+    """
     rows = _count_retrying(sources, limit)
     lanes = []
     for source in {row.source for row in rows}:
@@ -115,10 +132,13 @@ def get_retrying(sources: Sequence[str], *, now: datetime, limit: int) -> Retryi
 
 
 def list_lanes(source: str, *, depth: int | None, now: datetime) -> CursorPage[Lane]:
-    """Return the lanes that have messages, or had attempts in the last `HOURS` hours. Retrying ones come first.
+    """Return the message types, destinations or perspectives of a source, each as a `Lane` with its counts.
 
-    `depth` is the number of messages in the queue, if it is known.
-    The result's `total` is the number of its retrying messages. It is `truncated` at `MAX_LANES`.
+    A lane is listed if it has messages, or had attempts in the last `HOURS` hours. Lanes with retrying messages come
+    first. The page has at most `MAX_LANES` rows, and its `total` is the number of retrying messages, not of lanes.
+
+    `depth` is the number of messages in the source, or None if it is unknown. Unless it is known to be at most
+    `MAX_EXACT_DEPTH`, the counts of waiting and delayed messages stop at `COUNT_CAP`.
     """
     retrying = _count_retrying([source], MAX_LANES + 1)
     by_key = {row.key: _build_retrying_lane(row) for row in retrying}
@@ -163,7 +183,11 @@ def _render(sql: str, source: str) -> str:
 
 
 def _count_retrying(sources: Sequence[str], limit: int) -> list[Row]:
-    """Return a row for each of the largest lanes. Each also has the numbers of all `lanes`, and their `total`."""
+    """Return a row for each of the `limit` lanes with the most retrying messages.
+
+    Every row also has two overall figures, which ignore `limit`: the number of `lanes` with retrying messages, and the
+    `total` number of those messages.
+    """
     if not sources:
         return []
     by_lane = " UNION ALL ".join(_render(_RETRYING_SQL, source) for source in sources)
@@ -192,6 +216,7 @@ def _add_names_and_pauses(source: str, lanes: Sequence[Lane], now: datetime) -> 
 
 
 def _add_latest(source: str, lanes: Sequence[Lane], now: datetime) -> list[Lane]:
+    """Return the lanes with `latest` set to the retrying message that began to fail most recently."""
     column = pauses.LANE_FIELDS[Source(source)]
     retrying = get_queued(source).filter(failing_since__isnull=False).order_by(f"-{column}", "-failing_since")
     first, *others = [retrying.filter(**{column: lane.key}).values("pk")[:1] for lane in lanes]

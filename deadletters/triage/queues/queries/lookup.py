@@ -1,4 +1,4 @@
-"""Find queued messages by what identifies them, for the search box in the header."""
+"""Find queued messages by an ID or a name, for the search box at the top of every page."""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -18,11 +18,13 @@ from queues.models import Source, StoredEvent
 
 
 class Lookup(NamedTuple):
-    """The matching messages of each queue that has any.
+    """The result of searching all queues for an ID or a name.
 
     Attributes:
-        is_timed_out, unexamined: Not all headers were searched. See `body_search.Matches`.
-        sources: The queues that have messages, whose payloads could be searched too.
+        pages: A page of matching messages for each queue that has any.
+        is_timed_out: The time ran out during the search of the headers.
+        unexamined: The number of messages whose headers could not be searched. See `body_search.Matches`.
+        sources: The queues that are not empty. Their payloads were not searched, but a page can offer to do so.
     """
 
     pages: Sequence[MessagePage]
@@ -32,14 +34,18 @@ class Lookup(NamedTuple):
 
 
 def find_messages(text: str, limit: int) -> Lookup:
-    """Find up to `limit` messages of each queue by ID, event ID, stream, lane, or an identifier in their headers."""
+    """Find the queued messages that `text` identifies, up to `limit` in each queue.
+
+    `text` can be the ID of a message or an event, a stream, a message type, a destination, a perspective, or an
+    identifier in the headers, such as a trace ID.
+    """
     sources = [source for source, depth in stats.get_depths().items() if depth]
     identifiers = parse_search_term(text)
     pages = []
     is_timed_out = False
     unexamined = 0
     for source in sources:
-        # Pages would mask a stream or lane of this name, so a match must not confirm it.
+        # If pages would mask `text`, do not match it with names, because a result would confirm a guess at a secret.
         condition = _match_keys(source, text) if mask_text(text) == text else Q(pk__in=[])
         if identifiers and not get_queued(source).filter(pk=parse_uuid(text)).exists():
             matches = body_search.find_by_identifier(source, get_queued(source), identifiers, limit=limit + 1)
@@ -51,6 +57,7 @@ def find_messages(text: str, limit: int) -> Lookup:
 
 
 def _match_keys(source: str, text: str) -> Q:
+    """Match the messages whose ID, event ID, stream or lane (message type, destination or perspective) is `text`."""
     condition = match_streams(source, find_stream_ids(text)) | Q(**{LANE_FIELDS[Source(source)]: text})
     key = parse_uuid(text)
     if not key:

@@ -1,4 +1,13 @@
-"""Queries for the lists of queued messages. They never load large bodies or full error texts."""
+"""Queries for the lists of queued messages. They never load large bodies or full error texts.
+
+A list is built in three steps, which `get_page` combines:
+
+1. `with_state` selects the rows of a queue table (the `source`), and computes the state of each message.
+2. `build_messages` turns the rows into `QueuedMessage` objects, which look the same for all three tables.
+3. `add_contents` adds each message's subjects, stream name and an excerpt of its payload.
+
+A *lane* is a message type in the inbox, a destination in the outbox, or a perspective.
+"""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -43,18 +52,18 @@ from queues.store.controls import database_now
 
 COUNT_CAP = 10_000
 PAYLOAD_COUNT_CAP = 1_000
-"""Each message that matches a value must be masked before it is counted."""
+"""The limit on the count of a payload search. It is low because each match must be masked before it is counted."""
 SCAN_LIMIT = 10_000
-"""Messages examined, earliest due first, for a state that no index supports."""
+"""How many messages are examined, earliest due first, when filtering by a state that no index supports."""
 STREAM_SCAN_LIMIT = 100
-"""Messages at the head of a stream that are examined for a delay that holds up the later ones."""
+"""How many of a stream's first messages are checked for a delay that holds up the later messages."""
 MAX_ERROR_LENGTH = 400
 LOADED_ERROR_LENGTH = 5_000
-"""Far more of an error is masked than is shown, because a truncated secret may not be recognised."""
+"""How much of an error is loaded. This is far more than is shown, because masking may miss a truncated secret."""
 EXCERPT_LENGTH = 160
 MAX_SUBJECTS = 10
 MAX_SUBJECT_LENGTH = 1_000
-"""A subject with more characters is left out, because a truncated secret may not be recognised."""
+"""The length above which a subject is left out. It is not truncated, because masking may miss a partial secret."""
 
 ORDER = ("scheduled_for", "position")
 
@@ -80,6 +89,7 @@ _SOURCE_FIELDS = {
     Source.OUTBOX: ("message_type", "destination", "created_at"),
     Source.PERSPECTIVE: ("perspective_name", "event_id", "created_at"),
 }
+# The values of the state filter that an index answers exactly. "" is no filter.
 _INDEXED_STATES = ("", "retrying", "stopped")
 _SUBJECTS_SQL = """
 SELECT w.{key} AS message_id, s.type, s.id FROM {table} w, deadletters_named_subjects(w.failure_detail) s
@@ -93,15 +103,19 @@ class QueuedMessage:
 
     Attributes:
         name: The message type, or the perspective's name for an event.
+        state: One of the states that `with_state` lists.
         is_behind: An earlier message of the same stream is still queued.
         behind_until: The due time of an earlier message of the stream, if that makes this one wait longer.
         held_by: The dead letter that blocks the stream.
         is_unreachable: The destination is unreachable.
+        cycle: The delivery cycle, which starts at 1 and increases with each recovery.
         attempt: The number of the current attempt, or of the next one if none is running.
         failing_since: Set while the message is retrying, even during an attempt.
         delay_reason: The last delivery log outcome of a delayed or retrying message, "sent" if the sender
             delayed it, or "" if unknown.
-        event: Set for the event of a perspective.
+        dead_letter_id: The letter that this message recovers, or None if it is not a recovery.
+        event: Details of the event, if the message belongs to a perspective.
+        body_id: The ID of the row that stores the payload: the message itself, or a perspective's event.
         subjects, stream_name, excerpt: Set by `add_contents`. The subjects are (type, ID) pairs that are not masked.
     """
 
@@ -146,12 +160,12 @@ class QueuedMessage:
 
     @property
     def remote_source(self) -> str:
-        """The source whose own workers claim this message, or "" if drainers do."""
+        """The name of the other service whose workers claim this message over HTTP, or "" if our own drainers do."""
         return self.destination.removeprefix(REMOTE_PREFIX) if self.destination.startswith(REMOTE_PREFIX) else ""
 
     @property
     def digest(self) -> str:
-        """Changes when the message is stopped, restarted or recovered, but not when it is retried."""
+        """A hash that changes when the message is stopped, restarted or recovered, but not when it is retried."""
         return get_digest(self.cycle, self.is_stopped)
 
 
@@ -212,16 +226,19 @@ def get_page(source: str, filters: MessageFilter) -> MessagePage:
 
 
 def get_first_messages(source: str, condition: Q, limit: int) -> MessagePage:
-    """Return the `limit` messages that were sent first of those that match an indexed condition, and count all."""
+    """Return the `limit` oldest messages that match `condition`, with the number of matches up to `COUNT_CAP`.
+
+    An index must support `condition`.
+    """
     now = database_now()
-    # Sorting the matches is always cheap enough. With a limit, the planner could walk through the whole queue instead.
+    # Sort in Python. With ORDER BY and LIMIT, the planner could walk through the whole queue in order of position.
     keys = sorted(get_queued(source).filter(condition).values_list("position", "pk")[: COUNT_CAP + 1])
     messages = get_messages(source, [pk for _position, pk in keys[:limit]])
     return MessagePage(rows=messages, total=min(len(keys), COUNT_CAP), is_capped=len(keys) > COUNT_CAP, now=now)
 
 
 def get_messages(source: str, ids: Sequence[UUID]) -> list[QueuedMessage]:
-    """Return those of a few messages that are still queued, in the order in which they were sent."""
+    """Return the messages with these IDs, in the order in which they were sent. Those no longer queued are omitted."""
     if not ids:
         return []
     now = database_now()
@@ -232,13 +249,24 @@ def get_messages(source: str, ids: Sequence[UUID]) -> list[QueuedMessage]:
 def select_matching(source: str, filters: MessageFilter, now: datetime) -> QuerySet[Any]:
     """Return the rows of `with_state` that match every filter except `payload`."""
     messages = _filter_by_index(source, with_state(source, now), filters, now)
-    if filters.state == "paused":  # Also those that are retrying or delayed, because a resume lets them run too.
+    if filters.state == "paused":  # Include retrying and delayed messages, which the pause also holds back.
         return messages.filter(pauses.is_paused(source, now))
     return messages if filters.state in _INDEXED_STATES else messages.filter(state=filters.state)
 
 
 def with_state(source: str, now: datetime) -> QuerySet[Any]:
-    """Return a source's queued messages, annotated with their `state` and their stream's lease and blocking letter."""
+    """Return a source's queued messages, annotated with their `state` and with details of their stream.
+
+    The state is the first of these that applies:
+
+    - "in_flight": A worker has claimed the message, or has claimed its stream and this message is next.
+    - "stopped": An operator has stopped the message.
+    - "retrying": The message has failed, and will be attempted again.
+    - "held": A dead letter (`held_by`) blocks the message's stream, and the message is not that letter's recovery.
+    - "delayed": The message is due in the future.
+    - "paused": A pause covers the message.
+    - "waiting": The message is due.
+    """
     queued = get_queued(source)
     earlier = queued.filter(stream_id=OuterRef("stream_id"), position__lt=OuterRef("position"))
     queue: Value | Concat = Value(source)
@@ -327,7 +355,10 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
 
 
 def add_contents(source: str, messages: Sequence[QueuedMessage]) -> list[QueuedMessage]:
-    """Add what tells one message from another. One whose body is too large for a list gets only its subjects."""
+    """Return the messages with their `subjects`, `stream_name` and payload `excerpt` filled in.
+
+    If a message's body is too large to load for a list, the message gets only its subjects.
+    """
     if not messages:
         return []
     sql = _SUBJECTS_SQL.format(table=source, key=MODELS[source]._meta.pk.column)
@@ -370,7 +401,8 @@ def _find_unreachable(source: str, lanes: set[Any]) -> set[str]:
 def _get_attempt_number(row: Any) -> int:
     """Return the number of the attempt that is running, or else of the next one."""
     attempt = AttemptCounters(row.attempts, row.delays, row.releases, row.suspect).used
-    if not (row.state == "in_flight" and row.started_at):  # Only a recorded start is already included in `attempts`.
+    # The stored `attempts` includes the current attempt only once its start has been recorded.
+    if not (row.state == "in_flight" and row.started_at):
         attempt += 1
     return max(attempt, 1)
 
@@ -393,7 +425,8 @@ def _get_last_outcomes(rows: Sequence[Any]) -> dict[UUID, str]:
 
 
 def _get_behind_until(row: Any, now: datetime) -> datetime | None:
-    if row.held_by:  # Only the recovered letter runs, wherever it is in the stream.
+    """Return the latest due time of the earlier messages in the row's stream, or None if they do not delay the row."""
+    if row.held_by:  # A blocked stream waits for its dead letter instead.
         return None
     latest: datetime = max(row.earlier_due_times, default=now)
     return latest if latest > max(now, row.scheduled_for) else None
@@ -409,14 +442,15 @@ def _infer_delay_reason(row: Any) -> str:
 
 
 def get_queued(source: str) -> QuerySet[Any]:
+    """Return the messages in a source's table that have not been processed yet."""
     # `cycle > 0` is always true. It lets PostgreSQL use the dashboard's partial indexes.
     rows: QuerySet[Any] = MODELS[source].objects.filter(processed_at=None, cycle__gt=0)
     return rows
 
 
 def _filter_by_index(source: str, rows: QuerySet[Any], filters: MessageFilter, now: datetime) -> QuerySet[Any]:
-    """Apply the filters that an index supports. Most states only narrow the range of due times."""
-    if filters.names_secret:
+    """Apply the filters that an index supports. For most states, the caller must still filter by the exact state."""
+    if filters.names_secret:  # A match would confirm a guess at a masked value.
         return rows.none()
     exact_terms = {
         "message_type": getattr(filters, "type", ""),
@@ -435,6 +469,7 @@ def _filter_by_index(source: str, rows: QuerySet[Any], filters: MessageFilter, n
 
 
 def _filter_by_state(rows: QuerySet[Any], filters: MessageFilter, now: datetime) -> QuerySet[Any]:
+    """Apply the part of the state filter that an index supports. The result may include messages in other states."""
     if filters.state == "retrying":
         return rows.filter(failing_since__isnull=False)
     if filters.state == "stopped":
@@ -447,7 +482,11 @@ def _filter_by_state(rows: QuerySet[Any], filters: MessageFilter, now: datetime)
 
 
 def match_streams(source: str, stream_ids: Sequence[UUID]) -> Q:
-    """Match the messages of streams. In sequential perspectives, only the newest `SCAN_LIMIT` events are looked up."""
+    """Return a condition that matches the messages of the given streams.
+
+    A sequential perspective queues all its events under the single stream ID `ALL_STREAMS`. Its messages are therefore
+    matched through the event store, which is searched for up to `SCAN_LIMIT` of the streams' newest events.
+    """
     condition = Q(stream_id__in=stream_ids)
     sequential = Perspective.objects.filter(is_sequential=True).values_list("key", flat=True)
     if source == PERSPECTIVES and (keys := list(sequential)):

@@ -1,4 +1,4 @@
-"""Tell a real message type, destination or perspective from a misspelt one."""
+"""Check whether a message type, destination or perspective exists, so that a misspelt name is not paused."""
 
 from datetime import datetime, timedelta
 
@@ -16,7 +16,11 @@ RECENT = timedelta(days=7)
 
 
 def is_known_lane(source: str, name: str, now: datetime) -> bool:
-    """Return True if this build or a live worker handles a name, or if it is paused, queued or recently counted."""
+    """Return True if `name` is a known message type, destination or perspective of `source`.
+
+    A name is known if this process is configured for it, a live worker handles it, it is paused, it has queued
+    messages, or it had attempts within the `RECENT` period.
+    """
     if _is_configured(source, name) or pauses.get_active(now).filter(source=source, value=name).exists():
         return True
     if mask_text(name) != name:  # The answer must not confirm a guess at a masked name.
@@ -29,10 +33,11 @@ def is_known_lane(source: str, name: str, now: datetime) -> bool:
 
 
 def _is_configured(source: str, name: str) -> bool:
+    """Return True if `name` has a handler, a stored perspective, a connector or an outbox route."""
     if source == Source.INBOX:
         return registry.get(name) is not None
     if source == Source.PERSPECTIVE:
         return registry.projection(name) is not None or find_perspective(name) is not None
-    if name.startswith(CONNECTOR_PREFIX):  # Any such name has a route.
+    if name.startswith(CONNECTOR_PREFIX):  # `has_route` accepts any name with this prefix, even a misspelt one.
         return name.removeprefix(REMOTE_PREFIX).removeprefix(CONNECTOR_PREFIX) in load_all_connectors()
     return has_route(name)

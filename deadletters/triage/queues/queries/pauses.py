@@ -1,4 +1,8 @@
-"""Queries for active pauses. A pause covers either a whole source or one of its lanes.
+"""Queries for active pauses.
+
+A pause covers either a whole source (a queue table) or one of its *lanes*: a message type, a destination or a
+perspective. The pause's `value` names the lane, and is "" for a whole source. A pause of the whole outbox does not
+cover alerts.
 
 These queries must agree with `queues/sql/pauses.sql`, which decides for the drainers.
 """
@@ -27,9 +31,14 @@ COUNT_CAP = 1_000
 
 @dataclass(frozen=True, kw_only=True)
 class PauseSummary:
-    """Pauses of whole sources, and the newest lane pauses. `omitted` counts the rest, up to `COUNT_CAP + 1`.
+    """The active pauses, grouped by what they cover.
 
-    Each source or lane has a list with the pause of each user, newest first.
+    Several users can pause the same thing, so each entry is a list of pauses, newest first.
+
+    Attributes:
+        by_source: The pauses of each source that is paused as a whole.
+        lane_pauses: The pauses of the `MAX_LISTED` most recently paused message types, destinations and perspectives.
+        omitted: The number of further types, destinations and perspectives that are paused, up to `COUNT_CAP + 1`.
     """
 
     by_source: Mapping[str, Sequence[SourcePause]]
@@ -59,7 +68,11 @@ def is_paused(source: str, now: datetime) -> Q:
 
 
 def get_for_lanes(source: str, lanes: Set[str], now: datetime) -> Mapping[str, SourcePause]:
-    """Return a pause for each paused lane, preferring that of the whole source. A missing destination is None."""
+    """Map each paused lane (message type, destination or perspective) among `lanes` to a pause that covers it.
+
+    If both the whole source and the lane are paused, the pause of the source is returned. `lanes` may contain None, for
+    outbox messages without a destination.
+    """
     active = get_active(now).filter(source=source, value__in=["", *lanes])
     by_value = {pause.value: pause for pause in active}
     by_lane = {}
@@ -73,7 +86,7 @@ def get_for_lanes(source: str, lanes: Set[str], now: datetime) -> Mapping[str, S
 
 
 def exclude_paused(source: str, lanes: Set[str], now: datetime) -> Set[str]:
-    """Return the lanes that no pause covers."""
+    """Return the `lanes` (message types, destinations or perspectives) that no pause covers."""
     return lanes - set(get_for_lanes(source, lanes, now))
 
 

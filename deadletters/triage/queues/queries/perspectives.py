@@ -1,4 +1,4 @@
-"""The state of the perspectives, for pages and metrics."""
+"""Describe the perspectives (read models that are built from events) and their queued events, for pages and metrics."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -18,17 +18,22 @@ ATTENTION_STATES = (
     State.NEEDS_REBUILD,
     State.EVENT_STOPPED,
 )
-"""The states that last until an operator acts, and that no dead letter reports."""
+"""The states that need an operator's attention: they do not end by themselves, and no dead letter reports them."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class PerspectiveSummary:
+    """The status of every perspective, and the subscriptions (of perspectives or hooks) whose code is `missing`."""
+
     statuses: Sequence[Status]
     missing: Sequence[MissingSubscription]
 
     @property
     def behind(self) -> list[Status]:
-        """The perspectives that are behind for another reason than newly appended events or a decision to give up."""
+        """The perspectives that something keeps from being up to date, such as a pause or a blocked stream.
+
+        This leaves out perspectives that are retired, are just applying new events, or lack only given-up events.
+        """
         settled = (State.RETIRED, State.APPLYING, State.INCOMPLETE, State.UP_TO_DATE)
         return [status for status in self.statuses if status.state not in settled]
 
@@ -42,7 +47,7 @@ class PerspectiveSummary:
 
 
 def summarize(now: datetime) -> PerspectiveSummary:
-    """Return every perspective, with the retired ones last, and the subscriptions that can be retired."""
+    """Return the status of every perspective, retired ones last, and the subscriptions that no running code has."""
     missing = find_missing_everywhere()
     statuses = sorted(get_statuses(now=now, missing=missing), key=lambda status: status.state is State.RETIRED)
     return PerspectiveSummary(statuses=statuses, missing=missing)
@@ -50,11 +55,12 @@ def summarize(now: datetime) -> PerspectiveSummary:
 
 @dataclass(frozen=True, kw_only=True)
 class QueuedEvent:
-    """What a queued event's own row does not say.
+    """Details of an event that is queued for a perspective, which the row in the queue table does not have.
 
     Attributes:
-        name, stage: The newest name and the stage of its perspective.
-        unapplied_type: Its type, if no live worker applies that to the perspective. Otherwise "".
+        name: The newest name of the perspective.
+        stage: The `Stage` of the perspective.
+        unapplied_type: The event's type if no live worker can apply that type to the perspective, and otherwise "".
     """
 
     name: str
@@ -63,7 +69,7 @@ class QueuedEvent:
 
 
 def describe_events(rows: Sequence[Any]) -> dict[UUID, QueuedEvent]:
-    """Describe `PerspectiveEvent` rows by their primary key, in a fixed number of queries."""
+    """Return a `QueuedEvent` for each `PerspectiveEvent` in `rows`, by primary key, in a fixed number of queries."""
     if not rows:
         return {}
     renames.load()

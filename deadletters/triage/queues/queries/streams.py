@@ -1,4 +1,8 @@
-"""Queries for blocked streams and outbox destinations."""
+"""Queries for two things that hold up queued messages: blocked streams and unreachable outbox destinations.
+
+The messages of a stream run in order, so a dead letter can block the messages after it. A destination is unreachable
+while its circuit breaker is open or half open.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -35,6 +39,7 @@ def get_blocked_streams(filters: StreamFilter) -> CursorPage[BlockedStream]:
     """Return a page of blocked streams, ordered by queue and stream id."""
     streams: QuerySet[Any] = Stream.objects.filter(held_by__isnull=False)
     if filters.stream:
+        # If pages would mask the stream's name, match nothing, because a match would confirm a guess at a secret.
         streams = streams.filter(stream_id__in=[] if filters.names_secret else filters.stream_ids)
     if filters.after is not None:
         later = Q(queue=filters.after.queue, stream_id__gt=filters.after.id) | Q(queue__gt=filters.after.queue)

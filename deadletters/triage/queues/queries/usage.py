@@ -1,4 +1,4 @@
-"""Which of our queues the dashboard shows. A team that only imports dead letters has no use for them."""
+"""Decide which built-in queues the dashboard shows. A team that only imports dead letters has no use for them."""
 
 from collections.abc import Sequence
 
@@ -14,10 +14,13 @@ from queues.store.counters import get_counters
 
 
 def list_shown_queues() -> Sequence[str]:
-    """Return all of `SOURCES` if the team uses any, and otherwise those that are paused or have a message now.
+    """Return the built-in queues (inbox, outbox and perspectives) that the dashboard should show.
 
-    Recoveries and alerts pass through the outbox, so its past messages are no sign of use. Nothing is hidden if the
-    database does not answer.
+    All are shown if the team uses any of them: the project has handlers, perspectives or outbox routes, or a message
+    has ever been sent to the inbox or a perspective. Past outbox messages do not count, because recoveries and alerts
+    also pass through the outbox. If the team uses none, a queue is shown only while it is paused or has messages.
+
+    If the database query fails or times out, all queues are shown.
     """
     if registry.types() or registry.projections() or conf().routes:
         return SOURCES
@@ -28,6 +31,6 @@ def list_shown_queues() -> Sequence[str]:
 def _list_active_queues() -> Sequence[str]:
     counters = get_counters()
     if any(counters[source].sent for source in SOURCES if source != Source.OUTBOX):
-        return SOURCES  # The handlers are in another project.
+        return SOURCES  # The queues are in use, although their handlers are in another project.
     paused = set(SourcePause.objects.filter(Q(until=None) | Q(until__gt=Now())).values_list("source", flat=True))
     return [source for source in SOURCES if counters[source].depth or source in paused]

@@ -15,16 +15,21 @@ MAX_WORKERS = 200
 MAX_PROCESSES = 1_000
 MAX_NAMES = 500
 SCAN_LIMIT = 5_000
-"""Due messages examined per source when looking for unhandled lanes."""
+"""How many due messages of each source are examined when looking for messages that no worker handles."""
 
 
 def get_workers() -> Sequence[Any]:
     """Return the `ServiceInstance` of each worker: live ones first, and then by their most recent heartbeat.
 
-    Each has `is_alive`, and `draining_processes`: either itself, or those processes of its pool that are draining.
+    Each instance has two extra attributes:
+
+    - `is_alive`: Whether the worker is live.
+    - `draining_processes`: The processes that are currently draining a queue, that is, claiming and handling messages.
+      This is either the worker itself, or child processes from its pool.
     """
     live = ServiceInstance.objects.live()
     pools = defaultdict(list)
+    # A child process of a pool has its own `ServiceInstance`, with its parent's ID in `metadata["worker"]`.
     draining: Any = live.filter(metadata__has_key="worker").exclude(metadata__draining=None)
     for process in draining.order_by("process_id")[:MAX_PROCESSES]:
         pools[process.metadata["worker"]].append(process)
@@ -37,7 +42,7 @@ def get_workers() -> Sequence[Any]:
 
 
 def get_handled_lanes(workers: Sequence[Any]) -> dict[str, set[str]]:
-    """Return, by source, the types and perspectives that the live ones among `get_workers` handle."""
+    """Return the message types and perspectives that the live `workers` (from `get_workers`) handle, by source."""
     alive = [worker for worker in workers if worker.is_alive]
     return {
         INBOX: {name for worker in alive for name in worker.types},
