@@ -32,14 +32,14 @@ def lock_group(key: FingerprintKey) -> FailureGroup | None:
     return groups.filter(fingerprints__fingerprint=fingerprint, fingerprints__version=version).first()
 
 
-def inherit(source: FailureGroup, old_key: FingerprintKey, new: Fingerprint, sample: DeadLetter) -> FailureGroup:
-    """Assign the fingerprint `new` to a group that inherits the triage of `source`, and return that group, locked.
+def inherit(previous: FailureGroup, old_key: FingerprintKey, new: Fingerprint, sample: DeadLetter) -> FailureGroup:
+    """Assign the fingerprint `new` to a group that inherits the triage of `previous`, and return that group, locked.
 
     Triage is inherited only once for each pair of fingerprints. Otherwise, restoring an old letter from an archive
     could bring back a hold that has since been released.
 
     Args:
-        source: The locked group of the old fingerprint.
+        previous: The locked group of the old fingerprint.
         old_key: The old fingerprint and its version.
         new: The fingerprint that replaces the old one.
         sample: A letter for the new fingerprint. If a group is taken over or copied, its title comes from this letter.
@@ -55,24 +55,24 @@ def inherit(source: FailureGroup, old_key: FingerprintKey, new: Fingerprint, sam
     # provisional, and can be replaced, until its fingerprint has been checked (which sets `site`) or it is merged.
     is_provisional = existing is not None and row.site is None and not existing.aliases.exists()
 
-    merges = source.aliases.filter(snapshot__isnull=False)
-    current_fingerprints = GroupFingerprint.objects.filter(group__in=[source, existing], version=VERSION)
+    merges = previous.aliases.filter(snapshot__isnull=False)
+    current_fingerprints = GroupFingerprint.objects.filter(group__in=[previous, existing], version=VERSION)
     if merges.exists() and current_fingerprints.count() < MAX_FINGERPRINTS:
         # A user put these letters together, so they stay together, and the merge can still be undone.
-        target = source
+        target = previous
         _add_to_snapshots(merges, old_key, new_key)
     elif existing and not is_provisional:
         target = existing
     else:
-        target = _take_over_or_copy(source, sample)
+        target = _take_over_or_copy(previous, sample)
 
     row.group, row.site = target, new.site
     # Unrelated errors can share a fingerprint that SQL computed, so it is not recorded as replaced.
     if old_version != SQL_VERSION:
         row.replaces.append(old_value)
     row.save()
-    if target != source:
-        _copy_triage(source, target)
+    if target != previous:
+        _copy_triage(previous, target)
     if existing and existing != target:
         _absorb(existing, target, new_key, is_provisional=is_provisional)
     # Apply the group's hold to the letters that already had the new fingerprint.
@@ -96,14 +96,14 @@ def replace_group(group: FailureGroup, successor: FailureGroup) -> None:
     regrouping.save_regrouped(successor)
 
 
-def _take_over_or_copy(source: FailureGroup, sample: DeadLetter) -> FailureGroup:
-    """Return the group for a new fingerprint: `source` itself, or a copy if another new fingerprint has taken it.
+def _take_over_or_copy(previous: FailureGroup, sample: DeadLetter) -> FailureGroup:
+    """Return the group for a new fingerprint: `previous` itself, or a copy if another new fingerprint has taken it.
 
     The returned group is saved with `sample` as its sample letter, and with a title derived from that letter.
     """
-    target = source
-    if source.fingerprints.filter(version=VERSION, is_revised=False).exists():
-        target = copy(source)
+    target = previous
+    if previous.fingerprints.filter(version=VERSION, is_revised=False).exists():
+        target = copy(previous)
         target.group_id = uuid4()
         target.first_seen_at = target.last_seen_at = sample.dead_lettered_at
     target.sample_letter_id, target.message_type = sample.pk, sample.message_type
@@ -131,24 +131,24 @@ def _add_to_snapshots(merges: Iterable[GroupAlias], old_key: FingerprintKey, new
             alias.save()
 
 
-def _copy_triage(source: FailureGroup, target: FailureGroup) -> None:
-    """Copy the triage, legal holds, notes and sent alerts of `source` to `target`, and save `target`.
+def _copy_triage(previous: FailureGroup, target: FailureGroup) -> None:
+    """Copy the triage, legal holds, notes and sent alerts of `previous` to `target`, and save `target`.
 
-    A resolved or fixed `target` is reopened, unless `source` has the same state and was fixed in the same build.
+    A resolved or fixed `target` is reopened, unless `previous` has the same state and was fixed in the same build.
     """
-    is_same_fix = source.state == target.state and source.fixed_in_generation == target.fixed_in_generation
+    is_same_fix = previous.state == target.state and previous.fixed_in_generation == target.fixed_in_generation
     if target.is_closed and is_same_fix:
-        target.state_at = max(target.state_at, source.state_at)
+        target.state_at = max(target.state_at, previous.state_at)
     elif target.is_closed:
         target.state = GroupState.ONGOING
-    target.upgraded_at = target.upgraded_at or source.upgraded_at
-    regrouping.inherit_triage(source, target)
+    target.upgraded_at = target.upgraded_at or previous.upgraded_at
+    regrouping.inherit_triage(previous, target)
     regrouping.save_regrouped(target)
-    regrouping.copy_legal_holds(source, target)
-    for note in source.notes.values("text", "author", "written_at"):
+    regrouping.copy_legal_holds(previous, target)
+    for note in previous.notes.values("text", "author", "written_at"):
         if not target.notes.filter(**note).exists():
             target.notes.create(**note)
-    regrouping.copy_alerts(source, target)
+    regrouping.copy_alerts(previous, target)
 
 
 def _queue_regression_check(key: FingerprintKey) -> None:

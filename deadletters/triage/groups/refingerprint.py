@@ -273,8 +273,8 @@ def _compute_fingerprints(letters: Sequence[Any], deadline: float) -> Iterator[t
 def _move_letters(letters: Sequence[DeadLetter], old_key: FingerprintKey, new: Fingerprint) -> list[UUID]:
     """Move letters from one outdated fingerprint to a new one, and return the IDs of those that were moved."""
     regrouping.lock_grouping()
-    source = inheritance.lock_group(old_key)
-    target = inheritance.inherit(source, old_key, new, letters[0]) if source else None
+    old_group = inheritance.lock_group(old_key)
+    target = inheritance.inherit(old_group, old_key, new, letters[0]) if old_group else None
 
     # Skip a letter that has been dead-lettered again since it was read: it has a different error text.
     counts_when_read = {letter.pk: letter.occurrence_count for letter in letters}
@@ -290,13 +290,13 @@ def _move_letters(letters: Sequence[DeadLetter], old_key: FingerprintKey, new: F
     )
     latest_occurrences.update(**new_fields)
 
-    if source and target:
+    if old_group and target:
         _copy_source_history(letters, old_key, new)
-        if target.held_at and target != source:
-            regrouping.transfer_letter_holds(moved.filter(held_by_group=source.pk), target)
+        if target.held_at and target != old_group:
+            regrouping.transfer_letter_holds(moved.filter(held_by_group=old_group.pk), target)
         # This is `exists()` with an ordering, without which PostgreSQL may scan the table instead of the index.
         if not old_letters.order_by("-dead_lettered_at").values("pk")[:1]:
-            _retire_fingerprint(source, old_key, successor=target)
+            _retire_fingerprint(old_group, old_key, successor=target)
 
     # The letters now have their group, so apply the policies that waited for it. Unless the group is held, skip the
     # letters that have no `next_recovery_at`, because a letter that was inserted without one must not get one.
@@ -356,14 +356,14 @@ def _check_fingerprint(letter: DeadLetter, new: Fingerprint) -> None:
     if not group or not unchecked.exists():
         return
     old_key = _find_upgraded(new)
-    source = inheritance.lock_group(old_key) if old_key else None
-    if old_key and source:
+    old_group = inheritance.lock_group(old_key) if old_key else None
+    if old_key and old_group:
         was_held = group.is_held
-        group = inheritance.inherit(source, old_key, new, letter)
+        group = inheritance.inherit(old_group, old_key, new, letter)
         _copy_source_history([letter], old_key, new)
         # The hold was only inherited, so it ends when the older group is released.
-        if source.is_held and group != source and not was_held:
-            group.held_with = source.held_with or [source.pk]
+        if old_group.is_held and group != old_group and not was_held:
+            group.held_with = old_group.held_with or [old_group.pk]
             group.save(update_fields=["held_with"])
     unchecked.update(site=new.site)
     # Also lock the groups that are not held. If a user holds one of them concurrently, either this loop sees the hold,
