@@ -169,7 +169,7 @@ class RemoteDashboard:
         if self._end_running(record):  # The journal still has the task.
             return
         self.last_refusal = excerpt(f"The dashboard refused a record ({describe(record)}): {reason.rstrip('.')}.", 500)
-        if self.spool.set_aside(record):
+        if self.spool.postpone(record):
             log.error("%s It is kept in %s as %s.", self.last_refusal, self.spool.directory, record["record_id"])
 
     def recover(self, status: Status, queues: Sequence[Queue]) -> float:

@@ -72,7 +72,7 @@ class Uploader:
                     del remaining[record["record_id"]]
             if time.monotonic() > deadline:
                 return False
-        self._set_aside_endings(remaining.values())
+        self._postpone_endings(remaining.values())
         return True
 
     def _is_due(self, record: Record) -> bool:
@@ -81,11 +81,11 @@ class Uploader:
         is_early = isinstance(failure_id, str) and self.spool.contains(failure_id)
         return not is_early and record["record_id"] not in self.skipped
 
-    def _set_aside_endings(self, unsent: Iterable[Record]) -> None:
-        """Set aside the endings of refused failures. While records are waiting, the dashboard waits for them too."""
+    def _postpone_endings(self, unsent: Iterable[Record]) -> None:
+        """Postpone the endings of refused failures. While records are waiting, the dashboard waits for them too."""
         for record in unsent:
             if record["record_id"] not in self.skipped and record.get("after") not in self.skipped:
-                self.spool.set_aside(record)
+                self.spool.postpone(record)
 
     def _choose_size(self, records: list[Record]) -> int:
         """Return how many records the next request takes. A suspect is sent alone."""

@@ -280,7 +280,7 @@ class Spool:
             except FileNotFoundError:
                 continue
             except OSError as error:
-                if self.set_aside({"record_id": name}):
+                if self.postpone({"record_id": name}):
                     log.error("A record cannot be read, and is kept: %s", error)
                 continue
             yield name, content
@@ -312,7 +312,7 @@ class Spool:
                     path.unlink()
                     break
 
-    def set_aside(self, record: Record) -> bool:
+    def postpone(self, record: Record) -> bool:
         """Keep a refused record out of the batches until it is offered again. Return True for its first refusal."""
         name = record["record_id"]
         self._awaited.pop(name, None)

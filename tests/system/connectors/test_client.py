@@ -527,7 +527,7 @@ def test_failures_that_must_wait_hold_up_only_their_own_endings(start, proxy, le
 
 
 @pytest.mark.parametrize("status", [413, 504])
-def test_dashboard_keeps_its_copy_of_a_task_while_the_failure_is_set_aside(start, proxy, status):
+def test_dashboard_keeps_its_copy_of_a_task_while_the_failure_is_postponed(start, proxy, status):
     service, neighbour = start(), start()
     neighbour.step()
     delivery = service.run_task(task_id := service.fail("unlucky"))

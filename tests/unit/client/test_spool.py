@@ -87,7 +87,7 @@ def test_a_refused_record_is_kept_and_does_not_wait_until_it_is_offered_again(di
     spool.add(build_failure(0))
     (record,) = next(spool.read_batches())
 
-    spool.set_aside(record)
+    spool.postpone(record)
     spool.measure()
     assert (spool.has_records(), spool.waiting_count, spool.refused_count) == (False, 0, 1)
 
@@ -104,7 +104,7 @@ def test_each_refused_record_is_offered_again_at_its_own_growing_intervals(tmp_p
             spool.add(build_failure("new"))
         spool.offer_refused()
         for record in chain(*spool.read_batches()):
-            offers.append((second, record["id"], spool.set_aside(record)))
+            offers.append((second, record["id"], spool.postpone(record)))
 
     assert [second for second, name, _ in offers if name == "old"] == [0, 5, 15, 35]
     assert [(second, is_first) for second, name, is_first in offers if name == "new"] == [(30, True), (35, False)]
@@ -206,7 +206,7 @@ def test_taking_over_includes_refused_records_losses_and_the_id(tmp_path):
     old, new = Spool(tmp_path / "old", 200), Spool(tmp_path / "new", 200)
     old.add(build_failure("refused"))
     old.add(build_failure("lost"))
-    old.set_aside(*next(old.read_batches()))
+    old.postpone(*next(old.read_batches()))
     spool_id = old.read_id()
 
     new.take_over(old.directory, before=time.time())

@@ -17,7 +17,7 @@ def test_waiting_refused_and_unwritten_failures_are_named_before_other_records(t
     for _ in range(4):
         spool.add({"kind": "receipt", "type": "mail", "token": "private"})
     add_failure(spool, "refused")
-    spool.set_aside(list(spool.read_batches())[-1][-1])
+    spool.postpone(list(spool.read_batches())[-1][-1])
     add_failure(spool, "waiting")
 
     UnsentLog(spool).write()
