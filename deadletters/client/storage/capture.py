@@ -231,8 +231,9 @@ class Capture:
         if attributes := message.delivery_info.get("sqs_message", {}).get("MessageAttributes"):
             properties.setdefault("message_attributes", attributes)
 
-        broker, routing = describe_broker(app), get_routing(message)
-        names = find_queues(message, queues, is_amqp=broker.startswith("amqp"))
+        broker = describe_broker(app)
+        routing = get_routing(message)
+        queue_names = find_queues(message, queues, is_amqp=broker.startswith("amqp"))
         properties[ORIGINAL_PROPERTY] = {
             "broker": broker,
             "routing": headers.pop(ROUTING_HEADER, routing),
@@ -244,15 +245,17 @@ class Capture:
         }
         if type(payload) is dict and type(payload.get("eta")) is str:  # Protocol 1.
             properties[ORIGINAL_PROPERTY]["eta"] = payload["eta"]
-        if len(names) != 1:
+        if len(queue_names) != 1:
             properties |= {name: message.delivery_info.get(name) or "" for name in ("exchange", "routing_key")}
             warnings = [*warnings, UNKNOWN_QUEUE_WARNING]
         warnings = list(dict.fromkeys([*warnings, *get_earlier_warnings(headers, task_id)]))
         recovery = Recovery.from_headers(headers, task_id)
         if recovery and recovery.is_replacement:
-            task_id, warnings = recovery.task_id, [*warnings, REPLACEMENT_WARNING]
+            task_id = recovery.task_id
+            warnings = [*warnings, REPLACEMENT_WARNING]
         if is_workflow_sent:
-            headers[WORKFLOW_SENT_HEADER], warnings = task_id, [*warnings, WORKFLOW_SENT_WARNING]
+            headers[WORKFLOW_SENT_HEADER] = task_id
+            warnings = [*warnings, WORKFLOW_SENT_WARNING]
         if reason is SourceReason.TASK_RAISED and attempts > 1:
             reason = SourceReason.FAILED_AFTER_RETRIES
         return {
@@ -260,8 +263,8 @@ class Capture:
             "message_format": CELERY_FORMAT,
             "type": task_name,
             "id": task_id,
-            "token": recovery and recovery.token,
-            "destination": names[0] if names else properties["exchange"],
+            "token": recovery.token if recovery else None,
+            "destination": queue_names[0] if queue_names else properties["exchange"],
             **encode_body(body),
             **self._describe_payload(payload, message.content_type),
             "parameters": _describe_parameters(app, task_name, payload),
@@ -356,8 +359,9 @@ class Capture:
 
 def _describe_parameters(app: Celery, task_name: str, payload: Any) -> str:
     """Name the positional arguments of a task, and of the signatures in its body. See `common.calls`."""
-    own = describe_parameters(app.tasks[task_name].run) if task_name in app.tasks else ""
-    pending, linked = [payload], {}
+    own_parameters = describe_parameters(app.tasks[task_name].run) if task_name in app.tasks else ""
+    pending = [payload]
+    linked_tasks: dict[str, Any] = {}
     for _ in range(_MAX_SEARCHED_VALUES):  # From the end, where the workflow is. A pickle can contain itself.
         if not pending:
             break
@@ -366,11 +370,11 @@ def _describe_parameters(app: Celery, task_name: str, payload: Any) -> str:
         if type(value) is dict or issubclass(type(value), Signature):
             name = dict.get(value, "task")
             if value is not payload and type(name) is str and name in app.tasks and not name.startswith("celery."):
-                linked[name] = app.tasks[name]
+                linked_tasks[name] = app.tasks[name]
             value = list(dict.values(value))
         if type(value) in (list, tuple) and len(pending) < _MAX_SEARCHED_VALUES:
             pending += value[:_MAX_SEARCHED_VALUES]
-    return own + "".join(f"; {name}({describe_parameters(task.run)})" for name, task in linked.items())
+    return own_parameters + "".join(f"; {name}({describe_parameters(task.run)})" for name, task in linked_tasks.items())
 
 
 def describe_decode_error(error: Exception) -> Failure:

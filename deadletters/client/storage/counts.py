@@ -47,4 +47,5 @@ class TaskCounter:
         return {"counts_sequence": self.sequence, "task_counts": self.batch, "counts_age": age}
 
     def confirm_batch(self) -> None:
-        self.batch, self.batch_since = {}, []
+        self.batch = {}
+        self.batch_since = []

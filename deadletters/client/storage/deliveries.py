@@ -92,7 +92,8 @@ class Deliveries:
     """
 
     def __init__(self, capture: Capture, app: Celery, hostname: str) -> None:
-        self.capture, self.app = capture, app
+        self.capture = capture
+        self.app = app
         self.worker: dict[str, Any] = {
             "worker": hostname,
             "build": capture.build,
@@ -136,17 +137,20 @@ class Deliveries:
         if delivery.is_reported:
             record = _describe_end(delivery.values, state, has_logged_problem=has_logged_problem)
             # If the record overtook the task's failure, and the machine were then lost, there would be no letter.
-            if failure_id := self.capture.failure_ids.get(task_id, ""):
+            failure_id = self.capture.failure_ids.get(task_id, "")
+            if failure_id:
                 record["after"] = failure_id
             # If the spool had no room for the failure, the dashboard's copy is all that is left of the task.
-            if failure_id is not None or state != states.FAILURE:
+            is_failure_lost = failure_id is None and state == states.FAILURE
+            if not is_failure_lost:
                 self.capture.spool.add(record)
             if _has_run_long(delivery.request()):
                 self.long_tasks.add(task_name)
         slot, delivery.slot = delivery.slot, None
-        if slot and (current := self.journal) and slot[0] == current.path:
+        current_journal = self.journal
+        if slot and current_journal and slot[0] == current_journal.path:
             try:
-                current.erase(slot)
+                current_journal.erase(slot)
             except OSError as error:
                 self._warn_about_write(error)
 
@@ -167,16 +171,17 @@ class Deliveries:
 
     def describe_running(self, *, early: bool = False) -> Iterator[Record]:
         """Yield a record for each task that is due to be copied to the dashboard, or with `early` is likely to be."""
-        expected = self.long_tasks if early else set()
+        expected_long_tasks = self.long_tasks if early else set()
         for delivery in self.active.copy().values():
             request = delivery.request()
+            task_name, _, _ = delivery.values["task"]
             if request is None:  # A pool silently drops its waiting requests when the broker's connection is lost.
                 self.end(delivery, states.RETRY)
             elif (
                 self.capture.options.report_running
                 and not delivery.is_answered
                 and request.time_start
-                and (self.is_stopping or _has_run_long(request) or delivery.values["task"][0] in expected)
+                and (self.is_stopping or _has_run_long(request) or task_name in expected_long_tasks)
             ):
                 delivery.is_reported = True  # First, because the task can end at any moment.
                 if delivery.record_id in self.active:
@@ -190,19 +195,23 @@ class Deliveries:
 
     def mark_answered(self, records: list[Record]) -> None:
         """Stop offering records of `describe_running`, because the dashboard has stored or refused them."""
-        for delivery in filter(None, (self.active.get(record["record_id"]) for record in records)):
-            delivery.is_answered = True
+        for record in records:
+            if delivery := self.active.get(record["record_id"]):
+                delivery.is_answered = True
 
     def count_lost_process(self, delivery: Delivery, payload: Any) -> None:
         """Count the crash of a pool process whose task Celery requeues, which it does without a limit."""
         task = delivery.values["task"]
         try:
-            if not self.is_stopping and self.crashes.add(task, create_record_id()):
-                crashes = self.crashes.read(task)
-                if len(crashes) >= MIN_LOST_PROCESSES:
-                    for record_id in crashes if len(crashes) == MIN_LOST_PROCESSES else crashes[-1:]:
-                        entry = Entry(delivery.values | {"record_id": record_id}, delivery.read_progress())
-                        self.capture.spool.store(self._describe(entry, self.worker, payload))
+            if self.is_stopping or not self.crashes.add(task, create_record_id()):
+                return
+            crashes = self.crashes.read(task)
+            if len(crashes) < MIN_LOST_PROCESSES:
+                return
+            unreported_crashes = crashes if len(crashes) == MIN_LOST_PROCESSES else crashes[-1:]
+            for record_id in unreported_crashes:
+                entry = Entry(delivery.values | {"record_id": record_id}, delivery.read_progress())
+                self.capture.spool.store(self._describe(entry, self.worker, payload))
         except OSError as error:
             self._warn_about_write(error)
 
@@ -271,6 +280,15 @@ class Deliveries:
             delivery_info={**delivery_info, "sqs_queue": None},  # The queue has been looked up already.
             errors=[],
         )
+        warnings = [WORKER_DIED_WARNING]
+        if "deaths" in values:
+            warnings.append(LetterWarning(WarningCode.OTHER, CRASH_LOOP_WARNING % values["deaths"]))
+        # A journal has no others.
+        warnings += [LetterWarning(WarningCode.WORKFLOW, text) for text in values["warnings"]]
+        if entry.progress == journal.SENT_ITSELF:
+            warnings.append(RESENT_WARNING)
+        if not entry.is_acknowledged:
+            warnings.append(BROKER_HAS_TASK_WARNING)
         record = self.capture.describe_failure(
             cast("Message", message),
             CRASH_LOOP if reason is SourceReason.CRASH_LOOP else WORKER_DIED,
@@ -283,21 +301,11 @@ class Deliveries:
             time_limits=values["time_limits"],
             worker=worker["worker"],
             attempts=values["retries"] + 1,
-            warnings=[
-                WORKER_DIED_WARNING,
-                *(
-                    [LetterWarning(WarningCode.OTHER, CRASH_LOOP_WARNING % values["deaths"])]
-                    if "deaths" in values
-                    else []
-                ),
-                *(LetterWarning(WarningCode.WORKFLOW, text) for text in values["warnings"]),  # A journal has no others.
-                *([RESENT_WARNING] if entry.progress == journal.SENT_ITSELF else []),
-                *([] if entry.is_acknowledged else [BROKER_HAS_TASK_WARNING]),
-            ],
+            warnings=warnings,
         )
         record["properties"][ORIGINAL_PROPERTY]["broker"] = worker["broker"]
         text = body if isinstance(body, str) else bytes(body).decode(errors="replace")
-        linked = [
+        linked_parameters = [
             f"; {name}({parameters})"
             for name, parameters in worker["parameters"].items()
             if not name.startswith("celery.") and (name in text or (not name.isascii() and json.dumps(name) in text))
@@ -305,7 +313,7 @@ class Deliveries:
         return record | {
             "record_id": values["record_id"],
             "build": worker["build"],
-            "parameters": worker["parameters"].get(task_name, "") + "".join(linked),
+            "parameters": worker["parameters"].get(task_name, "") + "".join(linked_parameters),
             "failed_at": _get_start(values),
         }
 
@@ -314,10 +322,11 @@ class Deliveries:
             problem = f"The journal in {self.capture.spool.directory} could not be written ({error.strerror or error})."
             self._warn("write", f"{problem} If the worker is killed, its tasks may get no letters.")
 
-    def _warn(self, subject: str, text: str) -> None:
-        if subject not in self._warnings or self._warnings[subject][1] < time.monotonic():
+    def _warn(self, topic: str, text: str) -> None:
+        _, expiry = self._warnings.get(topic, ("", float("-inf")))
+        if expiry < time.monotonic():
             log.error(text)
-        self._warnings[subject] = text, time.monotonic() + WARNING_SECONDS
+        self._warnings[topic] = text, time.monotonic() + WARNING_SECONDS
 
     def list_warnings(self) -> list[str]:
         """Describe the recent problems."""
@@ -337,11 +346,13 @@ def _has_run_long(request: Request | None) -> bool:
 
 def _get_start(values: dict[str, Any]) -> str:
     """Return when a delivery began. The time of a crash is unknown, and this one precedes any redelivery."""
-    return datetime.fromtimestamp(int(values["record_id"].partition("-")[0]) / 1e9, UTC).isoformat()
+    nanoseconds, _, _ = values["record_id"].partition("-")
+    return datetime.fromtimestamp(int(nanoseconds) / 1e9, UTC).isoformat()
 
 
 def _describe_end(values: dict[str, Any], state: str, *, has_logged_problem: bool) -> Record:
-    record = {"kind": "ended", "running_id": values["record_id"], "id": values["task"][1], "state": state}
+    _, task_id, _ = values["task"]
+    record = {"kind": "ended", "running_id": values["record_id"], "id": task_id, "state": state}
     return record | {"has_logged_problem": has_logged_problem}
 
 
@@ -362,13 +373,13 @@ def describe_success(values: dict[str, Any], *, has_logged_problem: bool) -> Rec
 
 def _describe_finished(entry: Entry) -> Iterator[Record]:
     """Yield the records of a task that finished just before its worker died."""
-    values, has_succeeded = entry.values, entry.progress != journal.RETRIED
+    values = entry.values
+    has_succeeded = entry.progress != journal.RETRIED
     has_logged_problem = entry.progress == journal.LOGGED_PROBLEM
     task_name, _, token = values["task"]
     if has_succeeded and values["needs_receipt"]:
         yield {"kind": "receipt", "token": token, "type": task_name, "succeeded_at": _get_start(values)}
     if has_succeeded and values["follows_delivery"]:
         yield describe_success(values, has_logged_problem=has_logged_problem) | {"succeeded_at": _get_start(values)}
-    yield _describe_end(
-        values, states.SUCCESS if has_succeeded else states.RETRY, has_logged_problem=has_logged_problem
-    )
+    state = states.SUCCESS if has_succeeded else states.RETRY
+    yield _describe_end(values, state, has_logged_problem=has_logged_problem)

@@ -26,7 +26,8 @@ class SpoolLocation:
         # A malformed token names no source, so the worker's queues stand in for the name.
         queues = sorted(queue.name for queue in app.amqp.queues.consume_from.values() if not queue.auto_delete)
         self.unknown_source = f"_worker-{self.app_hash}-{hash_values(queues)}"
-        self.source = match["source"] if (match := SOURCE_TOKEN_PATTERN.fullmatch(token)) else self.unknown_source
+        token_match = SOURCE_TOKEN_PATTERN.fullmatch(token)
+        self.source = token_match["source"] if token_match else self.unknown_source
 
         default = get_temporary_directory() / f"deadletters-{os.getuid()}-{self.app_hash}"
         root = os.path.expanduser(root)  # noqa: PTH111 - Path.expanduser() raises for a user without a home
@@ -43,7 +44,8 @@ class SpoolLocation:
     def _is_same_deployment(self, hashes: list[str]) -> bool:
         if len(hashes) != len(self.hashes):
             return False
-        return sum(old != new for old, new in zip(hashes, self.hashes, strict=True)) <= 1
+        differences = sum(1 for old, new in zip(hashes, self.hashes, strict=True) if old != new)
+        return differences <= 1
 
 
 def hash_values(*values: object) -> str:

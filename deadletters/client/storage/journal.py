@@ -58,7 +58,8 @@ class Journal:
     def __init__(self, directory: Path, worker: dict[str, Any]) -> None:
         self.path = str(directory / (uuid4().hex + SUFFIX))
         self._free_offsets: defaultdict[int, list[int]] = defaultdict(list)
-        self._size, self._size_lock = 0, threading.Lock()
+        self._size = 0
+        self._size_lock = threading.Lock()
         self._descriptor = _descriptors[self.path] = open_own(self.path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
         try:
             fcntl.lockf(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -75,13 +76,15 @@ class Journal:
             content = marshal.dumps((False, values), _MARSHAL_VERSION)
         except ValueError:  # For example, a header is a date.
             content = marshal.dumps((True, json.dumps(typed_json.encode(values))), _MARSHAL_VERSION)
-        length, checksum = _HEAD.size + len(content), zlib.crc32(content)
+        length = _HEAD.size + len(content)
+        checksum = zlib.crc32(content)
         try:
             offset = self._free_offsets[length.bit_length()].pop()
         except IndexError:
             with self._size_lock:
                 offset, self._size = self._size, self._size + max(2 ** length.bit_length(), BLOCK_BYTES)
-        slot, written = (self.path, offset, length, checksum), 0
+        slot = (self.path, offset, length, checksum)
+        written = 0
         try:
             written = os.pwrite(
                 self._descriptor, _HEAD.pack(WAITING, checksum, 0, 0, length, checksum) + content, offset
@@ -178,9 +181,10 @@ def _read_head(descriptor: int, offset: int) -> _Head:
 
 def _read_entries(descriptor: int) -> Iterator[Entry | None]:
     """Erase each task's entry once the caller has handled it, so that another attempt continues with the next."""
-    size, end = os.fstat(descriptor).st_size, 0
+    size = os.fstat(descriptor).st_size
+    entry_end = 0
     for offset in range(0, size, BLOCK_BYTES):
-        if offset < end:
+        if offset < entry_end:
             continue
         head = _read_head(descriptor, offset)
         if not head.length:
@@ -190,7 +194,7 @@ def _read_entries(descriptor: int) -> Iterator[Entry | None]:
         yield entry
         if entry is None:
             continue
-        end = offset + head.length
+        entry_end = offset + head.length
         if offset:
             os.pwrite(descriptor, bytes(head.length), offset)
 

@@ -70,7 +70,8 @@ class Spool:
         self._size = self._dropped_count = 0
         self._next_measurement = 0.0
         self._is_path_checked = False
-        self._recent_losses, self._losses_expire_at = Counter[str](), 0.0
+        self._recent_losses = Counter[str]()
+        self._losses_expire_at = 0.0
         self._awaited: dict[str, str] = {}
         """The kinds of this process's records on which the dashboard waits, to find them without reading a backlog."""
         self._unsynced: set[str] = set()
@@ -86,8 +87,9 @@ class Spool:
         and waiting for the disk would hold up the whole worker. A failure is sent in order, at the pace that the
         dashboard sets, unless it ends a recovery. So is an ending whose field `after` has the ID of a failure.
         """
-        name, content = create_record_id(), json.dumps(record).encode()
-        limit = self.max_bytes * (1 if record["kind"] == "failure" else RESERVE)
+        name = create_record_id()
+        content = json.dumps(record).encode()
+        limit = self.max_bytes if record["kind"] == "failure" else self.max_bytes * RESERVE
         if self._size + len(content) > limit and self.waiting_count + self.refused_count <= BATCH_SIZE:
             self.measure()  # Another worker may have made room. A large spool is left to the reporter's thread.
         if self._size + len(content) > limit and "decoded" in record:
@@ -157,9 +159,11 @@ class Spool:
 
     def _drop(self, record: Record, reason: str) -> None:
         if time.monotonic() >= self._losses_expire_at:
-            self._recent_losses, self._losses_expire_at = Counter(), time.monotonic() + LOSS_LOG_SECONDS
+            self._recent_losses = Counter()
+            self._losses_expire_at = time.monotonic() + LOSS_LOG_SECONDS
         self._recent_losses[record["kind"]] += 1
-        if (count := self._recent_losses[record["kind"]]) <= MAX_LOGGED:
+        count = self._recent_losses[record["kind"]]
+        if count <= MAX_LOGGED:
             note = " For up to a minute, further losses are only counted." if count == MAX_LOGGED else ""
             log.error("A record (%s) is lost, because %s.%s", describe(record), reason, note)
         try:
@@ -197,10 +201,12 @@ class Spool:
 
     def measure(self, *, force: bool = False) -> None:
         """Update the size and the counts. Unless forced, measuring a large spool takes at most 1% of the time."""
-        if (started := time.monotonic()) < self._next_measurement and not force:
+        started = time.monotonic()
+        if started < self._next_measurement and not force:
             return
         unwritten = self._unwritten.copy()
-        size, counts = sum(map(len, unwritten.values())), Counter[str]()
+        size = sum(map(len, unwritten.values()))
+        counts = Counter[str]()
         for name, suffix in self._scan(_WAITING, _REFUSED):
             with suppress(OSError):
                 size += (self.directory / (name + suffix)).stat().st_size
@@ -220,7 +226,8 @@ class Spool:
 
     def has_records(self) -> bool:
         """Return True if any records are waiting."""
-        return bool(self._unwritten.copy().keys() - self._unwritten_refused or any(self._scan(_WAITING, _INCOMPLETE)))
+        waiting_in_memory = self._unwritten.copy().keys() - self._unwritten_refused
+        return bool(waiting_in_memory or any(self._scan(_WAITING, _INCOMPLETE)))
 
     def count_unwritten(self) -> int:
         """Return the number of records that only this process has, in its memory."""
@@ -259,7 +266,8 @@ class Spool:
 
         yield from group_records((name, content) for name, content in self._unwritten.copy().items() if is_wanted(name))
         self.prepare_directory()
-        yield from group_records(self._read_files(file for file in self._list_in_order() if is_wanted(file[0])))
+        files = ((name, suffix) for name, suffix in self._list_in_order() if is_wanted(name))
+        yield from group_records(self._read_files(files))
 
     def read_unsent(self, skip: Container[str]) -> Iterator[Record]:
         """Yield the waiting and the refused records, except those named in `skip`. Those in memory come first."""
@@ -308,7 +316,8 @@ class Spool:
                 continue
             for suffix in (_WAITING, _INCOMPLETE):
                 with suppress(FileNotFoundError):
-                    self._size -= (path := self.directory / (name + suffix)).stat().st_size
+                    path = self.directory / (name + suffix)
+                    self._size -= path.stat().st_size
                     path.unlink()
                     break
 
@@ -316,27 +325,33 @@ class Spool:
         """Keep a refused record out of the batches until it is offered again. Return True for its first refusal."""
         name = record["record_id"]
         self._awaited.pop(name, None)
-        previous, _ = self._refusals.get(name, (0, 0))
-        interval = min(2 * previous or MIN_REFUSED_SECONDS, MAX_REFUSED_SECONDS)
+        previous_interval, _ = self._refusals.get(name, (0, 0))
+        is_first_time = not previous_interval
+        interval = MIN_REFUSED_SECONDS if is_first_time else 2 * previous_interval
+        interval = min(interval, MAX_REFUSED_SECONDS)
         self._refusals[name] = interval, time.monotonic() + interval
         self.refused_count += 1
         if name in self._unwritten:
             self._unwritten_refused.add(name)
-        for suffix in () if name in self._unwritten else (_WAITING, _INCOMPLETE):
+            return is_first_time
+        for suffix in (_WAITING, _INCOMPLETE):
             with suppress(OSError):
                 path = (self.directory / (name + suffix)).rename(self.directory / (name + _REFUSED))
                 with open(path, "rb", opener=open_own) as file:
                     os.fsync(file.fileno())
-        return not previous
+        return is_first_time
 
     def offer_refused(self, *, everything: bool = False) -> None:
         """Return the refused records that are due to the batches, or all of them, including other workers'."""
         now = time.monotonic()
         names = {name for name, (_, due) in self._refusals.items() if everything or due <= now}
-        for name in names | ({name for name, _ in self._scan(_REFUSED)} if everything else set()):
+        if everything:
+            names |= {name for name, _ in self._scan(_REFUSED)}
+        for name in names:
             self.refused_count = max(self.refused_count - 1, 0)
             if name in self._refusals:
-                self._refusals[name] = self._refusals[name][0], math.inf
+                interval, _ = self._refusals[name]
+                self._refusals[name] = interval, math.inf
             self._unwritten_refused.discard(name)
             with suppress(OSError):
                 (self.directory / (name + _REFUSED)).rename(self.directory / (name + _WAITING))
@@ -349,7 +364,8 @@ class Spool:
             has_moved = False
             for name, suffix in scan_records_before(directory, before):
                 with suppress(OSError):
-                    if (path := directory / (name + suffix)).lstat().st_uid == os.geteuid():
+                    path = directory / (name + suffix)
+                    if path.lstat().st_uid == os.geteuid():
                         path.rename(self.directory / (name + _WAITING))
                         has_moved = True
             with suppress(FileNotFoundError):
@@ -360,7 +376,7 @@ class Spool:
     def _scan(self, *suffixes: str) -> Iterator[tuple[str, str]]:
         with suppress(OSError):
             self.prepare_directory()
-            yield from (file for file in scan_records(self.directory) if file[1] in suffixes)
+            yield from ((name, suffix) for name, suffix in scan_records(self.directory) if suffix in suffixes)
 
     def prepare_directory(self) -> None:
         """Create the directory. Raises OSError if that fails, or if another user could plant or remove records."""
@@ -422,7 +438,8 @@ def scan_records(directory: Path) -> Iterator[tuple[str, str]]:
         for number, entry in enumerate(entries, 1):
             if number % 1_000 == 0:
                 time.sleep(0.001)  # In the gevent and eventlet pools, tasks run only while this thread waits.
-            if (match := _FILENAME.fullmatch(entry.name)) and (match["suffix"] != _INCOMPLETE or entry.name < cutoff):
+            match = _FILENAME.fullmatch(entry.name)
+            if match and (match["suffix"] != _INCOMPLETE or entry.name < cutoff):
                 yield match["name"], match["suffix"]
 
 
