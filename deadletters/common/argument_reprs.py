@@ -82,7 +82,8 @@ class _Reader:
     def omits(self, values: Any) -> bool:
         if self.find(values, level=0):
             return False
-        return not (self.is_cut and (self.position >= _SHOWN_LENGTH or self.is_in_object))
+        may_be_cut_off = self.is_cut and (self.position >= _SHOWN_LENGTH or self.is_in_object)
+        return not may_be_cut_off
 
     def find(self, value: Any, level: int) -> bool:
         match value:
@@ -105,18 +106,21 @@ class _Reader:
         return self.find_object(type(value).__name__)
 
     def find_members(self, value: dict[Any, Any] | list[Any] | tuple[Any, ...], level: int) -> bool:
-        if level > _MAX_DEPTH or not (bracket := _BRACKET.search(self.text, self.position)):
+        if level > _MAX_DEPTH:
+            return False
+        bracket = _BRACKET.search(self.text, self.position)
+        if not bracket:
             return False
         self.position = bracket.end()
         if level >= _SHOWN_LEVELS and (self.is_in_object or self.text.startswith("...", self.position)):
             return True
         if not isinstance(value, dict):
             return all(self.find(item, level + 1) for item in value)
-        # JSON has turned every key into a string.
-        return all(
-            (self.find_key(key) if isinstance(key, str) else self.find(key, 0)) and self.find(item, level + 1)
-            for key, item in value.items()
-        )
+        for key, item in value.items():
+            has_key = self.find_key(key) if isinstance(key, str) else self.find(key, level=0)
+            if not has_key or not self.find(item, level + 1):
+                return False
+        return True
 
     def find_key(self, key: str) -> bool:
         if key in _CONSTANTS or key.lstrip("-").replace(".", "", 1).isdigit():
@@ -134,13 +138,20 @@ class _Reader:
 
     def find_cut_string(self, escaped: str) -> bool:
         """Find a string that Celery has cut at its limit, or at the last space before that."""
-        start = self.text.find(f"'{escaped[:8].partition(' ')[0]}", self.position) + 1
-        if not start or start + len(escaped) < _SHOWN_LENGTH or (end := self.text.find("...'", start)) < 0:
+        first_word = escaped[:8].partition(" ")[0]
+        quote = self.text.find(f"'{first_word}", self.position)
+        start = quote + 1
+        if quote < 0 or start + len(escaped) < _SHOWN_LENGTH:
+            return False
+        end = self.text.find("...'", start)
+        if end < 0:
             return False
         shown = self.text[start:end]
-        if not escaped.startswith(shown if end >= _SHOWN_LENGTH else f"{shown} "):
+        expected_prefix = shown if end >= _SHOWN_LENGTH else f"{shown} "
+        if not escaped.startswith(expected_prefix):
             return False
-        self.position, self.is_in_object = end + len("...'"), False
+        self.position = end + len("...'")
+        self.is_in_object = False
         return True
 
     def find_bytes(self, text: str) -> bool:
@@ -165,7 +176,8 @@ class _Reader:
     def find_any(self, *texts: str) -> bool:
         ends = [start + len(text) for text in texts if (start := self.text.find(text, self.position)) >= 0]
         if ends:
-            self.position, self.is_in_object = min(ends), False
+            self.position = min(ends)
+            self.is_in_object = False
         return bool(ends)
 
 

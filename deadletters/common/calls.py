@@ -60,7 +60,11 @@ def describe_parameters(function: Callable[..., Any], skip: int = 0) -> str:
     signature = read_signature(function)
     parameters = list(signature.parameters.values()) if signature else []
     prefixes = {"POSITIONAL_ONLY": "", "POSITIONAL_OR_KEYWORD": "", "VAR_POSITIONAL": "*"}
-    names = [prefixes[each.kind.name] + each.name for each in parameters[skip:] if each.kind.name in prefixes]
+    names = [
+        prefixes[parameter.kind.name] + parameter.name
+        for parameter in parameters[skip:]
+        if parameter.kind.name in prefixes
+    ]
     return get_parameters({"parameters": ", ".join(names)})
 
 
@@ -69,8 +73,11 @@ def get_parameters(metadata: Mapping[str, Any]) -> str:
     text = metadata.get("parameters")
     if not isinstance(text, str):
         return ""
-    own, *others = (", ".join(_split(names)).rstrip(", ") for names in (text, *get_linked_parameters(text).values()))
-    return own + "".join(f"; {task}({names})" for task, names in zip(get_linked_parameters(text), others, strict=True))
+    result = ", ".join(_split(text)).rstrip(", ")
+    for task, parameters in get_linked_parameters(text).items():
+        names = ", ".join(_split(parameters)).rstrip(", ")
+        result += f"; {task}({names})"
+    return result
 
 
 def get_linked_parameters(parameters: str) -> dict[str, str]:
@@ -81,7 +88,8 @@ def get_linked_parameters(parameters: str) -> dict[str, str]:
 def name_positions(parameters: str, count: int) -> list[str]:
     """Return the `Argument.name` of each of `count` positional arguments."""
     names = _split(parameters)
-    return list(islice(chain(names, repeat(names[-1] if names[-1].startswith("*") else "")), count))
+    name_of_extras = names[-1] if names[-1].startswith("*") else ""
+    return list(islice(chain(names, repeat(name_of_extras)), count))
 
 
 def read_arguments(payload: Any, parameters: str) -> list[Argument] | None:

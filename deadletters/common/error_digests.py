@@ -35,5 +35,6 @@ def _list_digests(headline: ParsedException, chain: Sequence[ParsedException]) -
     keys = [[headline.type, _ADDRESS.sub("", headline.message[:_MESSAGE_LENGTH])]]
     for exception in (headline, *chain):
         if exception.source:
-            keys.append([exception.type, *exception.frames[:1], "".join(exception.source.split()).rstrip("^~")])
+            statement = "".join(exception.source.split()).rstrip("^~")
+            keys.append([exception.type, *exception.frames[:1], statement])
     return {sha256(ascii(key).encode()).hexdigest()[:_DIGEST_LENGTH] for key in keys}

@@ -27,7 +27,7 @@ class Terminal(WrapperError):
 
 def is_terminal(error: object) -> bool:
     """Return True for a `Terminal`, and for an exception that has one in its chain."""
-    return safe_isinstance(error, BaseException) and any(safe_isinstance(each, Terminal) for each in walk(error))
+    return safe_isinstance(error, BaseException) and any(safe_isinstance(exc, Terminal) for exc in walk(error))
 
 
 class QueuesError(Exception):

@@ -35,8 +35,6 @@ def class_name(value: object) -> str:
 
 def qualified_name(cls: type) -> str:
     """Return "module.Name" for a class, or just "Name" if it has no valid module."""
-    module, name = (
-        as_plain_str(safe_getattr(cls, "__module__")),
-        as_plain_str(safe_getattr(cls, "__qualname__")) or "?",
-    )
+    module = as_plain_str(safe_getattr(cls, "__module__"))
+    name = as_plain_str(safe_getattr(cls, "__qualname__")) or "?"
     return f"{module}.{name}" if module else name

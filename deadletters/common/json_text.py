@@ -57,7 +57,10 @@ class JSONReader:
     """
 
     def __init__(self, text: str, index: int = 0, *, max_values: int, is_complete: bool = True) -> None:
-        self.text, self.index, self.max_values, self.is_complete = text, index, max_values, is_complete
+        self.text = text
+        self.index = index
+        self.max_values = max_values
+        self.is_complete = is_complete
         self.values = 0
         self.gap: Gap | None = None
 
@@ -85,7 +88,8 @@ class JSONReader:
 
     def _read_member(self, stack: list[list[Any]], kind: str | None, token: str) -> Any:
         """Add the member that starts with a token to the open container. Return its value, or the gap."""
-        parent, key = stack[-1], None
+        parent = stack[-1]
+        key = None
         if isinstance(parent, JSONObject):
             if kind != "string" or self._next()[1] != ":":
                 self._stop()
@@ -105,7 +109,7 @@ class JSONReader:
     def _close_containers(self, stack: list[list[Any]]) -> bool:
         """Read the closing brackets after a value. Return True if another value follows."""
         while len(stack) > 1:
-            token = self._next()[1]
+            _, token = self._next()
             if token == ",":  # noqa: S105 - a token of the syntax
                 return True
             if token != _get_closer(stack[-1]):
@@ -148,7 +152,10 @@ def read_document(text: str, *, max_values: int, is_complete: bool = True) -> tu
             return _DECODER.decode(text), None
     reader = JSONReader(text, max_values=max_values, is_complete=is_complete)
     value = reader.read()
-    return value, reader.gap or (Gap.INVALID if text[reader.index :].strip(" \t\r\n") else None)
+    if reader.gap:
+        return value, reader.gap
+    trailing_text = text[reader.index :].strip(" \t\r\n")
+    return value, Gap.INVALID if trailing_text else None
 
 
 def _get_closer(container: list[Any]) -> str:

@@ -50,7 +50,8 @@ _TEXT_FORMS: dict[type, Callable[[Any], str]] = {
     PurePath: PurePath.__str__,
 }
 _SEQUENCES: tuple[Any, ...] = (list, tuple, set, frozenset, deque)
-_get_mro, _get_namespace = type.__dict__["__mro__"].__get__, type.__dict__["__dict__"].__get__
+_get_mro = type.__dict__["__mro__"].__get__
+_get_namespace = type.__dict__["__dict__"].__get__
 
 
 class ViewLimits(NamedTuple):
@@ -205,13 +206,13 @@ def _convert_container(value: Any, limit: int) -> tuple[list[Any] | dict[str, An
 def _convert_sequence(value: Any, cls: Any, limit: int) -> tuple[list[Any], bool]:
     """Return the first `limit` items of a collection whose built-in class is `cls`, and whether it has no more."""
     items = list(islice(cls.__iter__(value), limit))
-    rest = cls.__len__(value) - limit
-    for index, name in enumerate(items[:-1], 1):
+    omitted_count = cls.__len__(value) - limit
+    for next_index, name in enumerate(items[:-1], 1):
         if _may_be_name(name) and (len(items) == 2 or bytes.startswith(name, b"--")):
-            items[index] = _UNKNOWN_NAME
+            items[next_index] = _UNKNOWN_NAME
     converted = list(map(_convert_scalar, items))
-    if rest > 0:
-        return [*converted, _Omitted(f"{rest:,} more items")], False
+    if omitted_count > 0:
+        return [*converted, _Omitted(f"{omitted_count:,} more items")], False
     return converted, True
 
 

@@ -72,16 +72,22 @@ class Publisher:
         if self._is_amqp:
             _check_amqp_limits(routing_key, headers)
         is_verified = self._channel is not None and time.monotonic() - self._confirmed_at < trust_seconds
-        if not is_verified and not self._prepare(routing_key) and must_be_declared:
-            raise DestinationMissing(routing_key)  # Redis would create a list that nothing consumes.
+        if not is_verified:
+            may_exist = self._prepare(routing_key)
+            if must_be_declared and not may_exist:
+                raise DestinationMissing(routing_key)  # Redis would create a list that nothing consumes.
         if exchange.name and not self._is_amqp:  # The client routes the message, so it must know the type.
             self._channel.exchange_declare(exchange.name, exchange.type)
         self._was_returned = False
-        others = dict(properties)
-        named = [others.pop(name, None) for name in ("priority", "content_type", "content_encoding")]
+        other_properties = dict(properties)
+        priority = other_properties.pop("priority", None)
+        content_type = other_properties.pop("content_type", None)
+        content_encoding = other_properties.pop("content_encoding", None)
         try:
             self._channel.basic_publish(
-                self._channel.prepare_message(body, *named, headers, others),
+                self._channel.prepare_message(
+                    body, priority, content_type, content_encoding, headers, other_properties
+                ),
                 exchange=exchange.name,
                 routing_key=routing_key,
                 mandatory=True,

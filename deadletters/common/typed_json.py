@@ -51,7 +51,8 @@ def encode(value: Any, depth: int = MAX_DEPTH) -> Any:  # noqa: C901 - one case 
             return {"$base64": b64encode(value).decode()}
         case float():
             # jsonb has no NaN or infinity, and would return 1e+20 as an integer.
-            return value if value and repr(value).lstrip("-").replace(".", "").isdigit() else {"$float": repr(value)}
+            is_plain_number = value and repr(value).lstrip("-").replace(".", "").isdigit()
+            return value if is_plain_number else {"$float": repr(value)}
         case Decimal():
             return {"$decimal": str(value)}
         case datetime():

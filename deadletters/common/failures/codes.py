@@ -59,9 +59,9 @@ def get_http_status(exc: BaseException) -> int | None:
         status = _as_error_status(safe_getattr(obj, name))
         if status:
             return status
-    return (
-        _as_error_status(safe_getattr(exc, "code")) if qualified_name(type(exc)) == "urllib.error.HTTPError" else None
-    )
+    if qualified_name(type(exc)) == "urllib.error.HTTPError":
+        return _as_error_status(safe_getattr(exc, "code"))
+    return None
 
 
 def _if_matches(value: object, pattern: re.Pattern[str]) -> str | None:

@@ -221,9 +221,9 @@ def attribution(
     Every part is escaped and truncated, so the result can always be stored.
     For an exception that was caught, `callers` and `outer_contexts` are the frames and blocks around its handler.
     """
-    contexts = list(outer_contexts) + [
-        context for node in walk(exc) for context in reversed(_get_instance_dict(node).get(_CONTEXT_ATTRIBUTE, ()))
-    ]
+    contexts = list(outer_contexts)
+    for node in walk(exc):
+        contexts.extend(reversed(_get_instance_dict(node).get(_CONTEXT_ATTRIBUTE, ())))
     subjects = dict.fromkeys(subject for context in contexts for subject in context.subjects)
     merged_detail = pairs_to_json_safe(
         chain.from_iterable(context.detail.items() for context in contexts),

@@ -114,7 +114,8 @@ def _find_position(code: CodeType, line_number: int, instruction: int) -> _Posit
     """Return an instruction's position, which is empty unless it is known and starts on this line."""
     if instruction < 0:
         return _Position()
-    position = _Position._make(next(islice(code.co_positions(), instruction // 2, None), _Position()))
+    positions = islice(code.co_positions(), instruction // 2, None)
+    position = _Position._make(next(positions, _Position()))
     return position if position.line == line_number else _Position()
 
 

@@ -44,7 +44,8 @@ def format_summary(exc: BaseException) -> str:
     A wrapper such as `Terminal(exc)` is summarized as the exception that it wraps.
     """
     exc = _unwrap(exc)
-    code, text = get_error_code(exc), remove_quoted_arguments(safe_str(exc))
+    code = get_error_code(exc)
+    text = remove_quoted_arguments(safe_str(exc))
     head = _OMITTED_MODULE.sub("", qualified_name(type(exc))) + (f" [{code}]" if code else "")
     return f"{head}: {text}" if text else head
 
@@ -111,15 +112,16 @@ def _format_stacks(stacks: tuple[tuple[_Frame, ...], ...], limit: int) -> list[s
     frames = [frame for stack in stacks for frame in stack]
     for file in {frame.file for frame in frames}:
         linecache.checkcache(file)
-    path = find_application_path(
+    application_path = find_application_path(
         [(file, code.co_name, linecache.getline(file, line)) for file, code, line, _ in frames]
     )
     texts = []
     for stack in stacks:
-        head = limit // 3
-        parts = [stack] if len(stack) <= limit else [stack[:head], stack[head - limit :]]
+        head_count = limit // 3
+        tail_count = limit - head_count
+        parts = [stack] if len(stack) <= limit else [stack[:head_count], stack[-tail_count:]]
         marker = f"  {truncation_marker(len(stack), 'frames')}\n"
-        texts.append(marker.join(_format_frames(part, path) for part in parts))
+        texts.append(marker.join(_format_frames(part, application_path) for part in parts))
     return texts
 
 

@@ -3,7 +3,6 @@
 import re
 from collections.abc import Sequence
 from dataclasses import replace
-from itertools import takewhile
 
 from deadletters.common.stack_traces.base import ParsedException, find_exception, with_frames
 
@@ -29,9 +28,11 @@ def parse(lines: Sequence[str]) -> list[ParsedException]:
     root_cause = find_exception(_NATIVE_ERROR_CODE.sub("", header).split("\n"))
     if root_cause.type == "Npgsql.PostgresException" and (sqlstate := _SQLSTATE.match(root_cause.message)):
         root_cause = replace(root_cause, code=sqlstate[1])
-    frames = [
-        _GENERATED_METHOD.sub(r".\1", match["method"])
-        for line in takewhile(lambda line: "(Inner Exception #" not in line, lines[start:])
-        if (match := _FRAME.match(line)) and not _LIBRARY.match(match["method"])
-    ]
+    frames: list[str] = []
+    for line in lines[start:]:
+        if "(Inner Exception #" in line:
+            break
+        match = _FRAME.match(line)
+        if match and not _LIBRARY.match(match["method"]):
+            frames.append(_GENERATED_METHOD.sub(r".\1", match["method"]))
     return [with_frames(root_cause, frames)]

@@ -57,10 +57,10 @@ def parse_chain(lines: Sequence[str]) -> list[ParsedException]:
     ]
     start = next((index for index, line in enumerate(lines) if HEADER.match(line)), len(lines))
     stacks = _read_stacks(lines[start:] if start < len(lines) else lines[1:])
-    path = find_application_path(
+    application_path = find_application_path(
         [(file, function, "".join(source)) for _, frames in stacks for file, function, source in frames]
     )
-    chain = [_locate(exception, frames, path) for exception, frames in stacks]
+    chain = [_add_application_frames(exception, frames, application_path) for exception, frames in stacks]
     if start == 0:
         return chain or [ParsedException(message=_first_nonblank(lines[1:]))]
 
@@ -78,7 +78,8 @@ def parse_chain(lines: Sequence[str]) -> list[ParsedException]:
 
 def remove_retry_wrappers(chain: Sequence[ParsedException]) -> list[ParsedException]:
     """Return a chain from its real error on. If that has no application frames, it gets those of its wrapper."""
-    error, index = chain[0], 1
+    error = chain[0]
+    index = 1
     while index < len(chain) and chain[index].type and RETRY_WRAPPER.fullmatch(error.type):
         cause = chain[index]
         error = cause if cause.frames else replace(cause, frames=error.frames, source=error.source)
@@ -99,9 +100,9 @@ def trim_to_outermost(text: str) -> str:
         return text
     lines = _find_last_section(_remove_margin(text.split("\n")))
     # `parse_chain` ignores the line before a truncation marker, but the start of an exception's line is enough here.
-    for index, line in enumerate(lines[1:]):
-        if _TRUNCATED_MIDDLE.fullmatch(line) and not lines[index].startswith(" ") and ": " in lines[index]:
-            lines.insert(index + 1, "")
+    for index, (previous_line, line) in enumerate(pairwise(lines), 1):
+        if _TRUNCATED_MIDDLE.fullmatch(line) and not previous_line.startswith(" ") and ": " in previous_line:
+            lines.insert(index, "")
             break
     if _LOG_LEVEL.match(lines[0]) and any(map(HEADER.search, lines)):
         lines = list(dropwhile(lambda line: not HEADER.search(line), lines))
@@ -117,7 +118,7 @@ def _remove_margin(lines: list[str]) -> list[str]:
     for line, next_line in pairwise(lines):
         if header := HEADER.search(line):
             margin = line[: header.start()].removesuffix("  + ")
-            return [each.removeprefix(margin) for each in lines] if next_line.startswith(margin) else lines
+            return [text.removeprefix(margin) for text in lines] if next_line.startswith(margin) else lines
     return lines
 
 
@@ -170,7 +171,9 @@ def _read_stacks(lines: Iterable[str]) -> list[tuple[ParsedException, list[Frame
     return [stack for section in reversed(sections) for stack in section]
 
 
-def _locate(exception: ParsedException, frames: Sequence[Frame], application_path: str) -> ParsedException:
+def _add_application_frames(
+    exception: ParsedException, frames: Sequence[Frame], application_path: str
+) -> ParsedException:
     """Add "directory/file:function" for each application frame, and the source of the innermost one."""
     frames = [frame for frame in reversed(frames) if is_application_file(frame.file, application_path)]
     names = (
@@ -178,9 +181,9 @@ def _locate(exception: ParsedException, frames: Sequence[Frame], application_pat
         for file, function, _ in frames
         if function not in _COMPREHENSIONS
     )
-    return (
-        with_frames(replace(exception, source="\n".join(frames[0].source)), names, MAX_FRAMES) if frames else exception
-    )
+    if not frames:
+        return exception
+    return with_frames(replace(exception, source="\n".join(frames[0].source)), names, MAX_FRAMES)
 
 
 def _first_nonblank(lines: Iterable[str]) -> str:
