@@ -1,4 +1,8 @@
-"""Turn what a worker has observed into records in its spool."""
+"""Turn the failures and recovery outcomes that a Celery worker observes into records, and add them to its spool.
+
+A record is a JSON object for the dashboard (see `docs/reference/protocol.md`). The spool is the directory where records
+wait until they are sent. `Capture` builds the records, and `Options` holds the user's configuration.
+"""
 
 import re
 import threading
@@ -77,25 +81,27 @@ _DELIVERY_PROPERTIES = ("application_headers", "body_encoding", "delivery_info",
 """kombu adds these to the properties of each message that it receives."""
 _MAX_SEARCHED_VALUES = 20_000
 _MISSING_CODE = re.compile(r"(No module named|Can't get attribute|module '[\w.]+' has no attribute) '[\w.]{1,200}'")
-"""The errors of pickle for a class that has been moved or deleted."""
+"""Matches pickle's errors for a class that has been moved or deleted, such as "No module named 'shop.old'"."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Options:
-    """The options of both `connect()` and the Celery connector. An invalid one raises ValueError.
+    """The options of both `connect()` and the Celery connector. An invalid option raises ValueError.
 
     Attributes:
-        exclude: Names of tasks that are not captured, in which `*` matches any text. Also exception classes, or their
-            dotted paths, that make no letter.
-        logged_errors: Which errors give a letter to a task that logs them and returns, by task pattern: "all",
-            "exceptions", which are those with an exception, or by default "none". The first matching pattern decides.
+        exclude: The failures that are not captured. Each item is a task name, in which `*` matches any text, or an
+            exception class or its dotted path.
+        logged_errors: Whether a task that logs an error and then returns gets a letter. Maps task name patterns to
+            "all" (any logged error), "exceptions" (only errors logged with an exception) or "none" (the default). The
+            first matching pattern decides.
         shutdown_seconds: How long a worker that is shutting down keeps trying to send its spool.
-        broker_aliases: Other addresses of the app's broker, as a refused recovery reports them.
+        broker_aliases: Other addresses of the app's broker, written as in the error of a refused recovery.
         max_spool_bytes: The size of the spool above which new failures are lost.
         warn_if_temporary: Whether to warn about a spool that a restart or a new container would delete.
         report_arguments: Whether to report the decoded arguments of a task that the dashboard cannot decode.
-        report_running: Whether the dashboard gets a copy of long-running tasks, in case the journal is lost.
-        max_worker_deaths: After this many crashes, a task is removed from the broker instead of being run again.
+        report_running: Whether the dashboard gets a copy of long-running tasks, in case the worker's disk is lost.
+        max_worker_deaths: After this many crashes, a task is removed from the broker instead of being run again. None
+            means no limit.
         allow_pickle: Whether to publish a pickle that a remote dashboard sends. Unpickling can run any code.
     """
 
@@ -126,7 +132,10 @@ class Options:
             raise ValueError(f"max_worker_deaths must be a whole number from 1 to {MAX_CRASHES}.")
 
     def get_logged_reason(self, task_name: str) -> SourceReason | None:
-        """Return which of a task's logged errors make a letter: all (ERROR_LOGGED), EXCEPTION_LOGGED or None."""
+        """Return the `logged_errors` setting of a task, as the reason that its letter would get.
+
+        The result is `ERROR_LOGGED` for "all", `EXCEPTION_LOGGED` for "exceptions", and None for "none".
+        """
         names = {task_name, escape_controls(task_name)}  # The dashboard knows only the escaped name.
         for pattern, value in self.logged_errors.items():
             if any(fnmatchcase(name, pattern) for name in names):
@@ -147,14 +156,18 @@ class Options:
 
 
 class Capture:
-    """Writes a worker's records, without using the network or a database.
+    """Builds a worker's records and writes them to its spool, without using the network or a database.
 
     Attributes:
         build: The version of the application, or "" if that is unknown.
+        tasks_with_own_strategy: The names of tasks that override Celery's `Strategy`, and so may not be captured.
+        unknown_pool: The name of the worker's pool class if the client does not support it, or "".
         find_spools: Lists the spools that may have records of this service, as (directory, is_own).
-        uncertain_spools: Spools whose records are reported but not sent, because their owner is unknown.
-        failure_ids: The record IDs of the latest failures, by task ID. None if the spool had no room.
-        wakeup: Set when a recovery has an outcome, for which a run may be waiting.
+        uncertain_spools: Other spools with records that may belong to another service. They cause a warning, and their
+            records are not sent.
+        failure_ids: The record IDs of the latest failures, by task ID. An ID is None if the spool had no room.
+        wakeup: Wakes the thread that sends records. It is set when a recovered task has an outcome, because a recovery
+            run on the dashboard may be waiting for that outcome.
     """
 
     def __init__(
@@ -177,21 +190,30 @@ class Capture:
         self.wakeup = threading.Event()
 
     def is_excluded(self, task_name: str) -> bool:
+        """Return True if a task's failures are not captured.
+
+        Deadletters' own tasks are always excluded, except the test task of the `check` command, which never is.
+        """
         patterns = ("deadletters.*", *(value for value in self.options.exclude if isinstance(value, str)))
         return task_name != check_task.NAME and any(fnmatchcase(task_name, pattern) for pattern in patterns)
 
     def get_excluded_errors(self, recovery: Recovery | None) -> frozenset[str]:
-        """Name the exception classes that make no record. A recovery has none, because its letter needs an outcome."""
+        """Return the names of the exception classes that the `exclude` option ignores.
+
+        Nothing is ignored while a task is being recovered, because its letter needs an outcome.
+        """
         return frozenset() if recovery else self._excluded_errors
 
     @cached_property
     def _excluded_errors(self) -> frozenset[str]:
-        return name_classes(self.options.exclude)  # Only now has the worker imported the application.
+        # This is computed lazily, because the worker imports the application after the options are set.
+        return name_classes(self.options.exclude)
 
     def add_failure(self, message: Message, failure: Failure, *, is_acknowledged: bool = False, **details: Any) -> None:
-        """Write a failure to the spool. `details` are the arguments of `describe_failure`.
+        """Write a failure to the spool. `details` are the keyword arguments of `describe_failure`.
 
-        Unless the message `is_acknowledged` already, the record reaches the disk before the broker can forget it.
+        The record is flushed to the disk, so that it is safe before the broker deletes the message. The flush is
+        skipped if the message `is_acknowledged` already.
         """
         record = self.describe_failure(message, failure, **details)
         self.failure_ids.pop(details["task_id"], None)  # A task that fails again moves to the end.
@@ -219,10 +241,16 @@ class Capture:
         is_rejected: bool = False,
         is_workflow_sent: bool = False,
     ) -> Record:
-        """Return the record of a message that a worker received, without decoding it.
+        """Build the "failure" record for a message that a worker received. The body is never deserialized here.
 
-        `app` and `queues` are those of the worker. `time_limits` are the hard and soft limit for a recovery.
-        `payload` is the decoded body, if Celery has decoded it.
+        Args:
+            app: The worker's Celery app.
+            queues: The worker's queues, among which the message's queue is looked up.
+            payload: The decoded body, if Celery has decoded it.
+            time_limits: The hard and the soft time limit, in seconds, that a recovery should use.
+            is_rejected: The worker has rejected the message, so its broker may dead-letter the message too.
+            is_workflow_sent: Celery has already continued the task's workflow, so a recovery must not repeat the later
+                steps.
         """
         body = get_body_bytes(message.body, message.content_encoding)
         headers = remove_reprs(message.headers, kept=self._select_reprs(message, payload))
@@ -240,16 +268,17 @@ class Capture:
             # kombu has decompressed the body, unless that was the error.
             "compression": None if message.errors else headers.pop("compression", None),
             "time_limits": time_limits,
-            # A later release may be reporting the crash.
+            # A crash may be reported by a later release, whose routes can differ.
             "route": None if reason in CRASH_REASONS else list_routes(app).get(task_name),
         }
-        if type(payload) is dict and type(payload.get("eta")) is str:  # Protocol 1.
+        if type(payload) is dict and type(payload.get("eta")) is str:  # Celery's message protocol 1.
             properties[ORIGINAL_PROPERTY]["eta"] = payload["eta"]
         if len(queue_names) != 1:
             properties |= {name: message.delivery_info.get(name) or "" for name in ("exchange", "routing_key")}
             warnings = [*warnings, UNKNOWN_QUEUE_WARNING]
         warnings = list(dict.fromkeys([*warnings, *get_earlier_warnings(headers, task_id)]))
         recovery = Recovery.from_headers(headers, task_id)
+        # A recovered task has called `Task.replace()`. The failure belongs to the recovered task's letter.
         if recovery and recovery.is_replacement:
             task_id = recovery.task_id
             warnings = [*warnings, REPLACEMENT_WARNING]
@@ -284,7 +313,12 @@ class Capture:
         }
 
     def _select_reprs(self, message: Message, payload: Any) -> Record:
-        """Return the reprs that may hide arguments. The dashboard decides that for a body which it can decode."""
+        """Return the `argsrepr` and `kwargsrepr` headers that the record should keep, as a dict keyed by header name.
+
+        A sender can override these headers to hide arguments from logs, and the dashboard then masks those arguments.
+        If the dashboard can decode the body, both headers are kept and the dashboard compares them with the arguments.
+        Otherwise only the headers that hide arguments are kept.
+        """
         if message.content_type in READABLE_TYPES:
             return ARGUMENT_HEADERS
         if self.options.report_arguments and type(payload) in (list, tuple):
@@ -293,11 +327,15 @@ class Capture:
         return {}
 
     def _describe_payload(self, payload: Any, content_type: str | None) -> Record:
-        """Return the field of a record that shows a body which only the worker can decode, such as a pickle."""
+        """Return `{"decoded": ...}`, a JSON version of a body that only the worker can decode, such as a pickle.
+
+        Return `{}` if the dashboard can decode the body itself, or if the arguments cannot or must not be reported.
+        """
         if content_type in READABLE_TYPES or not self.options.report_arguments:
             return {}
         try:
-            if type(payload) is dict:  # Protocol 1. Celery can add the arguments as text, and the headers.
+            # In message protocol 1, Celery can add the headers and the reprs of the arguments to the body.
+            if type(payload) is dict:
                 payload = {key: value for key, value in payload.items() if key not in (*ARGUMENT_HEADERS, "headers")}
             if type(payload) in (dict, list, tuple):
                 return {"decoded": build_view(payload, WORKER_LIMITS).value}
@@ -326,7 +364,11 @@ class Capture:
         self.wakeup.set()
 
     def adopt_records(self) -> None:
-        """Take over the records that this service has left in other spools, and log those that may be another's."""
+        """Move the records from this service's other spools into the current spool.
+
+        A service gets a new spool when its settings change (see `directories`). Spools that still have old records
+        afterwards, for example because they may belong to another service, are logged and kept in `uncertain_spools`.
+        """
         cutoff = max(self.started_at, time.time() - 60)  # Newer records are about to be sent by their own worker.
         uncertain: list[Path] = []
         with suppress(OSError):  # The spool reports an unusable directory itself.
@@ -342,7 +384,7 @@ class Capture:
         self.uncertain_spools = uncertain
 
     def find_warnings(self) -> Iterator[str]:
-        """Describe the ways in which this process can miss failures."""
+        """Yield a warning for each problem that could make this worker miss or lose failures."""
         if self.options.warn_if_temporary and is_temporary(self.spool.directory):
             yield (
                 f"The spool {self.spool.directory} is temporary. Failures that wait there during an outage are lost "
@@ -358,15 +400,20 @@ class Capture:
 
 
 def _describe_parameters(app: Celery, task_name: str, payload: Any) -> str:
-    """Name the positional arguments of a task, and of the signatures in its body. See `common.calls`."""
+    """Return the parameter names of a task, and of the other tasks whose signatures are in its payload.
+
+    An example is "order_id; shop.login(user, password)". `common.calls` explains the format.
+    """
     own_parameters = describe_parameters(app.tasks[task_name].run) if task_name in app.tasks else ""
     pending = [payload]
     linked_tasks: dict[str, Any] = {}
-    for _ in range(_MAX_SEARCHED_VALUES):  # From the end, where the workflow is. A pickle can contain itself.
+    # The search starts at the end of the payload, where Celery puts the workflow. It is bounded because a pickle can
+    # contain itself.
+    for _ in range(_MAX_SEARCHED_VALUES):
         if not pending:
             break
         value = pending.pop()
-        # Any other class could run the application's code.
+        # Only known classes are searched, because reading any other could run the application's code.
         if type(value) is dict or issubclass(type(value), Signature):
             name = dict.get(value, "task")
             if value is not payload and type(name) is str and name in app.tasks and not name.startswith("celery."):
@@ -378,7 +425,11 @@ def _describe_parameters(app: Celery, task_name: str, payload: Any) -> str:
 
 
 def describe_decode_error(error: Exception) -> Failure:
-    """Name a serializer's error. Its message is kept only if it is known not to quote the body, as YAML's does."""
+    """Return the `Failure` for a message whose body cannot be decoded.
+
+    Some serializers, such as YAML, quote the body in their errors, and the body may contain secrets. The error's text
+    is therefore kept only if it is known not to quote the body.
+    """
     cause = error.args[0] if error.args and isinstance(error.args[0], Exception) else error  # kombu wraps it.
     if isinstance(cause, ContentDisallowed | SerializerNotInstalled | JSONDecodeError | zlib.error):
         return attribution(error)
@@ -388,12 +439,12 @@ def describe_decode_error(error: Exception) -> Failure:
 
 
 def get_body_bytes(body: Any, encoding: str | None) -> bytes:
-    """Return a message's body as it was sent. The AMQP client decodes text."""
+    """Return a message's body as the bytes that were sent. The AMQP client may have decoded the body to a string."""
     return body.encode(encoding or "utf-8") if isinstance(body, str) else bytes(body or b"")
 
 
 def encode_body(body: bytes) -> Record:
-    """Return the field of a record that holds a body."""
+    """Return the record field for a message body: "body" if the bytes are UTF-8, and otherwise "body_base64"."""
     try:
         return {"body": body.decode()}
     except UnicodeDecodeError:

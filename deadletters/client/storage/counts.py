@@ -1,4 +1,4 @@
-"""Count the outcomes of each task, for the heartbeats."""
+"""Count how often each task succeeds, fails or logs an error. Heartbeats send the counts to the dashboard."""
 
 import json
 import math
@@ -12,13 +12,22 @@ MAX_NAME_LENGTH = 1_000
 
 
 class TaskCounter:
-    """Hands out counts in numbered batches, so that the dashboard can ignore a batch that it already has.
+    """Counts task outcomes, and returns the counts in numbered batches.
 
-    Only registered tasks are counted, which bounds the memory.
+    A batch is sent again until it is confirmed. Its number lets the dashboard ignore a batch that it already has. Only
+    registered tasks are counted, which bounds the memory.
+
+    Attributes:
+        waiting: The counts that are not in a batch yet, by task name and then by outcome.
+        batch: The counts that are being sent, in the same shape.
+        sequence: The number of the latest batch.
+        waiting_since: The monotonic time of the oldest count in `waiting`, by task name.
+        batch_since: The same times for the tasks in `batch`.
     """
 
     def __init__(self) -> None:
-        self.lock = threading.RLock()  # Celery can end tasks inside a signal handler.
+        # The lock is reentrant because Celery can end tasks inside a signal handler.
+        self.lock = threading.RLock()
         self.waiting: defaultdict[str, Counter[str]] = defaultdict(Counter)
         self.batch: dict[str, Counter[str]] = {}
         self.sequence = 0
@@ -32,7 +41,11 @@ class TaskCounter:
             self.waiting[name][kind] += 1
 
     def get_batch(self) -> dict[str, Any]:
-        """Return the fields of a heartbeat. The counts stay the same until `confirm_batch()`."""
+        """Return the heartbeat fields for the current batch, and start a new batch if there is none.
+
+        The same counts are returned until `confirm_batch()` is called. "counts_age" is the age of the oldest count, in
+        seconds.
+        """
         if self.waiting and not self.batch:
             self.sequence += 1
             size = 0
@@ -47,5 +60,6 @@ class TaskCounter:
         return {"counts_sequence": self.sequence, "task_counts": self.batch, "counts_age": age}
 
     def confirm_batch(self) -> None:
+        """Forget the current batch, because the dashboard has received it."""
         self.batch = {}
         self.batch_since = []

@@ -1,4 +1,8 @@
-"""Count how often each task has died, for the option `max_worker_deaths`."""
+"""Count how often a worker or pool process has crashed while running each task.
+
+The counts are kept on the disk, so that they survive the crash. The option `max_worker_deaths` limits them. The
+directory and its files use "deaths", the older word for crashes.
+"""
 
 import os
 import re
@@ -12,27 +16,37 @@ from deadletters.client.storage.spool import RECORD_ID, open_own, read_own_file
 MAX_CRASHES = 100
 MAX_TASKS = 10_000
 MAX_AGE_SECONDS = 7 * 86_400
-"""A count is left behind if its task reaches the cap, or finishes on another host."""
+"""Old counts are deleted, because nothing resets the count of a task that hits the cap or ends on another host."""
 _SUFFIX = ".deaths"
 
 TaskKey = tuple[str, str, str | None]
-"""A task's name, ID and recovery token. Each recovery therefore starts at zero."""
+"""A task's name, ID and recovery token (or None). Each recovery has a new token, so its count starts at zero."""
 
 
 class Crashes:
-    """A file for each task, with the record IDs of its deliveries that died. Workers can share the directory."""
+    """The crash counts of tasks, in a directory that several workers can share.
+
+    Each task has a file with one line per crash. The line is the ID of the record that reports the crash.
+    """
 
     def __init__(self, journal_directory: Path) -> None:
         self.directory = journal_directory / "deaths"
 
     def read(self, task: TaskKey) -> list[str]:
-        """Return the record IDs, oldest first."""
+        """Return the record IDs of a task's crashes, oldest first and without duplicates."""
         with suppress(OSError):
             return sorted(set(re.findall(RECORD_ID, read_own_file(self._get_path(task)).decode(errors="replace"))))
         return []
 
     def add(self, task: TaskKey, record_id: str) -> bool:
-        """Count a crash, once however often it is added. Return False if the count is full. Raises OSError."""
+        """Count a crash of a task. Adding the same `record_id` again does not raise the count.
+
+        Returns:
+            False if the crash was not added, because the task already has `MAX_CRASHES`.
+
+        Raises:
+            OSError: The file cannot be written.
+        """
         if len(self.read(task)) >= MAX_CRASHES:
             return False
         self.directory.mkdir(mode=0o700, exist_ok=True)
@@ -45,7 +59,7 @@ class Crashes:
             self._get_path(task).unlink()
 
     def prune(self) -> None:
-        """Delete the counts that are too old or too many."""
+        """Delete the counts that are older than `MAX_AGE_SECONDS`, and all but the newest `MAX_TASKS`."""
         with suppress(OSError):
             paths = sorted(self.directory.glob(f"*{_SUFFIX}"), key=os.path.getmtime, reverse=True)
             for number, path in enumerate(paths):

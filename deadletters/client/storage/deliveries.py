@@ -1,7 +1,13 @@
-"""Track the tasks in a worker's pool, so that each gets a letter if the whole worker dies.
+"""Track the tasks in a worker's pool, so that each gets a letter if the whole worker crashes.
 
-Another worker finds the task in the journal. In case the disk is lost too, the dashboard gets a copy of each task that
-runs for long. Both have one record ID, so they are one failure.
+A crashed worker cannot report anything, so each task is recorded in advance, in up to two places:
+
+1. The journal, a file inside the worker's spool directory (see `journal`). Another worker that uses the directory turns
+   the entries of a crashed worker into failure records.
+2. The dashboard, in case the disk is lost too. A task that runs for `LONG_RUNNING_SECONDS` is sent there as a "running"
+   record. The dashboard makes it a letter if the worker's heartbeats stop before an "ended" record arrives.
+
+Both copies have the same record ID, so the dashboard stores them as one failure.
 """
 
 import itertools
@@ -46,8 +52,9 @@ from deadletters.common.failures.warnings import (
 
 LONG_RUNNING_SECONDS = 3
 WARNING_SECONDS = 3600
+"""How long a problem is still listed as a warning after it last occurred."""
 MIN_LOST_PROCESSES = 3
-"""A task that Celery requeues after losing its pool process gets a letter from this crash on."""
+"""If Celery requeues a task whenever its pool process crashes, the task gets a letter after this many crashes."""
 DIRECTORY_NAME = "journal"
 WORKER_DIED = Failure(message="The worker died while it was running the task.")
 CRASH_LOOP = Failure(message="The task was removed from the broker, because its worker kept dying while it ran.")
@@ -61,13 +68,15 @@ _collecting = threading.Lock()
 
 @dataclass(slots=True)
 class Delivery:
-    """A message that is in the pool.
+    """A task message that the worker has handed to its pool, and that has not finished yet.
 
     Attributes:
-        values: The content of its journal entry.
-        slot: None if the entry could not be written, or has been erased.
-        is_reported: Whether the dashboard may have a copy.
-        is_answered: Whether the dashboard has stored or refused that copy.
+        request: A weak reference to Celery's request.
+        values: The content of the journal entry, from `CapturingRequest.describe` in `client.hooks.worker`. Its "task"
+            is (task name, task ID, recovery token).
+        slot: The position of the journal entry. None if the entry could not be written, or has been erased.
+        is_reported: Whether a "running" record may have reached the dashboard.
+        is_answered: Whether the dashboard has stored or refused that record.
     """
 
     record_id: str
@@ -78,17 +87,21 @@ class Delivery:
     is_answered: bool = False
 
     def read_progress(self) -> int:
-        """Return the mark of a task that has no outcome."""
+        """Return `journal.SENT_ITSELF` if this unfinished task has sent a task with its own name, or else `STARTED`."""
         return journal.SENT_ITSELF if journal.has_mark(self.slot, journal.SENT_ITSELF) else journal.STARTED
 
 
 class Deliveries:
-    """The deliveries of one worker. An unusable disk causes a warning, and never an exception.
+    """Tracks the tasks in one worker's pool, and reports the tasks that crashed workers have left in their journals.
+
+    An unusable disk causes a warning, and never an exception.
 
     Attributes:
-        worker: The facts about this worker that another one, perhaps with other code, needs for its letters.
-        long_tasks: The names of the tasks whose latest run was long.
-        last_loss: The monotonic time when this worker last found a lost task.
+        worker: The facts about this worker that start its journal. The worker that reads the journal needs them,
+            because it may run another release.
+        active: The unfinished deliveries, by record ID.
+        long_tasks: The names of the tasks whose latest run took at least `LONG_RUNNING_SECONDS`.
+        last_loss: The monotonic time when this worker last found an unfinished task of a crashed worker.
     """
 
     def __init__(self, capture: Capture, app: Celery, hostname: str) -> None:
@@ -111,7 +124,7 @@ class Deliveries:
         self._pid = os.getpid()
 
     def open_journal(self) -> None:
-        """Create the journal, unless it exists. A cleaner of temporary files may have deleted it."""
+        """Create the journal file if there is none yet, or if a cleaner of temporary files has deleted it."""
         try:
             if not self.is_stopping and not (self.journal and Path(self.journal.path).exists()):
                 self.journal = Journal(_prepare_directory(self.capture.spool), self.worker)
@@ -119,7 +132,7 @@ class Deliveries:
             self._warn_about_write(error)
 
     def add(self, request: Request, values: dict[str, Any]) -> Delivery:
-        """Journal a request. `values` is the result of its `describe`."""
+        """Start tracking a request, and write it to the journal. `values` is the result of `request.describe()`."""
         record_id = values["record_id"] = f"{time.time_ns()}-{next(self._ids):032x}"  # Faster than a new UUID.
         delivery = self.active[record_id] = Delivery(record_id, weakref.ref(request), values)
         try:
@@ -129,14 +142,19 @@ class Deliveries:
         return delivery
 
     def end(self, delivery: Delivery, state: str, *, has_logged_problem: bool = False) -> None:
-        """Erase a delivery here and on the dashboard. Its failure or receipt must be in the spool already."""
+        """Stop tracking a delivery, and erase its journal entry.
+
+        If the dashboard may have a "running" record of the task, an "ended" record with the Celery `state` is added to
+        cancel it. The task's failure or receipt must be in the spool before this call.
+        """
         if self.active.pop(delivery.record_id, None) is None:
             return
         task_name, task_id, _ = delivery.values["task"]
         self.long_tasks.discard(task_name)
         if delivery.is_reported:
             record = _describe_end(delivery.values, state, has_logged_problem=has_logged_problem)
-            # If the record overtook the task's failure, and the machine were then lost, there would be no letter.
+            # "after" makes the "ended" record wait for the task's failure. If it arrived first and the machine were
+            # then lost, there would be no letter.
             failure_id = self.capture.failure_ids.get(task_id, "")
             if failure_id:
                 record["after"] = failure_id
@@ -148,6 +166,7 @@ class Deliveries:
                 self.long_tasks.add(task_name)
         slot, delivery.slot = delivery.slot, None
         current_journal = self.journal
+        # A slot starts with the path of its journal, which `open_journal` may have replaced since.
         if slot and current_journal and slot[0] == current_journal.path:
             try:
                 current_journal.erase(slot)
@@ -155,9 +174,13 @@ class Deliveries:
                 self._warn_about_write(error)
 
     def begin_shutdown(self) -> None:
-        """Stop counting crashes, and have all running tasks reported. This is safe in a signal handler."""
+        """Note that the worker is shutting down. This is safe in a signal handler.
+
+        From now on, all running tasks are reported to the dashboard. If the worker is then killed, that does not count
+        towards `max_worker_deaths`.
+        """
         self.is_stopping = True
-        if self.journal and os.getpid() == self._pid:  # A fork inherits the handler.
+        if self.journal and os.getpid() == self._pid:  # A forked pool process inherits the signal handler.
             journal.mark(self.journal.worker_slot, journal.STOPPING)
 
     def close(self) -> None:
@@ -170,7 +193,12 @@ class Deliveries:
                 Path(self.journal.path).unlink()
 
     def describe_running(self, *, early: bool = False) -> Iterator[Record]:
-        """Yield a record for each task that is due to be copied to the dashboard, or with `early` is likely to be."""
+        """Yield a "running" record for each task that the dashboard needs a copy of, in case this worker crashes.
+
+        These are the tasks that have run for `LONG_RUNNING_SECONDS`, and all started tasks during a shutdown. With
+        `early`, a started task is included at once if its previous run was long. `mark_answered` stops a record from
+        being yielded again.
+        """
         expected_long_tasks = self.long_tasks if early else set()
         for delivery in self.active.copy().values():
             request = delivery.request()
@@ -183,24 +211,29 @@ class Deliveries:
                 and request.time_start
                 and (self.is_stopping or _has_run_long(request) or task_name in expected_long_tasks)
             ):
-                delivery.is_reported = True  # First, because the task can end at any moment.
+                # Set the flag before the check, because the task can end at any moment and `end` reads the flag.
+                delivery.is_reported = True
                 if delivery.record_id in self.active:
                     entry = Entry(delivery.values, delivery.read_progress(), request.message.acknowledged)
                     yield self._describe(entry, self.worker, request.message.payload) | {"kind": "running"}
 
     def read_running(self, worker_id: str, *, early: bool = False) -> Iterator[tuple[str, bytes]]:
-        """Yield the name and the content of each record of `describe_running`."""
+        """Yield (record ID, JSON bytes) for each record of `describe_running`, with `worker_id` added."""
         for record in self.describe_running(early=early):
             yield record["record_id"], json.dumps(record | {"worker_id": worker_id}).encode()
 
     def mark_answered(self, records: list[Record]) -> None:
-        """Stop offering records of `describe_running`, because the dashboard has stored or refused them."""
+        """Stop sending these "running" records, because the dashboard has stored or refused them."""
         for record in records:
             if delivery := self.active.get(record["record_id"]):
                 delivery.is_answered = True
 
     def count_lost_process(self, delivery: Delivery, payload: Any) -> None:
-        """Count the crash of a pool process whose task Celery requeues, which it does without a limit."""
+        """Count the crash of a pool process whose task Celery is going to requeue.
+
+        Celery requeues such a task without a limit, and never fails it. From `MIN_LOST_PROCESSES` crashes on, each
+        crash is therefore stored as a failure, including the earlier ones.
+        """
         task = delivery.values["task"]
         try:
             if self.is_stopping or not self.crashes.add(task, create_record_id()):
@@ -216,8 +249,13 @@ class Deliveries:
             self._warn_about_write(error)
 
     def store_crash_loop(self, values: dict[str, Any], crashes: list[str], payload: Any) -> bool:
-        """Store a task that has reached the cap. Return True if it is on the disk, so that the broker may forget it."""
-        # The ID is derived from the last crash's, so the record sorts after it and a redelivery repeats it.
+        """Store the failure of a task that has reached `max_worker_deaths`.
+
+        `crashes` are the record IDs of its crashes, oldest first. Return True if the failure is on the disk, so that
+        the task can be removed from the broker.
+        """
+        # The record ID is that of the last crash plus one nanosecond. The record then sorts after that crash, and gets
+        # the same ID if the broker delivers the task again.
         nanoseconds, _, suffix = crashes[-1].partition("-")
         values = values | {"record_id": f"{int(nanoseconds) + 1}-{suffix}", "deaths": len(crashes)}
         record = self._describe(Entry(values, is_acknowledged=True), self.worker, payload, SourceReason.CRASH_LOOP)
@@ -229,7 +267,7 @@ class Deliveries:
         return True
 
     def collect(self, spool: Spool) -> None:
-        """Turn the journals that dead workers have left in a spool into records of that spool."""
+        """Turn the journals that crashed workers have left in a spool's directory into records of that spool."""
         with _collecting, suppress(OSError):
             for path in list((spool.directory / DIRECTORY_NAME).glob(f"*{journal.SUFFIX}")):
                 _prepare_directory(spool)
@@ -239,14 +277,16 @@ class Deliveries:
                     self._warn("read", f"The tasks in the journal {path} could not be stored, and are kept ({error}).")
 
     def collect_others(self) -> None:
-        """Do the same in the spools whose records this worker then takes over or warns about."""
+        """Call `collect` on the other spools that may belong to this service. See `Capture.adopt_records`."""
         with suppress(OSError):
             for directory, _ in self.capture.find_spools():
                 if directory != self.capture.spool.directory:
                     self.collect(Spool(directory, self.capture.spool.max_bytes))
 
     def _collect_journal(self, path: Path, spool: Spool) -> None:
-        worker = Entry(self.worker | {"worker": "", "build": ""}, journal.STOPPING)  # In case its entry is damaged.
+        """Store the records for the tasks in one journal and delete the journal, unless its worker is still alive."""
+        # The journal's first entry describes its worker. This default is used if that entry is damaged.
+        worker = Entry(self.worker | {"worker": "", "build": ""}, journal.STOPPING)
         crashes = Crashes(path.parent)
         with journal.read_abandoned(path) as entries:
             for entry in entries:
@@ -258,6 +298,7 @@ class Deliveries:
                     for record in _describe_finished(entry):
                         spool.store(record)
                     crashes.reset(entry.values["task"])
+                # A task that neither started nor was acknowledged needs no letter, because the broker still has it.
                 elif entry.progress in (journal.STARTED, journal.SENT_ITSELF) or entry.is_acknowledged:
                     spool.store(self._describe(entry, worker.values))
                     self.last_loss = time.monotonic()
@@ -267,7 +308,10 @@ class Deliveries:
     def _describe(
         self, entry: Entry, worker: dict[str, Any], payload: Any = None, reason: SourceReason = SourceReason.WORKER_DIED
     ) -> Record:
-        """Return the failure of a task whose worker has died. The body is not decoded."""
+        """Build the failure record for a journal entry, as a task whose worker has crashed.
+
+        `worker` describes the worker that ran the task, like `self.worker`. The body is never deserialized here.
+        """
         values = entry.values
         task_name, task_id, _ = values["task"]
         body, content_type, encoding, headers, properties, delivery_info = values["message"]
@@ -281,9 +325,9 @@ class Deliveries:
             errors=[],
         )
         warnings = [WORKER_DIED_WARNING]
-        if "deaths" in values:
+        if "deaths" in values:  # The number of crashes, which `store_crash_loop` adds.
             warnings.append(LetterWarning(WarningCode.OTHER, CRASH_LOOP_WARNING % values["deaths"]))
-        # A journal has no others.
+        # A journal entry has only workflow warnings, and stores them without their code.
         warnings += [LetterWarning(WarningCode.WORKFLOW, text) for text in values["warnings"]]
         if entry.progress == journal.SENT_ITSELF:
             warnings.append(RESENT_WARNING)
@@ -305,6 +349,7 @@ class Deliveries:
         )
         record["properties"][ORIGINAL_PROPERTY]["broker"] = worker["broker"]
         text = body if isinstance(body, str) else bytes(body).decode(errors="replace")
+        # Without decoding the body, find the other tasks of its workflow by searching the text for their names.
         linked_parameters = [
             f"; {name}({parameters})"
             for name, parameters in worker["parameters"].items()
@@ -318,18 +363,19 @@ class Deliveries:
         }
 
     def _warn_about_write(self, error: OSError) -> None:
-        if not self.capture.spool.write_error:  # That warning has the same cause.
+        if not self.capture.spool.write_error:  # Otherwise the spool has already warned about the same disk.
             problem = f"The journal in {self.capture.spool.directory} could not be written ({error.strerror or error})."
             self._warn("write", f"{problem} If the worker is killed, its tasks may get no letters.")
 
     def _warn(self, topic: str, text: str) -> None:
+        """Keep `text` as the warning about `topic`. Log it too, unless that topic already has a current warning."""
         _, expiry = self._warnings.get(topic, ("", float("-inf")))
         if expiry < time.monotonic():
             log.error(text)
         self._warnings[topic] = text, time.monotonic() + WARNING_SECONDS
 
     def list_warnings(self) -> list[str]:
-        """Describe the recent problems."""
+        """Return the warnings about the problems of the last `WARNING_SECONDS`."""
         return [text for text, expiry in self._warnings.copy().values() if expiry > time.monotonic()]
 
 
@@ -345,19 +391,26 @@ def _has_run_long(request: Request | None) -> bool:
 
 
 def _get_start(values: dict[str, Any]) -> str:
-    """Return when a delivery began. The time of a crash is unknown, and this one precedes any redelivery."""
+    """Return when a delivery began, in ISO 8601. The time is read from its record ID.
+
+    The time of a crash is unknown, so records use the start instead, which is certain to precede any redelivery.
+    """
     nanoseconds, _, _ = values["record_id"].partition("-")
     return datetime.fromtimestamp(int(nanoseconds) / 1e9, UTC).isoformat()
 
 
 def _describe_end(values: dict[str, Any], state: str, *, has_logged_problem: bool) -> Record:
+    """Build the "ended" record, which cancels the "running" record of a task on the dashboard."""
     _, task_id, _ = values["task"]
     record = {"kind": "ended", "running_id": values["record_id"], "id": task_id, "state": state}
     return record | {"has_logged_problem": has_logged_problem}
 
 
 def describe_success(values: dict[str, Any], *, has_logged_problem: bool) -> Record:
-    """Return the record of a task that has returned after a redelivery. Another delivery may have a letter."""
+    """Build the "success" record of a task that has returned after the broker delivered it again.
+
+    An earlier delivery of the task may have a letter, which the dashboard can then close.
+    """
     task_name, task_id, token = values["task"]
     body, _, encoding, _, _, delivery_info = values["message"]
     queue = next(iter(values["queues"]), delivery_info.get("exchange"))
@@ -365,14 +418,15 @@ def describe_success(values: dict[str, Any], *, has_logged_problem: bool) -> Rec
         "kind": "success",
         "id": task_id,
         "succeeded_at": datetime.now(UTC).isoformat(),
-        # A recovery has a receipt, and says nothing about the original message.
+        # The digest identifies the original message. A recovery is another message, and reports its success with a
+        # receipt.
         "digest": None if token else compute_message_digest(task_name, queue, get_body_bytes(body, encoding)),
         "has_logged_problem": has_logged_problem,
     }
 
 
 def _describe_finished(entry: Entry) -> Iterator[Record]:
-    """Yield the records of a task that finished just before its worker died."""
+    """Yield the records for a task that succeeded or was retried just before its worker crashed."""
     values = entry.values
     has_succeeded = entry.progress != journal.RETRIED
     has_logged_problem = entry.progress == journal.LOGGED_PROBLEM

@@ -1,8 +1,11 @@
-"""Decide which of the spools in a shared directory belong to a worker's service.
+"""Choose a worker's spool directory, and find the spools that its service has used with earlier settings.
 
-A spool is named after its source and three settings: the dashboard's URL, the token, and the app with its broker. A
-worker owns the spools of its source that differ in at most one of them, because a correction or a rotation changes
-one, while another deployment differs in more.
+A spool's name is "SOURCE.URL_HASH.TOKEN_HASH.APP_HASH". The hashes stand for three settings: the dashboard's URL, the
+source's token, and the Celery app with its broker. Changing a setting therefore starts a new spool, and may leave
+unsent records in the old one.
+
+A worker owns the spools of its source that differ from its own in at most one setting. Correcting a URL or rotating a
+token changes one setting, while another deployment differs in more.
 """
 
 import os
@@ -18,7 +21,13 @@ from deadletters.common.tokens import SOURCE_TOKEN_PATTERN
 
 
 class SpoolLocation:
-    """The `directory` of a worker's spool, in `root` or, if that is empty, in the temporary directory."""
+    """The path of a worker's spool, which is inside `root`, or inside the temporary directory if `root` is "".
+
+    Attributes:
+        directory: The path of the spool.
+        source: The name of the worker's source on the dashboard, which is part of the token.
+        unknown_source: The name that replaces `source` while the token is malformed.
+    """
 
     def __init__(self, app: Celery, root: str, url: str, token: str) -> None:
         self.app_hash = hash_values(app.main, describe_broker(app))
@@ -34,7 +43,7 @@ class SpoolLocation:
         self.directory = Path(root or default).absolute() / ".".join([self.source, *self.hashes])
 
     def find_spools(self) -> Iterator[tuple[Path, bool]]:
-        """Yield each spool that has the worker's source or app, and whether the worker owns it."""
+        """Yield (directory, is_own) for each spool in the root directory that has this worker's source or app."""
         for path in filter(os.path.isdir, self.directory.parent.iterdir()):
             source, *hashes = path.name.split(".")
             has_same_source = source in (self.source, self.unknown_source)
@@ -42,6 +51,7 @@ class SpoolLocation:
                 yield path, has_same_source and self._is_same_deployment(hashes)
 
     def _is_same_deployment(self, hashes: list[str]) -> bool:
+        """Return True if the hashes in a spool's name differ from this worker's in at most one setting."""
         if len(hashes) != len(self.hashes):
             return False
         differences = sum(1 for old, new in zip(hashes, self.hashes, strict=True) if old != new)
@@ -49,5 +59,5 @@ class SpoolLocation:
 
 
 def hash_values(*values: object) -> str:
-    """Return a part of a directory's name, which does not reveal the values."""
+    """Return a short hash of the values, for a file or directory name that must not reveal them."""
     return sha256(ascii(values).encode()).hexdigest()[:16]

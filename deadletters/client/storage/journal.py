@@ -1,11 +1,15 @@
-"""A file with the messages that a worker has handed to its pool, which outlives a killed worker.
+"""Keep a file of the messages that a worker has handed to its pool, so that they can be reported after a crash.
 
-The worker's main process holds a POSIX lock on the file. Forks do not inherit the lock, the kernel releases it when the
-process dies, and it involves no process ID, so it also works between containers. An unlocked journal is therefore that
-of a dead worker.
+The worker's main process writes an entry for each message, and erases it when the task ends. Another worker calls
+`read_abandoned` to get the entries that a crashed worker has left.
 
-Each entry starts at a multiple of `BLOCK_BYTES`, with two marks, a length and a checksum. Unused space holds zeros.
-Nothing is forced to the disk, which would take far longer than a short task.
+The main process holds a POSIX lock on the file, so an unlocked journal belongs to a dead worker. Forks do not inherit
+the lock, and the kernel releases it when the process dies. The lock involves no process ID, so it also works between
+containers.
+
+Each entry starts at a multiple of `BLOCK_BYTES`, with a header (`_Head`) that is followed by the content. The header
+has two *marks*, which are status fields that are overwritten in place: the task's progress, and whether its message has
+been acknowledged. Unused space holds zeros. There is no fsync, which would take far longer than a short task.
 """
 
 import errno
@@ -30,33 +34,51 @@ SUFFIX = ".journal"
 BLOCK_BYTES = 1024
 
 WAITING, STARTED, SUCCEEDED, RETRIED, STOPPING = range(5)
-"""The values of an entry's first mark, which the process that runs the task sets."""
+"""The values of the progress mark, which the process that runs the task sets.
+
+`STOPPING` is only for the entry that describes the worker, and means that the worker has begun to shut down.
+"""
 ACKNOWLEDGED = 5
-"""The value of the second mark, which the main process sets."""
+"""The value of the acknowledgement mark once the main process acknowledges the message to the broker."""
 LOGGED_PROBLEM = 6
-"""Replaces `SUCCEEDED` if `Outcome.has_logged_problem`."""
+"""The progress of a task that has returned but logged an error or a warning. It replaces `SUCCEEDED`."""
 SENT_ITSELF = 7
-"""Replaces `STARTED` once the task has sent another task with its name."""
+"""The progress of a running task that has sent another task with its own name. It replaces `STARTED`."""
 SOFT_LIMIT = 8
-"""The main process puts this in the second mark. It leaves that mark's checksum, which stands for `ACKNOWLEDGED`."""
+"""The task has reached its soft time limit. The main process writes this value to the acknowledgement mark.
+
+The mark's checksum is not written, because that checksum alone says whether the message has been acknowledged.
+"""
 
 _MARK = struct.Struct("<BI")
-"""A value and the entry's checksum. A process that is being killed can mark a slot that has since been reused."""
+"""The layout of a mark: its value and the checksum of its entry.
+
+A process that is being killed can mark a slot that has since been reused. The checksum exposes such a stale mark.
+"""
 _HEAD = struct.Struct("<BIBIII")
 _MARSHAL_VERSION = 4
 
 _descriptors: dict[str, int] = {}
-"""The journals that this process writes, by path. Closing any descriptor of a file would release the process's lock."""
+"""The file descriptors of the journals that this process writes, by path.
+
+They stay open, because closing any descriptor of a file would release the process's lock on that file.
+"""
 
 Slot = tuple[str, int, int, int]
-"""The path, offset, length and checksum of an entry. A plain tuple is the fastest to send to a pool process."""
+"""An entry's position: (path, offset, length, checksum). A plain tuple is the fastest to send to a pool process."""
 
 
 class Journal:
-    """A new journal, whose first entry describes the `worker`. The constructor and methods raise OSError."""
+    """Creates and locks a journal file, and writes and erases its entries.
+
+    The first entry holds `worker`, the facts about the worker itself. The constructor and the methods can raise
+    OSError.
+    """
 
     def __init__(self, directory: Path, worker: dict[str, Any]) -> None:
         self.path = str(directory / (uuid4().hex + SUFFIX))
+        # The offsets of erased entries, by the bit length of their size. Space is allocated in powers of two, so an
+        # entry fits in the place of any other with the same bit length.
         self._free_offsets: defaultdict[int, list[int]] = defaultdict(list)
         self._size = 0
         self._size_lock = threading.Lock()
@@ -70,9 +92,10 @@ class Journal:
             raise
 
     def write(self, values: dict[str, Any]) -> Slot:
-        """Add an entry, in the place of an erased one if possible."""
+        """Add an entry, reusing the space of an erased entry if possible, and return its position."""
         try:
-            # This is several times faster than JSON and, unlike a pickle, runs no code when it is read.
+            # marshal is several times faster than JSON and, unlike pickle, runs no code when it is read.
+            # The boolean says whether the values are wrapped in JSON.
             content = marshal.dumps((False, values), _MARSHAL_VERSION)
         except ValueError:  # For example, a header is a date.
             content = marshal.dumps((True, json.dumps(typed_json.encode(values))), _MARSHAL_VERSION)
@@ -97,7 +120,7 @@ class Journal:
         return slot
 
     def erase(self, slot: Slot) -> None:
-        """Overwrite an entry. This takes no lock, because Celery ends tasks inside signal handlers."""
+        """Overwrite an entry with zeros. This takes no lock, because Celery can end tasks inside signal handlers."""
         _, offset, length, _ = slot
         try:
             os.pwrite(self._descriptor, bytes(length), offset)
@@ -106,7 +129,10 @@ class Journal:
 
 
 def mark(slot: Slot | None, value: int) -> None:
-    """Record the progress of an entry, from any process or signal handler."""
+    """Set an entry's progress or acknowledgement mark to a value such as `STARTED` or `ACKNOWLEDGED`.
+
+    Any process or signal handler can call this. Nothing happens if `slot` is None or the file cannot be written.
+    """
     if slot is None:
         return
     path, offset, _, checksum = slot
@@ -120,7 +146,7 @@ def mark(slot: Slot | None, value: int) -> None:
 
 
 def has_mark(slot: Slot | None, value: int) -> bool:
-    """Return True if any process has given the entry this mark, and no later one has replaced it."""
+    """Return True if the entry's progress or acknowledgement mark currently has this value."""
     if slot is None:
         return False
     path, offset, _, checksum = slot
@@ -138,6 +164,8 @@ def _get_descriptor(path: str) -> int:
 
 
 class Entry(NamedTuple):
+    """The content of a journal entry, with the state of its two marks."""
+
     values: dict[str, Any]
     progress: int = STARTED
     is_acknowledged: bool = False
@@ -145,13 +173,15 @@ class Entry(NamedTuple):
 
 @contextmanager
 def read_abandoned(path: Path) -> Iterator[Iterator[Entry | None]]:
-    """Provide the entries of a dead worker's journal, with None for damage, and delete it unless the block raises.
+    """Lock the journal of a dead worker, and provide an iterator over its entries. A damaged entry is None.
 
-    The journal of a live worker has no entries. Only one thread of a process may call this at a time.
+    The file is deleted afterwards, unless the `with` block raises. If the worker is still alive, the iterator is empty
+    and the file is kept. Only one thread of a process may call this at a time.
     """
     with ExitStack() as stack:
         descriptor = None
-        # An empty journal is about to be locked. Two workers of one process can have different paths to a spool.
+        # Skip an empty journal, which its worker is about to lock. Also skip this process's own journals. They are
+        # compared by file name, because two workers in one process can have different paths to a spool.
         with suppress(FileNotFoundError, BlockingIOError):
             if path.stat().st_size and not any(own.endswith(path.name) for own in list(_descriptors)):
                 file = stack.enter_context(open(path, "r+b", opener=open_own))
@@ -165,7 +195,7 @@ def read_abandoned(path: Path) -> Iterator[Iterator[Entry | None]]:
 
 
 class _Head(NamedTuple):
-    """The fields of `_HEAD`. A mark counts only if it has the entry's checksum."""
+    """The header of an entry, in the layout of `_HEAD`. A mark is valid only if its checksum equals `checksum`."""
 
     progress: int
     progress_checksum: int
@@ -180,7 +210,11 @@ def _read_head(descriptor: int, offset: int) -> _Head:
 
 
 def _read_entries(descriptor: int) -> Iterator[Entry | None]:
-    """Erase each task's entry once the caller has handled it, so that another attempt continues with the next."""
+    """Yield the entries of a journal, with None for a damaged entry.
+
+    Each task's entry is erased once the caller has handled it. If reading is interrupted, the next attempt therefore
+    continues with the remaining entries.
+    """
     size = os.fstat(descriptor).st_size
     entry_end = 0
     for offset in range(0, size, BLOCK_BYTES):
@@ -195,7 +229,7 @@ def _read_entries(descriptor: int) -> Iterator[Entry | None]:
         if entry is None:
             continue
         entry_end = offset + head.length
-        if offset:
+        if offset:  # The entry at offset 0 describes the worker, and the next attempt needs it too.
             os.pwrite(descriptor, bytes(head.length), offset)
 
 

@@ -1,4 +1,16 @@
-"""A local directory that holds a worker's records until the dashboard has stored them."""
+"""Keep a worker's records in a local directory, the spool, until the dashboard has stored them.
+
+A record is a JSON object, such as a failure. Each has its own file, whose name is the record's ID. An ID starts with
+the time, so sorting by name puts the oldest record first. The file's suffix is the record's state:
+
+- ".tmp": Being written. If its writer was killed, the file is sent after `ABANDONED_SECONDS`.
+- ".json": Waiting to be sent.
+- ".refused": Postponed, usually because the dashboard has refused the record. It is offered again later.
+
+If the disk cannot be written, records wait in memory, and are called *unwritten*. A record is *awaited* if it should
+reach the dashboard promptly, like the outcome of a recovery. Ordinary failures are not awaited: they are sent in order,
+at the pace that the dashboard sets.
+"""
 
 import errno
 import heapq
@@ -25,27 +37,30 @@ Record = dict[str, Any]
 
 BATCH_SIZE = 500
 BATCH_BYTES = 1_000_000
-"""Below the default limit of nginx. A larger record is a batch of its own."""
+"""The size limit of a batch, which is below nginx's default limit for a request. A larger record is sent alone."""
 PAGE_SIZE = 20_000
+"""The number of file names that are held in memory at a time while a backlog is read."""
 MAX_UNWRITTEN_BYTES = 64 * 2**20
 RESERVE = 1.1
-"""The share of the limit that records other than failures may fill. They are small, and end recoveries."""
+"""Records other than failures may fill this multiple of `max_bytes`, because they are small and end recoveries."""
 MIN_REFUSED_SECONDS, MAX_REFUSED_SECONDS = 5, 3600
 """A refused record is offered again at growing intervals, because the dashboard may have been fixed or upgraded."""
 ABANDONED_SECONDS = 600
 """A temporary file of this age belongs to a process that was killed before it could rename the file."""
 URGENT_KINDS = ("acknowledgement", "receipt", "retry", "refusal", "ended")
-"""These records are small and cheap to store. They may overtake failures that have to wait."""
+"""The kinds of record that may be sent ahead of waiting failures, because they are small and cheap to store."""
 MAX_AWAITED = 10_000
 MAX_LOGGED = 1_000
-"""The most records that the log names at a shutdown, and the most lost ones of a kind within `LOSS_LOG_SECONDS`."""
+"""The most records that are logged one by one: unsent ones at a shutdown, or lost ones per kind and log period."""
 LOSS_LOG_SECONDS = 60
+"""The length of a log period for lost records."""
 MAX_NAME_LENGTH = 200
 
 _WAITING, _REFUSED, _INCOMPLETE = ".json", ".refused", ".tmp"
 RECORD_ID = r"\d{19}-[0-9a-f]{32}"
+"""Matches a record ID: the time in nanoseconds since the epoch, a hyphen and 32 hexadecimal digits."""
 _FILENAME = re.compile(rf"(?P<name>{RECORD_ID})(?P<suffix>\.json|\.refused|\.tmp)")
-"""The directory may also hold other files, which must be neither sent nor deleted."""
+"""Matches a record's file name. The directory may also hold other files, which must be neither sent nor deleted."""
 _ID = "spool-id"
 _DROPPED = "dropped-records"
 """A file with one byte for each lost record that has not been reported yet."""
@@ -53,11 +68,12 @@ _SHARED_WRITE = stat.S_IWGRP | stat.S_IWOTH
 
 
 class Spool:
-    """One file per record, named by time. Any number of processes can write and read at once.
+    """A directory of records that are waiting to be sent. Any number of processes can write and read it at once.
 
     Attributes:
-        max_bytes: The limit for all records. Workers that share the directory can exceed it until they next `measure`.
-        waiting_count, refused_count: The numbers of records. Only `measure` makes them exact.
+        max_bytes: The size limit for all records. Workers that share the directory can exceed it until they next call
+            `measure`.
+        waiting_count, refused_count: The numbers of waiting and postponed records. Only `measure` makes them exact.
         removed_count: The number of records that this process has removed, because the dashboard has them.
         write_error: Why the directory could not be written at the last attempt, or "".
     """
@@ -73,25 +89,33 @@ class Spool:
         self._recent_losses = Counter[str]()
         self._losses_expire_at = 0.0
         self._awaited: dict[str, str] = {}
-        """The kinds of this process's records on which the dashboard waits, to find them without reading a backlog."""
+        """The kinds of this process's awaited records, by ID. This finds them without reading the whole backlog."""
         self._unsynced: set[str] = set()
+        """The IDs of the records that were written without an fsync."""
         self._unwritten: dict[str, bytes] = {}
         self._unwritten_refused: set[str] = set()
         self._refusals: dict[str, tuple[float, float]] = {}
-        """The interval and the time of the next offer, for each record that this process has had refused."""
+        """(interval in seconds, monotonic time of the next offer), by the ID of each postponed record."""
 
     def add(self, record: Record, *, sync: bool = False) -> str | None:
-        """Store a record, in memory if the disk cannot be written, and return its ID, or None if there is no room.
+        """Add a record to the spool. If the disk cannot be written, keep the record in memory.
 
-        The record outlives the process. With `sync`, it also outlives a power cut. Otherwise it is about to be sent,
-        and waiting for the disk would hold up the whole worker. A failure is sent in order, at the pace that the
-        dashboard sets, unless it ends a recovery. So is an ending whose field `after` has the ID of a failure.
+        Args:
+            record: The record. It is awaited, unless it is a failure without a recovery token, or its "after" field
+                names a failure that must be sent first.
+            sync: Whether to fsync the file, so that it survives a power cut as well as the end of the process. This is
+                off by default, because the record is about to be sent and an fsync would hold up the worker.
+
+        Returns:
+            The record's ID, or None if the record was dropped because there is no room.
         """
         name = create_record_id()
         content = json.dumps(record).encode()
         limit = self.max_bytes if record["kind"] == "failure" else self.max_bytes * RESERVE
         if self._size + len(content) > limit and self.waiting_count + self.refused_count <= BATCH_SIZE:
-            self.measure()  # Another worker may have made room. A large spool is left to the reporter's thread.
+            # Another worker may have made room. Measuring a large spool is left to the thread that sends the records.
+            self.measure()
+        # The record may fit without its decoded arguments, which a recovery does not need.
         if self._size + len(content) > limit and "decoded" in record:
             content = json.dumps({**record, "decoded": None}).encode()
         if self._size + len(content) > limit:
@@ -113,7 +137,10 @@ class Spool:
         return name
 
     def store(self, record: Record) -> None:
-        """Force a record to the disk, under its `record_id` if it has one, or else raise OSError and keep nothing."""
+        """Write a record to the disk with an fsync, under its "record_id" if it has one.
+
+        Unlike `add`, this never falls back to memory. It raises OSError if the spool is full or cannot be written.
+        """
         content = json.dumps(record).encode()
         if self._size + len(content) > self.max_bytes:
             raise OSError(errno.ENOSPC, "the spool has reached max_spool_bytes")
@@ -123,6 +150,7 @@ class Spool:
         self.waiting_count += 1
 
     def _write(self, name: str, content: bytes, *, sync: bool, temporary_name: str) -> None:
+        """Write a record to a temporary file and rename the file, so that readers never see half a record."""
         temporary = self.directory / (temporary_name + _INCOMPLETE)
         try:
             self.prepare_directory()
@@ -131,7 +159,8 @@ class Spool:
                 if sync:
                     file.flush()
                     os.fsync(file.fileno())
-            temporary.rename(self.directory / (name + _WAITING))  # If a power cut undoes this, the file is sent later.
+            # If a power cut undoes the rename, the temporary file is sent once it counts as abandoned.
+            temporary.rename(self.directory / (name + _WAITING))
         except OSError:
             with suppress(OSError):
                 temporary.unlink()
@@ -158,6 +187,7 @@ class Spool:
         self.write_error = text
 
     def _drop(self, record: Record, reason: str) -> None:
+        """Log and count a lost record. The count is kept in a file if possible, so that it survives a restart."""
         if time.monotonic() >= self._losses_expire_at:
             self._recent_losses = Counter()
             self._losses_expire_at = time.monotonic() + LOSS_LOG_SECONDS
@@ -174,25 +204,25 @@ class Spool:
             self._dropped_count += 1
 
     def read_id(self) -> str:
-        """Return a random ID that lasts as long as the directory, or "" if the directory is unusable."""
+        """Return the random ID of this spool, creating it on first use. Return "" if the directory is unusable."""
         with suppress(OSError):
             self.prepare_directory()
             with open(self.directory / _ID, "a+", errors="replace", opener=open_own) as file:
                 if not file.tell():
                     file.write(str(uuid4()))
                 file.seek(0)
-                return file.read(36)
+                return file.read(36)  # The length of a UUID.
         return ""
 
     def count_dropped(self) -> int:
-        """Return the number of records that this worker has lost, or that an earlier one lost and could not report."""
+        """Return the number of records that this worker has lost, plus those that earlier workers have not reported."""
         with suppress(OSError):
             self.prepare_directory()
             return self._dropped_count + (self.directory / _DROPPED).stat().st_size
         return self._dropped_count
 
     def mark_dropped_as_reported(self) -> None:
-        """Keep counting the lost records in this process, but not in the next."""
+        """Move the count of lost records from its file to memory, so that no later worker reports it again."""
         with suppress(OSError):
             self.prepare_directory()
             path = (self.directory / _DROPPED).rename(self.directory / uuid4().hex)
@@ -200,7 +230,10 @@ class Spool:
             path.unlink()
 
     def measure(self, *, force: bool = False) -> None:
-        """Update the size and the counts. Unless forced, measuring a large spool takes at most 1% of the time."""
+        """Scan the directory to update the spool's size, `waiting_count` and `refused_count`.
+
+        Unless `force` is set, calls are skipped so that scanning a large spool takes at most 1% of the time.
+        """
         started = time.monotonic()
         if started < self._next_measurement and not force:
             return
@@ -218,11 +251,11 @@ class Spool:
             self._next_measurement = started + 100 * (time.monotonic() - started)
 
     def sync(self) -> None:
-        """Force the records that this process has added to the disk, because they are going to wait."""
+        """Flush the records that this process has added without an fsync, so that they survive a power cut."""
         while self._unsynced:
             with suppress(OSError), (self.directory / (self._unsynced.pop() + _WAITING)).open("rb") as file:
                 os.fsync(file.fileno())
-            time.sleep(0)
+            time.sleep(0)  # Let other threads or greenlets run.
 
     def has_records(self) -> bool:
         """Return True if any records are waiting."""
@@ -234,16 +267,20 @@ class Spool:
         return len(self._unwritten)
 
     def contains(self, name: str) -> bool:
-        """Return True if a record is waiting or refused. Another worker on this host may have sent it."""
+        """Return True if the record with the ID `name` is still waiting or postponed, and so has not been stored."""
         paths = (self.directory / (name + suffix) for suffix in (_WAITING, _REFUSED))
         return name in self._unwritten or any(os.access(path, os.F_OK) for path in paths)
 
     def has_awaited(self, *kinds: str, max_age: float = math.inf) -> bool:
-        """Return True if the dashboard waits for such a record, added by this process within `max_age` seconds."""
+        """Return True if this process has an unsent record of one of these kinds that the dashboard is waiting for.
+
+        Only records that were added within the last `max_age` seconds count.
+        """
         cutoff = time.time_ns() - max_age * 10**9
         return any(int(name.partition("-")[0]) > cutoff for name in self._list_awaited(kinds))
 
     def _list_awaited(self, kinds: Container[str]) -> Iterator[str]:
+        """Yield the IDs of the awaited records of these kinds, and forget those that are no longer waiting."""
         for name in [name for name, kind in self._awaited.copy().items() if kind in kinds]:
             if name in self._unwritten or os.access(self.directory / (name + _WAITING), os.F_OK):
                 yield name
@@ -251,7 +288,7 @@ class Spool:
                 self._awaited.pop(name, None)
 
     def read_urgent(self) -> Iterator[tuple[str, bytes]]:
-        """Yield the name and the content of each awaited record that may overtake the others, oldest first."""
+        """Yield (ID, JSON bytes) for each of this process's awaited records in `URGENT_KINDS`, oldest first."""
         for name in self._list_awaited(URGENT_KINDS):
             if content := self._unwritten.get(name):
                 yield name, content
@@ -259,7 +296,10 @@ class Spool:
                 yield from self._read_files([(name, _WAITING)])
 
     def read_batches(self, *, with_urgent: bool = True) -> Iterator[list[Record]]:
-        """Yield the waiting records, oldest first. Raises OSError if the directory is unusable."""
+        """Yield the waiting records in batches: first those in memory, then those on the disk, each oldest first.
+
+        Without `with_urgent`, the records of `read_urgent` are left out. Raises OSError if the directory is unusable.
+        """
 
         def is_wanted(name: str) -> bool:
             return name not in self._unwritten_refused and (with_urgent or self._awaited.get(name) not in URGENT_KINDS)
@@ -270,18 +310,20 @@ class Spool:
         yield from group_records(self._read_files(files))
 
     def read_unsent(self, skip: Container[str]) -> Iterator[Record]:
-        """Yield the waiting and the refused records, except those named in `skip`. Those in memory come first."""
+        """Yield the waiting and postponed records whose IDs are not in `skip`. Records in memory come first."""
         for name, content in self._unwritten.copy().items():
             if name not in skip:
                 yield _parse(name, content)
         names = (name for name, _ in self._scan(_WAITING, _REFUSED, _INCOMPLETE) if name not in skip)
         for name in heapq.nsmallest(PAGE_SIZE, names):
-            for suffix in (_WAITING, _REFUSED, _INCOMPLETE):  # The reporter may have renamed the file since the scan.
+            # The thread that sends the records may have renamed the file since the scan.
+            for suffix in (_WAITING, _REFUSED, _INCOMPLETE):
                 with suppress(OSError):
                     yield _parse(name, read_own_file(self.directory / (name + suffix)))
                     break
 
     def _read_files(self, files: Iterable[tuple[str, str]]) -> Iterator[tuple[str, bytes]]:
+        """Yield (ID, content) for each (ID, suffix). Skip missing files, and postpone those that cannot be read."""
         for name, suffix in files:
             try:
                 content = read_own_file(self.directory / (name + suffix))
@@ -294,12 +336,14 @@ class Spool:
             yield name, content
 
     def _list_in_order(self) -> Iterator[tuple[str, str]]:
-        """Yield the waiting files. A long backlog is listed in pages, which bounds the memory."""
+        """Yield (ID, suffix) for each waiting file, oldest first. A backlog is listed in pages, to bound the memory."""
         files = heapq.nsmallest(PAGE_SIZE, self._scan(_WAITING, _INCOMPLETE))
-        if len(files) < PAGE_SIZE:  # Another worker on this host may have sent some.
+        # All files are listed, so forget the unsynced records that another worker on this host has sent.
+        if len(files) < PAGE_SIZE:
             self._unsynced.difference_update(self._unsynced.copy() - {name for name, _ in files})
         while len(files) == PAGE_SIZE:
             yield from files
+            # The next page starts after the last file of this page.
             files = heapq.nsmallest(PAGE_SIZE, filter(files[-1].__lt__, self._scan(_WAITING, _INCOMPLETE)))
         yield from files
 
@@ -322,7 +366,11 @@ class Spool:
                     break
 
     def postpone(self, record: Record) -> bool:
-        """Keep a refused record out of the batches until it is offered again. Return True for its first refusal."""
+        """Keep a record out of the batches until `offer_refused` puts it back. The record counts as refused meanwhile.
+
+        The delay doubles each time, up to `MAX_REFUSED_SECONDS`. Return True if this process has not postponed the
+        record before.
+        """
         name = record["record_id"]
         self._awaited.pop(name, None)
         previous_interval, _ = self._refusals.get(name, (0, 0))
@@ -342,7 +390,10 @@ class Spool:
         return is_first_time
 
     def offer_refused(self, *, everything: bool = False) -> None:
-        """Return the refused records that are due to the batches, or all of them, including other workers'."""
+        """Put the postponed records whose delay has passed back among the waiting records.
+
+        With `everything`, put back all postponed records at once, including those of other workers.
+        """
         now = time.monotonic()
         names = {name for name, (_, due) in self._refusals.items() if everything or due <= now}
         if everything:
@@ -351,13 +402,16 @@ class Spool:
             self.refused_count = max(self.refused_count - 1, 0)
             if name in self._refusals:
                 interval, _ = self._refusals[name]
-                self._refusals[name] = interval, math.inf
+                self._refusals[name] = interval, math.inf  # Keep the interval, for `postpone` to double.
             self._unwritten_refused.discard(name)
             with suppress(OSError):
                 (self.directory / (name + _REFUSED)).rename(self.directory / (name + _WAITING))
 
     def take_over(self, directory: Path, before: float) -> None:
-        """Move another spool's count of losses, and its records from before a time, here. Errors are ignored."""
+        """Move the records of another spool directory into this spool, along with its count of lost records.
+
+        Only records written earlier than `before`, in seconds since the epoch, are moved. File errors are ignored.
+        """
         with suppress(OSError):
             self.prepare_directory()
             _check_path_owners(directory)
@@ -370,10 +424,12 @@ class Spool:
                         has_moved = True
             with suppress(FileNotFoundError):
                 (directory / _DROPPED).rename(self.directory / _DROPPED)
-            if has_moved:  # The ID tells the dashboard that these records have a worker again.
+            # Taking the other spool's ID tells the dashboard that its records have a worker again.
+            if has_moved:
                 (directory / _ID).rename(self.directory / _ID)
 
     def _scan(self, *suffixes: str) -> Iterator[tuple[str, str]]:
+        """Yield (ID, suffix) for each of the spool's files with one of these suffixes, in no particular order."""
         with suppress(OSError):
             self.prepare_directory()
             yield from ((name, suffix) for name, suffix in scan_records(self.directory) if suffix in suffixes)
@@ -386,7 +442,8 @@ class Spool:
         _check_path_owners(self.directory)
         self.directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         self.directory.mkdir(mode=0o700, exist_ok=True)
-        _check_path_owners(self.directory)  # Another user may have been quicker.
+        # Check again, because another user may have created a part of the path since the first check.
+        _check_path_owners(self.directory)
         status = self.directory.lstat()
         if stat.S_ISDIR(status.st_mode) and status.st_uid == os.geteuid() and status.st_mode & _SHARED_WRITE:
             self.directory.chmod(0o700)  # Kubernetes opens every directory of a volume to the fsGroup.
@@ -407,7 +464,10 @@ def _is_private(directory: Path) -> bool:
 
 
 def _check_path_owners(directory: Path) -> None:
-    """Raise PermissionError if another user owns a part of the path inside a world-writable directory, like /tmp."""
+    """Raise PermissionError if another user could have planted a part of the path.
+
+    Such a part is inside a world-writable directory like /tmp, and belongs to neither this user nor root.
+    """
     target = Path(os.path.realpath(directory))
     for path in {directory, *directory.parents, target, *target.parents}:
         with suppress(FileNotFoundError):
@@ -417,7 +477,11 @@ def _check_path_owners(directory: Path) -> None:
 
 
 def open_own(path: str, flags: int) -> int:
-    """Open a file unless it is a link or another user's, because the directory may not always have been private."""
+    """Open a file and return its descriptor. This can be the `opener` of `open()`.
+
+    Raises OSError if the file is a symbolic link, or belongs to a user other than this one or root. The spool directory
+    may not always have been private, so another user could have planted the file.
+    """
     descriptor = os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600)
     if os.fstat(descriptor).st_uid not in (os.geteuid(), 0):
         os.close(descriptor)
@@ -426,13 +490,13 @@ def open_own(path: str, flags: int) -> int:
 
 
 def read_own_file(path: Path) -> bytes:
-    """Return the content of a record's file. Raises OSError, also if another user has written it."""
+    """Return the content of a file. Raises OSError if it cannot be read, is a link or belongs to another user."""
     with open(path, "rb", opener=open_own) as file:
         return file.read()
 
 
 def scan_records(directory: Path) -> Iterator[tuple[str, str]]:
-    """Yield the name and the suffix of each record in a directory, except those that are still being written."""
+    """Yield (ID, suffix) for each record file in a directory, except those that are still being written."""
     cutoff = str(time.time_ns() - ABANDONED_SECONDS * 10**9)
     with suppress(OSError), os.scandir(directory) as entries:
         for number, entry in enumerate(entries, 1):
@@ -455,7 +519,10 @@ def describe(record: Record) -> str:
 
 
 def _escape(name: object) -> str:
-    """Whoever publishes a message chooses its name and ID, which must not forge a line or another task in the log."""
+    """Escape and truncate a task's name or ID for the log.
+
+    The publisher of a message chooses these values, and must not be able to forge a log line or another task's name.
+    """
     text = str(name)[:MAX_NAME_LENGTH] if isinstance(name, str | int) else ""
     escaped = (char if char.isprintable() and char not in "[]" else f"\\u{ord(char):04x}" for char in text)
     return "".join(escaped)[:MAX_NAME_LENGTH]
@@ -469,7 +536,7 @@ def _parse(name: str, content: bytes) -> Record:
 
 
 def wrap_damaged(name: str, content: bytes) -> Record:
-    """Return a failure that holds the bytes of a record that cannot be read."""
+    """Return a "failure" record whose body is the content of a damaged spool file, so that it becomes a letter."""
     return {
         "record_id": name,
         "kind": "failure",
@@ -482,11 +549,14 @@ def wrap_damaged(name: str, content: bytes) -> Record:
 
 
 def group_records(contents: Iterable[tuple[str, bytes]]) -> Iterator[list[Record]]:
-    """Parse records and divide them into batches. The name of each is its ID, which makes it safe to send twice."""
+    """Parse (ID, JSON bytes) pairs into records, and yield them in batches within `BATCH_SIZE` and `BATCH_BYTES`.
+
+    Each record gets its ID as "record_id", by which the dashboard recognises a record that is sent twice.
+    """
     batch: list[Record] = []
     size = 0
     for name, content in contents:
-        length = len(content) + 100  # With its ID.
+        length = len(content) + 100  # Allow for the "record_id" field.
         if batch and (len(batch) == BATCH_SIZE or size + length > BATCH_BYTES):
             yield batch
             batch, size = [], 0
