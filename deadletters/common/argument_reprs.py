@@ -1,8 +1,12 @@
 """Tell whether the `argsrepr` or `kwargsrepr` header of a Celery task hides its arguments.
 
-Celery always writes both headers, and nothing says whether the sender has replaced them. Serializing changes types, so
-the text cannot be made again and compared. Instead, a header hides the arguments if it leaves out one of their values,
-other than by the default limits of Celery's `saferepr`.
+Celery logs these headers in place of the arguments, so a sender can override them to keep secrets out of the logs. The
+dashboard then masks those arguments too.
+
+Celery always writes both headers, and nothing says whether the sender has overridden them. The default text cannot be
+rebuilt for comparison, because serialization changes types. Instead, `_Reader` searches the header for each value of
+the arguments. A header hides the arguments if a value is missing, unless the default limits on depth and length of
+Celery's `saferepr` explain the gap.
 """
 
 import ast
@@ -19,19 +23,26 @@ _MAX_LENGTH = 20_000
 _MAX_PARSED_LENGTH = 2_000
 _MAX_DEPTH = 50
 _SHOWN_LEVELS = 3
+"""Celery shows this many levels of nested containers, and writes "..." for the content of deeper ones."""
 _SHOWN_LENGTH = 900
-"""Celery stops at 1,024 characters, which may be in the middle of a value."""
+"""Truncation can explain a missing value only after this position. Celery cuts a repr at 1,024 characters."""
 _BRACKET = re.compile(r"[(\[{]")
 _REST_OF_CALL = re.compile(r"(?:[\w.]{0,12}\()?[\w.,'=+ -]{0,100}\)")
-"""The end of a repr such as `datetime.date(2026, 1, 2)`, whose digits and brackets are not those of the next value."""
+"""Matches the rest of a repr such as `datetime.date(2026, 1, 2)`, so that it is not mistaken for the next value."""
 _CUT_END = re.compile(r"\.\.\.[^\w]{0,40}\Z")
+"""Matches the end of a repr that Celery has truncated: "..." and any closing quotes and brackets."""
 _BINARY = re.compile(r"b'(?:[0-9a-f]{2}[0-9a-f'.]|[^']{0,200}\\x)")
+r"""Matches the start of binary data in a repr, in hexadecimal (`b'ff00`) or with escapes (`b'\xff`)."""
 _CONSTANTS = {"null": "None", "true": "True", "false": "False"}
 _ISO_DATE = re.compile(r"\d{4}-\d\d-\d\d(?:T[\d:.+Z-]{8,24})?")
+"""Matches "2026-01-02" and "2026-01-02T03:04:05Z"."""
 
 
 def find_hiding_reprs(headers: Mapping[str, Any], args: Any, kwargs: Any) -> dict[str, Any]:
-    """Return those of the two headers that hide arguments. A missing header, or unknown arguments, hide nothing."""
+    """Return the `argsrepr` and `kwargsrepr` headers that hide any of a task's `args` or `kwargs`, by header name.
+
+    A header is left out if it is missing, or if its arguments are empty or unknown (None).
+    """
     return {
         name: headers[name]
         for name, values in zip(REPR_HEADERS.values(), (args, kwargs), strict=True)
@@ -40,9 +51,10 @@ def find_hiding_reprs(headers: Mapping[str, Any], args: Any, kwargs: Any) -> dic
 
 
 def list_shown_arguments(header: Any, values: Any) -> list[int | str]:
-    """Return the positions or keywords of the arguments that a hiding repr shows in full, each in its own place.
+    """Return the positions or keywords of the arguments that a repr header still shows in full.
 
-    The result is empty unless the repr is a Python expression with the shape of the arguments.
+    For example, the header "(42, '***')" for the `values` `[42, "secret"]` gives `[0]`. The result is empty unless the
+    header is a Python tuple or list with one item per argument, or a dict for keyword arguments.
     """
     if not isinstance(header, str) or len(header) > _MAX_PARSED_LENGTH:
         return []
@@ -56,6 +68,7 @@ def list_shown_arguments(header: Any, values: Any) -> list[int | str]:
 
 
 def _split_repr(node: ast.expr, values: Any) -> dict[int | str, str]:
+    """Return the text of each argument in a parsed repr, by position or keyword, or {} if the shapes differ."""
     if isinstance(node, ast.Tuple | ast.List) and isinstance(values, list) and len(node.elts) == len(values):
         return dict(enumerate(map(ast.unparse, node.elts)))
     if isinstance(node, ast.Dict) and isinstance(values, dict):
@@ -65,11 +78,15 @@ def _split_repr(node: ast.expr, values: Any) -> dict[int | str, str]:
 
 
 class _Reader:
-    """Finds values in a header, in order.
+    """Searches a repr header for the values of a task's arguments, from left to right.
+
+    Each `find` method searches from `position`. If it finds its value, it moves `position` past the value and returns
+    True.
 
     Attributes:
+        is_cut: The header has been truncated, by Celery or at `_MAX_LENGTH`.
         position: The end of the last value that was found.
-        is_in_object: That value is an object, whose repr may continue for any length.
+        is_in_object: The last value was an object whose repr is only partly known, and may continue for any length.
     """
 
     def __init__(self, header: Any) -> None:
@@ -80,12 +97,14 @@ class _Reader:
         self.is_in_object = False
 
     def omits(self, values: Any) -> bool:
+        """Return True if the header lacks one of the values, and truncation does not explain that."""
         if self.find(values, level=0):
             return False
         may_be_cut_off = self.is_cut and (self.position >= _SHOWN_LENGTH or self.is_in_object)
         return not may_be_cut_off
 
     def find(self, value: Any, level: int) -> bool:
+        """Find a value of any type. `level` is the number of containers around the value."""
         match value:
             case str():
                 return self.find_string(value)
@@ -95,7 +114,7 @@ class _Reader:
                 return self.find_bytes(text)
             case {"__type__": "base64"}:
                 return self.find_bytes("")
-            case {"__type__": str(kind), "__value__": inner}:  # kombu's JSON
+            case {"__type__": str(kind), "__value__": inner}:  # kombu's JSON for a date, UUID or the like.
                 return self.find_object(_get_typed_text(kind, inner))
             case dict() | list() | tuple():
                 return self.find_members(value, level)
@@ -106,6 +125,7 @@ class _Reader:
         return self.find_object(type(value).__name__)
 
     def find_members(self, value: dict[Any, Any] | list[Any] | tuple[Any, ...], level: int) -> bool:
+        """Find the opening bracket of a container, and then each of its keys and items."""
         if level > _MAX_DEPTH:
             return False
         bracket = _BRACKET.search(self.text, self.position)
@@ -123,6 +143,7 @@ class _Reader:
         return True
 
     def find_key(self, key: str) -> bool:
+        """Find a dictionary key. JSON turns every key into a string, so "1" or "null" may appear as 1 or None."""
         if key in _CONSTANTS or key.lstrip("-").replace(".", "", 1).isdigit():
             return self.find_any(key, _CONSTANTS.get(key, key))
         return self.find_string(key)
@@ -132,12 +153,17 @@ class _Reader:
         escaped = value.replace("'", "\\'")
         if self.find_cut_string(escaped) or self.find_any(f"'{escaped}'"):
             return True
-        if self.find_any(repr(value), json.dumps(value), json.dumps(value, ensure_ascii=False)):  # Other clients
+        # Clients other than Celery for Python quote strings differently.
+        if self.find_any(repr(value), json.dumps(value), json.dumps(value, ensure_ascii=False)):
             return True
-        return bool(_ISO_DATE.fullmatch(value)) and self.find_object(f"({value[:4]}, ")  # Before kombu 5.3
+        # Before version 5.3, kombu serialized a date as a plain string, while the repr has "date(2026, 1, 2)".
+        return bool(_ISO_DATE.fullmatch(value)) and self.find_object(f"({value[:4]}, ")
 
     def find_cut_string(self, escaped: str) -> bool:
-        """Find a string that Celery has cut at its limit, or at the last space before that."""
+        """Find a string that Celery has truncated with "...", at the length limit or at the last space before it.
+
+        `escaped` is the whole string, with its single quotes escaped as in the repr.
+        """
         first_word = escaped[:8].partition(" ")[0]
         quote = self.text.find(f"'{first_word}", self.position)
         start = quote + 1
@@ -155,7 +181,10 @@ class _Reader:
         return True
 
     def find_bytes(self, text: str) -> bool:
-        """Find bytes by their text or, if Celery has cut them or written them in hexadecimal, by their form."""
+        """Find a bytes value. `text` is its decoded content, or "" if the content is binary.
+
+        If Celery has truncated the bytes or written them in hexadecimal, a bytes literal of that form is enough.
+        """
         if (start := self.text.find("b'", self.position)) < 0:
             return False
         for spelling in (f"b'{text}'", repr(text.encode(errors="replace"))):
@@ -166,6 +195,7 @@ class _Reader:
         return (is_cut or is_binary) and self.find_object("b'")
 
     def find_object(self, text: str) -> bool:
+        """Find an object by `text`, a known part of its repr. If `text` is "", the object always counts as found."""
         if not self.find_any(text):
             return False
         self.is_in_object = True
@@ -174,6 +204,7 @@ class _Reader:
         return True
 
     def find_any(self, *texts: str) -> bool:
+        """Find any of several spellings of a value, and move past the one that ends first."""
         ends = [start + len(text) for text in texts if (start := self.text.find(text, self.position)) >= 0]
         if ends:
             self.position = min(ends)

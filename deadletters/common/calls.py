@@ -1,11 +1,16 @@
 """Read the arguments of a task by name, whether they were passed by position or by keyword.
 
-A message has no names for its positional arguments. The process that has the task's code describes them in a text such
-as "user, password, *rest", which is stored as `parameters` in the metadata, beside the headers. Any
-other tasks whose signatures are in the message follow, as in "order_id; shop.login(user, password)".
+A message has no names for its positional arguments, but masking needs names to recognise secrets. A process that has
+the task's code therefore lists the names in a *parameters text*, such as "user, password, *rest". The text is stored as
+`parameters` in the message's metadata. If the message contains the signatures of other tasks, as a Celery chain does,
+these *linked* tasks follow: "order_id; shop.login(user, password)".
 
-For masking, the texts of later builds can follow, each after `BUILD_SEPARATOR`. Only the first text names arguments.
-`HIDDEN` can follow the first text. `UNREGISTERED` comes last if a worker has reported the task as unregistered.
+For masking only, more sections can be appended to the text, in this order. Each starts with `BUILD_SEPARATOR`, and the
+functions in this module ignore them:
+
+1. `HIDDEN`, with the arguments that the sender has hidden from logs.
+2. The parameters texts of later builds, whose workers have refused a recovery of the task.
+3. `UNREGISTERED`, if a worker has reported that it does not know the task.
 """
 
 import inspect
@@ -19,14 +24,22 @@ from typing import Any, NamedTuple
 MAX_PARAMETERS_LENGTH = 5_000
 BUILD_SEPARATOR = ";;"
 UNREGISTERED = f"{BUILD_SEPARATOR}?"
-"""Masks the positional strings that have no name. Must match `deadletters_get_later_parameters`."""
+"""Tells masking to hide the positional string arguments whose names are unknown.
+
+The SQL function `deadletters_get_later_parameters` writes the same text, and must match.
+"""
 HIDDEN = f"{BUILD_SEPARATOR}!"
-"""Precedes the metadata's `hidden_arguments`: "args", "kwargs" or both, which the sender has hidden from logs. Any
-exceptions follow, as in "args kwargs args:0 kwargs:order_id"."""
+"""Starts the section with the metadata's `hidden_arguments`, which the sender has hidden from logs.
+
+The section has "args", "kwargs" or both, followed by the arguments that stay visible. For example, "args kwargs args:0
+kwargs:order_id" hides everything except the first positional argument and `order_id`.
+"""
 MAX_HIDDEN_LENGTH = 1_000
 _MAX_NAME_LENGTH = 100
 _LINKED_TASK = re.compile(r"; ([\w.:/ -]{1,200})\(([^;()]*)\)")
+"""Matches "; shop.login(user, password)", and captures the task name and the parameters."""
 _QUOTED_ARGUMENTS = re.compile(r"(Can\\*'t retry .{1,300}?\]) args:.*", re.DOTALL)
+"""Matches "Can't retry shop.charge[ID] args:(42,) kwargs:{}", and captures the part before " args:"."""
 
 
 class Argument(NamedTuple):
@@ -56,7 +69,10 @@ def read_signature(function: Callable[..., Any]) -> inspect.Signature | None:
 
 
 def describe_parameters(function: Callable[..., Any], skip: int = 0) -> str:
-    """Return the names of a function's positional parameters after the first `skip`, or "" if they are unknown."""
+    """Return the names of a function's positional parameters as a text, such as "user, password, *rest".
+
+    The first `skip` parameters are left out. The result is "" if the signature is unknown.
+    """
     signature = read_signature(function)
     parameters = list(signature.parameters.values()) if signature else []
     prefixes = {"POSITIONAL_ONLY": "", "POSITIONAL_OR_KEYWORD": "", "VAR_POSITIONAL": "*"}
@@ -69,7 +85,10 @@ def describe_parameters(function: Callable[..., Any], skip: int = 0) -> str:
 
 
 def get_parameters(metadata: Mapping[str, Any]) -> str:
-    """Return the `parameters` in a message's metadata or a worker's record, with a gap for each invalid name."""
+    """Return the validated `parameters` text of a message's metadata or a worker's record, or "" if there is none.
+
+    An invalid name becomes empty, so that the other names keep their positions: "a, 1x, c" gives "a, , c".
+    """
     text = metadata.get("parameters")
     if not isinstance(text, str):
         return ""
@@ -81,21 +100,28 @@ def get_parameters(metadata: Mapping[str, Any]) -> str:
 
 
 def get_linked_parameters(parameters: str) -> dict[str, str]:
-    """Return the parameters of the other tasks in a message, by task name."""
+    """Return the parameters of the other tasks that a parameters text lists, by task name.
+
+    For example, "order_id; shop.login(user, password)" gives `{"shop.login": "user, password"}`.
+    """
     return dict(_LINKED_TASK.findall(parameters[:MAX_PARAMETERS_LENGTH].partition(BUILD_SEPARATOR)[0]))
 
 
 def name_positions(parameters: str, count: int) -> list[str]:
-    """Return the `Argument.name` of each of `count` positional arguments."""
+    """Return a name for each of `count` positional arguments, or "" where the name is unknown.
+
+    For example, "user, *rest" and a count of 3 give `["user", "*rest", "*rest"]`.
+    """
     names = _split(parameters)
     name_of_extras = names[-1] if names[-1].startswith("*") else ""
     return list(islice(chain(names, repeat(name_of_extras)), count))
 
 
 def read_arguments(payload: Any, parameters: str) -> list[Argument] | None:
-    """Return the arguments in a parsed payload, or None if it is not a call.
+    """Return the arguments in a parsed payload, or None if the payload is not a task call.
 
-    A call is the body of a Celery task in protocol 2 or 1, or an object with `args` and `kwargs`.
+    A call is either `[args, kwargs, ...]`, as in Celery's message protocol 2, or an object with "args" and "kwargs", as
+    in protocol 1. `parameters` names the positional arguments, as in "user, password".
     """
     match payload:
         case [list(args), dict(kwargs), *_]:
@@ -114,7 +140,10 @@ def read_arguments(payload: Any, parameters: str) -> list[Argument] | None:
 
 
 def name_arguments(payload: Any, parameters: str) -> dict[str, Any]:
-    """Return the values of the arguments whose names are known. Those of `*rest` are a list under "rest"."""
+    """Return the arguments in a payload as a dict by name, leaving out those whose names are unknown.
+
+    The arguments that a parameter such as `*rest` collects become a list under "rest".
+    """
     values: dict[str, Any] = {}
     collected: dict[str, list[Any]] = {}
     for name, _pointer, value in read_arguments(payload, parameters) or ():
@@ -126,12 +155,16 @@ def name_arguments(payload: Any, parameters: str) -> dict[str, Any]:
 
 
 def remove_quoted_arguments(error: str) -> str:
-    """Cut the arguments off Celery's MaxRetriesExceededError. It omits their names, so they could not be masked."""
+    """Remove the task's arguments from the text of Celery's `MaxRetriesExceededError`.
+
+    The text quotes positional arguments without their names, so secrets among them could not be masked.
+    """
     return _QUOTED_ARGUMENTS.sub(r"\1", error)
 
 
 @lru_cache(maxsize=32)  # A body can have thousands of calls of one task.
 def _split(parameters: str) -> tuple[str, ...]:
+    """Return the task's own parameter names from a parameters text, with "" for each invalid name."""
     names = (name.strip() for name in parameters[:MAX_PARAMETERS_LENGTH].partition(";")[0].split(","))
     return tuple(
         name if name.removeprefix("*").isidentifier() and len(name) <= _MAX_NAME_LENGTH else "" for name in names

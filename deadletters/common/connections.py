@@ -1,29 +1,34 @@
-"""Default limits for connections, so that a peer that vanishes without closing them is noticed within a minute.
+"""Default timeouts for database and broker connections, so that a peer that vanishes is noticed within a minute.
 
-None of them limits a query or a transaction. The peer's kernel answers TCP keepalives however long its process is busy.
+None of the timeouts limits a query or a transaction, because the peer's kernel answers TCP keepalives even while its
+process is busy.
 """
 
 import socket
 from typing import Any
 
 KEEPALIVES = {"keepalives_idle": 5, "keepalives_interval": 2, "keepalives_count": 5, "tcp_user_timeout": 15_000}
-"""libpq's options for 15 seconds of silence. A query sent during the silence can double that time."""
+"""libpq's options to drop a connection after 15 seconds of silence. A query sent meanwhile can double that time."""
 BROKER_TIMEOUT_SECONDS = 10
 HEARTBEAT_SECONDS = 20
-"""For AMQP consumers. Each side disconnects after two intervals of silence."""
+"""The heartbeat interval of AMQP consumers. Each side disconnects after two intervals of silence."""
 
 
 def get_database_options(host: str) -> dict[str, Any]:
     """Return libpq's options for a host, or for a comma-separated list of hosts."""
-    if "," in host:  # While the first host is silent, every new connection waits for its timeout.
+    # The timeout is short, because every new connection has to wait for it while the first host is down.
+    if "," in host:
         return {"connect_timeout": 2, **KEEPALIVES, "target_session_attrs": "read-write"}
     return {"connect_timeout": 10, **KEEPALIVES}
 
 
 def get_broker_timeouts(seconds: float = BROKER_TIMEOUT_SECONDS) -> dict[str, dict[str, Any]]:
-    """Return kombu's transport options that limit each operation, by driver. A driver ignores those of the other."""
+    """Return kombu's transport options that limit each broker operation to `seconds`, keyed by "amqp" and "redis".
+
+    The two sets can be merged, because each driver ignores the options of the other.
+    """
     return {
-        # Without confirmations, a publisher such as beat never reads, and would not notice a silent proxy.
+        # Without confirmations, a publisher such as Celery beat never reads, and would not notice a silent proxy.
         "amqp": {"confirm_publish": True, "read_timeout": seconds, "write_timeout": seconds},
         "redis": {"socket_timeout": seconds, "socket_connect_timeout": seconds},
     }

@@ -22,10 +22,12 @@ def is_temporary(directory: Path) -> bool:
     directory = directory.resolve()
     mount = next(path for path in (directory, *directory.parents) if os.path.ismount(path))
     for temporary in {Path(path).resolve() for path in (get_temporary_directory(), *_TEMPORARY_DIRECTORIES)}:
-        if directory.is_relative_to(temporary) and temporary.is_relative_to(mount):  # Not a volume inside it.
+        # The second test excludes a volume that is mounted inside the temporary directory.
+        if directory.is_relative_to(temporary) and temporary.is_relative_to(mount):
             return True
     with suppress(OSError):
         if b" %s tmpfs " % os.fsencode(mount) in Path("/proc/mounts").read_bytes():
             return True
+    # A container's root file system is discarded with the container.
     is_container = "KUBERNETES_SERVICE_HOST" in os.environ or any(map(os.path.exists, _CONTAINER_MARKERS))
     return is_container and mount == Path(mount.root)

@@ -1,8 +1,11 @@
 """Let a worker recognise a letter's error, without putting the error's text into the recovered message.
 
-Two errors are the same if they have one class, and either one message or one failing line in one function. A
-fingerprint would be too strict, because a fix that only adds `try` and a logging call can change the frames. Inner
-exceptions match only by their line, because unrelated errors wrap the same "Connection refused".
+A recovered task that catches and logs the same error again has not succeeded. To detect that, the message carries short
+hashes of the error (`digest_error`), which the worker compares with the errors that the task logs (`contains_error`).
+
+Two errors match if they have the same class, and either the same message or the same failing line in the same function.
+Comparing fingerprints would be too strict, because a fix that only adds `try` and a logging call can change the frames.
+Inner exceptions match only by their line, because unrelated errors wrap the same "Connection refused".
 """
 
 import re
@@ -13,28 +16,33 @@ from hashlib import sha256
 from deadletters.common.stack_traces import ParsedException, clean_error_text, find_headline, parse_error_text
 
 _ADDRESS = re.compile(r"0x[0-9a-f]+")
+"""Matches a memory address in a message, such as "0x7f3a", which differs between runs."""
 _MESSAGE_LENGTH = 200
-"""A traceback truncates the messages of causes."""
+"""Only this many characters of a message are compared, because a traceback truncates the messages of causes."""
 _DIGEST_LENGTH = 4
-"""Too short to confirm a guessed secret. A collision only holds a letter."""
+"""A digest is too short to confirm a guessed secret. At worst, a collision holds a letter that has succeeded."""
 
 
-@lru_cache(maxsize=32)  # The letters of an outage often have one text.
+@lru_cache(maxsize=32)  # The letters of an outage often have the same text.
 def digest_error(text: str) -> str:
-    """Return the digests of a letter's error. Its chain is left out, because it may have errors that were handled."""
+    """Return the short hashes that identify a letter's error, separated by spaces.
+
+    Only the main exception is hashed. The rest of its chain is left out, because it may have errors that were handled.
+    """
     return " ".join(sorted(_list_digests(find_headline(clean_error_text(text)), chain=())))
 
 
 def contains_error(text: str, digests: str) -> bool:
-    """Return True if an error text has the error for which `digest_error` returned `digests`."""
+    """Return True if an error text contains the letter's error. `digests` is the result of `digest_error`."""
     text = clean_error_text(text)
     return not _list_digests(find_headline(text), parse_error_text(text)).isdisjoint(digests.split())
 
 
 def _list_digests(headline: ParsedException, chain: Sequence[ParsedException]) -> set[str]:
+    """Hash the main exception's class and message, and each exception's class, innermost frame and failing line."""
     keys = [[headline.type, _ADDRESS.sub("", headline.message[:_MESSAGE_LENGTH])]]
     for exception in (headline, *chain):
         if exception.source:
-            statement = "".join(exception.source.split()).rstrip("^~")
+            statement = "".join(exception.source.split()).rstrip("^~")  # Without Python's underlining.
             keys.append([exception.type, *exception.frames[:1], statement])
     return {sha256(ascii(key).encode()).hexdigest()[:_DIGEST_LENGTH] for key in keys}

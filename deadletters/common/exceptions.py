@@ -10,7 +10,7 @@ from deadletters.common.text import safe_str
 class Terminal(WrapperError):
     """Raise this from a handler, a Celery task or a connector's `redeliver` if further attempts cannot succeed.
 
-    The message of a handler or a task is dead-lettered at once.
+    When a handler or a task raises it, the message becomes a dead letter at once, without further retries.
 
     Args:
         cause: An error message, or an exception whose class, subjects and details are stored with the dead letter.
@@ -26,7 +26,7 @@ class Terminal(WrapperError):
 
 
 def is_terminal(error: object) -> bool:
-    """Return True for a `Terminal`, and for an exception that has one in its chain."""
+    """Return True if `error` is a `Terminal`, or has a `Terminal` among its chained exceptions."""
     return safe_isinstance(error, BaseException) and any(safe_isinstance(exc, Terminal) for exc in walk(error))
 
 
@@ -82,8 +82,8 @@ class CannotReplay(QueuesError):
 
 
 class LoggedError(Exception):
-    """Stands for an error that a task logged without an exception. Only a replay raises it."""
+    """Raised by a local replay of a letter when the task logs an error without an exception."""
 
 
 class ReportedFailure(Exception):
-    """Stands for a call to `report_failure()` without an exception. Only a replay raises it."""
+    """Raised by a local replay of a letter when the task calls `report_failure()` without an exception."""

@@ -1,4 +1,4 @@
-"""What both ends of the worker protocol know about heartbeats."""
+"""Constants about heartbeats, the periodic status reports that workers send to the dashboard. Both sides use them."""
 
 REPLACED_OPTIONS = ("fail_on_logged_error", "fail_on_logged_exception", "ignore_logged_errors")
 """The options that `logged_errors` has replaced. Clients of version 0.3.0 report them."""
@@ -7,7 +7,13 @@ DESCRIPTION_FIELDS = (
     *("name", "build", "destinations", "routes", "brokers", "visibility_timeout", "spool_id", "checks"),
     *(*REPLACED_OPTIONS, "logged_errors"),
 )
-"""The fields that rarely change. A worker can send the `description_id` that it was given in their place."""
+"""The heartbeat fields that rarely change.
+
+Instead of repeating them, a worker can send the `description_id` that the dashboard has returned for them.
+"""
 
 DEFAULT_VISIBILITY_TIMEOUTS = {"redis": 3_600, "sqs": 1_800}
-"""Kombu's defaults in seconds, by the scheme of a broker's address. RabbitMQ redelivers a lost message at once."""
+"""The seconds until an unacknowledged message is delivered again, by the scheme of the broker's URL.
+
+These are kombu's defaults. RabbitMQ has no entry, because it redelivers a lost message at once.
+"""

@@ -1,4 +1,8 @@
-"""Read and write JSON that anyone may have written, keeping the digits of its numbers and its duplicate keys."""
+"""Read and write untrusted JSON, keeping the exact digits of its numbers and its duplicate keys.
+
+`json.loads` loses both, and returns nothing for a text that is truncated or partly invalid. `read_document` returns as
+much as it can read, and `dump_json` writes such a value back.
+"""
 
 import json
 import re
@@ -23,6 +27,7 @@ _TOKEN = re.compile(
     """,
     re.VERBOSE,
 )
+"""Matches the next JSON token after any whitespace. The possessive quantifiers (`*+`) prevent backtracking."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,9 +42,10 @@ class JSONObject(list[tuple[str, Any]]):
 
 
 class Gap(StrEnum):
-    """Stands for a part of a document that was not read, and says why.
+    """A placeholder for a part of a JSON document that was not read. Its value is the reason.
 
-    Except for `TOO_DEEP`, a gap is the last item of each array and object that was still open when reading stopped.
+    `TOO_DEEP` replaces one container. The other gaps end the reading, and are appended to each array and object that
+    was still open.
     """
 
     TOO_DEEP = "nested too deeply"
@@ -48,10 +54,12 @@ class Gap(StrEnum):
 
 
 class JSONReader:
-    """Reads as much of a JSON value as its limits allow. Unlike `json.loads`, it keeps what precedes a problem.
+    """Reads as much of a JSON value as its limits allow. Unlike `json.loads`, it keeps the part before a problem.
 
     Attributes:
-        index: The position after the last token that was read.
+        index: The position in `text` after the last token that was read.
+        max_values: The number of values after which reading stops.
+        is_complete: False if `text` is only the beginning of a longer text.
         values: How many values were read.
         gap: Why reading stopped before the end of the value, or None.
     """
@@ -75,7 +83,10 @@ class JSONReader:
         return root[0] if root else self.gap
 
     def _read_value(self, stack: list[list[Any]]) -> bool:
-        """Read up to the end of the next scalar or empty container, adding the containers that open to `stack`."""
+        """Read up to the end of the next scalar or empty container. Return False if reading has stopped at a gap.
+
+        `stack` holds the open containers, outermost first. Each container that opens on the way is pushed onto it.
+        """
         kind, token = self._next()
         while True:
             value = self._read_member(stack, kind, token)
@@ -87,7 +98,10 @@ class JSONReader:
             stack.append(value)
 
     def _read_member(self, stack: list[list[Any]], kind: str | None, token: str) -> Any:
-        """Add the member that starts with a token to the open container. Return its value, or the gap."""
+        """Read the array item or object member that starts with `token`, and add it to the innermost open container.
+
+        Return its value, or the gap if reading has stopped. A nested container is returned empty, to be filled later.
+        """
         parent = stack[-1]
         key = None
         if isinstance(parent, JSONObject):
@@ -118,9 +132,11 @@ class JSONReader:
         return False
 
     def _convert(self, kind: str | None, token: str) -> Any:
+        """Return the value that a token starts. If no value can start with the token, stop and return the gap."""
         if kind == "string":
             return _read_string(token)
-        # A number at the end of an incomplete text may be the beginning of a card number.
+        # A number at the end of an incomplete text is left out. It may be the beginning of a card number, which masking
+        # would not recognise.
         if kind == "number" and (self.is_complete or self.index < len(self.text) - 2):
             return RawJSON(token)
         if token in ("[", "{"):
@@ -131,6 +147,7 @@ class JSONReader:
         return self.gap
 
     def _next(self) -> tuple[str | None, str]:
+        """Consume a token, and return its group name in `_TOKEN` and its text, or (None, "") if none can be read."""
         match = _TOKEN.match(self.text, self.index) if self.values < self.max_values else None
         if match is None:
             return None, ""
@@ -138,6 +155,7 @@ class JSONReader:
         return match.lastgroup, match[match.lastgroup or 0]
 
     def _stop(self) -> bool:
+        """Set `gap` to the reason why reading cannot continue, and return False."""
         self.gap = Gap.INVALID if self.is_complete and self.values < self.max_values else Gap.TOO_LARGE
         return False
 
@@ -146,7 +164,11 @@ _DECODER = json.JSONDecoder(object_pairs_hook=JSONObject, parse_int=RawJSON, par
 
 
 def read_document(text: str, *, max_values: int, is_complete: bool = True) -> tuple[Any, Gap | None]:
-    """Return the value and the `JSONReader.gap` of a text that should hold one JSON value and nothing else."""
+    """Parse a text that should hold exactly one JSON value, and return (value, gap).
+
+    The gap says why the text was not read to its end, and is None if it was. `JSONReader` describes the arguments and
+    the types in the value.
+    """
     if is_complete and len(text) < max_values and text.count("[") + text.count("{") < MAX_DEPTH:
         with suppress(ValueError):  # No limit can be reached, so the much faster standard parser gives the same value.
             return _DECODER.decode(text), None

@@ -1,7 +1,11 @@
-"""Describe decoded Python values as JSON of a limited size, in a form that masking can still recognise.
+"""Convert any Python value, such as unpickled task arguments, to a *view*: JSON of a limited size for display.
 
 Only stored data is read. No `__repr__`, property or iterator of the application runs, because it could query a
-database, hang or print a secret. A string is never cut, and a value is never separated from its name.
+database, hang or print a secret.
+
+The dashboard later masks the secrets in a view, and recognises them by their names and patterns. A view therefore never
+has part of a string, or a value without its name. A value that does not fit is replaced as a whole, for example with
+`{"$omitted": "too large"}`.
 """
 
 import json
@@ -24,21 +28,26 @@ from uuid import UUID
 from deadletters.common.introspect import class_name, safe_isinstance
 
 OMITTED = "$omitted"
-"""The only key of an object that replaces a value. It describes the value without quoting it."""
+"""The key of the placeholder for an omitted value, which describes that value: `{"$omitted": "300 bytes"}`."""
 TYPE = "$type"
-"""The key under which an object has the name of its class."""
+"""The key that holds the class name in the view of a Python object."""
 LIMIT_NOTICE = re.compile(r'"\$omitted": ?"(?:too large|[\d,]+ (?:characters|more items))"')
-"""Finds the place in a view's JSON text where `ViewLimits` have left something out."""
+"""Matches the places in a view's JSON text where a limit has left something out: `"$omitted": "3 more items"`."""
 
 _SHORT_LENGTH = 200
-"""A string up to this length is included with its container, because it may be the name of its neighbour."""
+"""A string up to this length is always kept with its container, because it may be the name of the next value."""
 _MAX_INTEGER_BITS = 256
 _MAX_KEY_PARTS = 5
 _BINARY = re.compile(r"[\x00-\x08\x0e-\x1a\x1c-\x1f\ud800-\udfff]")
+"""Matches control characters and surrogates, which indicate that a string holds binary data."""
 _NAME = re.compile(rb"[\w.\[\]-]{1,100}")
+"""Matches bytes that look like the name of a value, such as b"password" or b"--api-key"."""
 _NAME_FIELDS = ("name", "key", "field", "header", "type", "parameterkey", "parametername")
 _VALUE_FIELDS = ("value", "values", "id", "parametervalue")
-"""As in the masking rules, which the client does not have."""
+"""In an object such as `{"name": "password", "value": "x"}`, one of `_NAME_FIELDS` names one of `_VALUE_FIELDS`.
+
+Both lists are copied from the masking rules, which the client does not have.
+"""
 _TEXT_FORMS: dict[type, Callable[[Any], str]] = {
     str: str.__str__,
     datetime: datetime.isoformat,
@@ -50,12 +59,20 @@ _TEXT_FORMS: dict[type, Callable[[Any], str]] = {
     PurePath: PurePath.__str__,
 }
 _SEQUENCES: tuple[Any, ...] = (list, tuple, set, frozenset, deque)
+# These read a class's `__mro__` and `__dict__` without running the code of its metaclass.
 _get_mro = type.__dict__["__mro__"].__get__
 _get_namespace = type.__dict__["__dict__"].__get__
 
 
 class ViewLimits(NamedTuple):
-    """The approximate number of values, characters and levels in a view, and the most items in each collection."""
+    """The size limits of a view.
+
+    Attributes:
+        values: The approximate number of values in the whole view.
+        characters: The approximate number of characters in all keys and strings.
+        depth: The levels of nesting.
+        items: The number of items in each collection.
+    """
 
     values: int
     characters: int
@@ -67,7 +84,7 @@ WORKER_LIMITS = ViewLimits(values=5_000, characters=64_000, depth=20, items=500)
 
 
 class View(NamedTuple):
-    """A JSON value. `is_complete` is False if a limit has left out a part of it."""
+    """The result of `build_view`: a JSON `value`, and `is_complete`, which is False if a limit has left out a part."""
 
     value: Any
     is_complete: bool
@@ -75,6 +92,8 @@ class View(NamedTuple):
 
 @dataclass(frozen=True)
 class _Omitted:
+    """Stands for a value that is left out. It becomes `{"$omitted": description}` in the view."""
+
     description: str
 
 
@@ -83,12 +102,15 @@ _UNKNOWN_NAME = _Omitted("its name cannot be shown")
 
 
 def build_view(value: Any, limits: ViewLimits) -> View:
-    """Convert any value. The outer levels come first, so that one large argument does not displace the others."""
+    """Convert any Python value to JSON within `limits`, without running the application's code.
+
+    The conversion is breadth-first, so that one large argument does not use up the limits before the others are shown.
+    """
     return _ViewBuilder(limits).build(value)
 
 
 class _ViewBuilder:
-    """Converts one value, level by level, and keeps count of what its limits still allow."""
+    """Converts one value breadth-first, and tracks how many values and characters its limits still allow."""
 
     def __init__(self, limits: ViewLimits) -> None:
         self.limits = limits
@@ -96,7 +118,7 @@ class _ViewBuilder:
         self.characters_left = limits.characters
         self.is_complete = True
         self.pending: deque[tuple[Any, Any, tuple[int, ...]]] = deque()
-        """The container and the key of each item that is still to be converted, and the IDs of its ancestors."""
+        """The items that are still to be converted, as (container, key or index, `id()` of each ancestor)."""
 
     def build(self, value: Any) -> View:
         root = [_convert_scalar(value)]
@@ -120,7 +142,10 @@ class _ViewBuilder:
         return _check_text(text)
 
     def _add_container(self, value: Any, ancestors: tuple[int, ...]) -> list[Any] | dict[str, Any] | _Omitted:
-        """Convert a collection or object if its keys and short strings fit, and queue its items."""
+        """Convert one level of a collection or object, and add its items to `pending`.
+
+        The whole container is omitted if its keys and short strings do not fit within the limits.
+        """
         if self.values_left <= 0 or len(ancestors) >= self.limits.depth:
             return self._leave_out(_TOO_LARGE)
         container, is_whole = _convert_container(value, self.limits.items)
@@ -152,7 +177,7 @@ def _get_children(container: object) -> dict[Any, Any]:
 
 
 def _convert_scalar(value: Any) -> Any:
-    """Return a JSON scalar or `_Omitted`, or the value itself if it has parts."""
+    """Convert a scalar to its JSON value or to `_Omitted`. Return a collection or other object unchanged."""
     try:
         if safe_isinstance(value, Enum):
             value = object.__getattribute__(value, "_value_")
@@ -179,12 +204,18 @@ def _convert_to_text(value: Any) -> Any:
 
 
 def _check_text(text: str) -> str | _Omitted:
-    """Leave out bytes that arrive as text. Older versions of MessagePack have one type for both."""
+    """Return `text`, or `_Omitted` if it looks like binary data.
+
+    Bytes can arrive as a string, because older versions of MessagePack have one type for both.
+    """
     return _Omitted(f"{len(text):,} bytes") if _BINARY.search(text) else text
 
 
 def _convert_container(value: Any, limit: int) -> tuple[list[Any] | dict[str, Any] | _Omitted, bool]:
-    """Return the parts of a collection or object, with only their scalars converted, and whether they are all there."""
+    """Convert one level of a collection or object to a list or dict, and return (result, is_whole).
+
+    Nested containers stay unconverted. `is_whole` is False if the value has more than `limit` items or is unreadable.
+    """
     try:
         field_names = getattr_static(type(value), "_fields", None) if safe_isinstance(value, tuple) else None
         pairs: Iterable[tuple[Any, Any]]
@@ -196,7 +227,8 @@ def _convert_container(value: Any, limit: int) -> tuple[list[Any] | dict[str, An
             return _convert_sequence(value, cls, limit)
         else:
             pairs = _read_attributes(value)
-        # With only some of its keys, {"value": "x", "name": "password"} would no longer be masked.
+        # A mapping is kept or omitted as a whole. With only its first key, {"value": "x", "name": "password"} would no
+        # longer be masked.
         pairs = list(islice(pairs, limit + 1))
         return (_convert_pairs(pairs), True) if len(pairs) <= limit else (_TOO_LARGE, False)
     except Exception:  # For example, a task that is still running has changed the value.
@@ -204,9 +236,14 @@ def _convert_container(value: Any, limit: int) -> tuple[list[Any] | dict[str, An
 
 
 def _convert_sequence(value: Any, cls: Any, limit: int) -> tuple[list[Any], bool]:
-    """Return the first `limit` items of a collection whose built-in class is `cls`, and whether it has no more."""
+    """Convert the first `limit` items of a collection, and return (items, is_whole).
+
+    `cls` is the collection's built-in base class, whose methods are used in place of any that a subclass overrides.
+    """
     items = list(islice(cls.__iter__(value), limit))
     omitted_count = cls.__len__(value) - limit
+    # Bytes are omitted from a view, so masking could not see the name in [b"password", "x"] or [..., b"--password",
+    # "x"]. Omit the value that follows too.
     for next_index, name in enumerate(items[:-1], 1):
         if _may_be_name(name) and (len(items) == 2 or bytes.startswith(name, b"--")):
             items[next_index] = _UNKNOWN_NAME
@@ -217,7 +254,10 @@ def _convert_sequence(value: Any, cls: Any, limit: int) -> tuple[list[Any], bool
 
 
 def _read_attributes(value: object) -> Iterator[tuple[str, Any]]:
-    """Yield an object's class and public data. Private attributes hold caches, and the content of secret wrappers."""
+    """Yield (name, value) for an object's class name and for each of its public instance attributes.
+
+    Private attributes are left out, because they hold caches, and the content of classes that wrap secrets.
+    """
     yield TYPE, class_name(value)
     if callable(value) or safe_isinstance(value, ModuleType):
         return
@@ -232,19 +272,25 @@ def _read_attributes(value: object) -> Iterator[tuple[str, Any]]:
 
 
 def _convert_pairs(pairs: Sequence[tuple[Any, Any]]) -> dict[str, Any]:
+    """Convert (key, value) pairs to a dict with unique string keys.
+
+    A value is omitted if masking could not see its name: either its key has no text, or the name is given as bytes, as
+    in `{"name": b"password", "value": "x"}`.
+    """
     members = [(_convert_key(key), item) for key, item in pairs]
     has_hidden_name = any(name and name.lower() in _NAME_FIELDS and _may_be_name(item) for name, item in members)
     result: dict[str, Any] = {}
     for number, (name, item) in enumerate(members, 1):
         is_hidden = name is None or (has_hidden_name and name.lower() in _VALUE_FIELDS)
         if name is None or name in result:
-            name = f"({number}) {name or 'key'}"  # Masking looks at the end of a name.
+            # The number makes the key unique. It comes first, because masking looks at the end of a name.
+            name = f"({number}) {name or 'key'}"
         result[name] = _UNKNOWN_NAME if is_hidden else _convert_scalar(item)
     return result
 
 
 def _convert_key(key: Any, *, is_nested: bool = False) -> str | None:
-    """Return the text of a key, or None if it has none."""
+    """Return a dictionary key as a string, or None if it cannot be shown. The tuple `("a", 1)` becomes "a.1"."""
     if safe_isinstance(key, tuple) and not is_nested and tuple.__len__(key) <= _MAX_KEY_PARTS:
         parts = [_convert_key(part, is_nested=True) for part in tuple.__iter__(key)]
         return None if None in parts else ".".join(map(str, parts))
@@ -259,5 +305,5 @@ def _convert_key(key: Any, *, is_nested: bool = False) -> str | None:
 
 
 def _may_be_name(value: object) -> bool:
-    """Return True for bytes that masking would need to see, as in `[b"password", "x"]`."""
+    """Return True for bytes that may name another value, like the first item of `[b"password", "x"]`."""
     return safe_isinstance(value, bytes) and bool(_NAME.fullmatch(value))

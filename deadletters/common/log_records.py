@@ -1,7 +1,7 @@
-"""Notice the warnings and errors that a task or a handler logs.
+"""Notice the warnings and errors that a task or a message handler logs.
 
-A handler on the root logger would miss Celery's task loggers, and others that do not propagate. The log record factory
-sees every record.
+A logging handler on the root logger would miss Celery's task loggers, and other loggers that do not propagate. This
+module therefore wraps the log record factory, which sees every record.
 """
 
 import logging
@@ -17,7 +17,10 @@ is_own_logging: ContextVar[bool] = ContextVar("is_own_logging", default=False)
 
 
 class RecordFactory:
-    """Returns the records of the previous factory unchanged, and shows warnings and errors to the listeners."""
+    """A log record factory that passes each record of level WARNING or above to the functions in `listeners`.
+
+    It wraps the previous factory, and returns that factory's records unchanged.
+    """
 
     count: ClassVar[int] = 0
     listeners: ClassVar[list[Callable[[logging.LogRecord], None]]] = []
@@ -27,9 +30,13 @@ class RecordFactory:
 
     @classmethod
     def install(cls) -> None:
-        """Call this before each task, because the application can replace the factory at any time."""
+        """Make this class the log record factory, unless it already is.
+
+        Call this before each task, because the application can replace the factory at any time.
+        """
         factory = logging.getLogRecordFactory()
-        if type(factory) is not cls and cls.count < _MAX_FACTORIES:  # The application may wrap ours in the same way.
+        # The application may keep wrapping this factory in the same way, so limit the number of layers.
+        if type(factory) is not cls and cls.count < _MAX_FACTORIES:
             cls.count += 1
             logging.setLogRecordFactory(cls(factory))
 
@@ -43,5 +50,5 @@ class RecordFactory:
         return record
 
     def __mro_entries__(self, _bases: tuple[Any, ...]) -> tuple[Any, ...]:
-        """Support `class Record(logging.getLogRecordFactory())`."""
+        """Let an application subclass the current factory, as in `class Record(logging.getLogRecordFactory())`."""
         return (self.previous,)

@@ -29,14 +29,17 @@ MAX_NAME_BYTES = 255
 MAX_HEADERS_BYTES = 100_000
 
 _TEMPORARY_REJECTIONS = {"MessageNacked", "OutOfMemoryError", "ReadOnlyError", "BusyLoadingError"}
-"""Replies of a broker that is full, read-only or still starting. They are named because redis is optional."""
+"""The exceptions for a broker that is full, read-only or still starting.
+
+They are matched by class name, because the redis package may not be installed.
+"""
 
 _SIZE_REJECTION = re.compile(r"message size \d+ is larger than|Protocol error: invalid bulk length")
 """The replies of RabbitMQ and Redis to an oversized message. Neither has an error code for it."""
 
 
 class Publisher:
-    """A lazily opened broker connection, used by one thread at a time. `timeout` is in seconds."""
+    """Publishes messages over a lazily opened connection, for one thread at a time. `timeout` is in seconds."""
 
     def __init__(self, connect: Callable[[], Connection], timeout: float) -> None:
         self._timeout = timeout
@@ -58,10 +61,12 @@ class Publisher:
         must_be_declared: bool = False,
         trust_seconds: float = 0,
     ) -> None:
-        """Send exactly these headers and properties.
+        """Publish a message once, with exactly these headers and properties, and wait for the broker's confirmation.
 
-        With `must_be_declared`, Redis also counts a queue as missing unless `is_declared` finds it. For
-        `trust_seconds` after a confirmation, neither the connection nor the queue is verified again.
+        Args:
+            must_be_declared: On Redis, raise `DestinationMissing` unless the queue `routing_key` has been declared.
+            trust_seconds: Skip the checks of the connection and the queue if the broker has confirmed another message
+                within this time.
 
         Raises:
             NotReady: The broker is unreachable, full or read-only.
@@ -76,7 +81,8 @@ class Publisher:
             may_exist = self._prepare(routing_key)
             if must_be_declared and not may_exist:
                 raise DestinationMissing(routing_key)  # Redis would create a list that nothing consumes.
-        if exchange.name and not self._is_amqp:  # The client routes the message, so it must know the type.
+        # Without AMQP, kombu routes the message itself, so it must know the exchange's type.
+        if exchange.name and not self._is_amqp:
             self._channel.exchange_declare(exchange.name, exchange.type)
         self._was_returned = False
         other_properties = dict(properties)
@@ -128,7 +134,7 @@ class Publisher:
         return True
 
     def _translate_error(self, exc: Exception) -> Exception | None:
-        """Return the exception that tells what has become of a message, or None if the error is of another kind."""
+        """Return the Deadletters exception for an error during publishing, or None if the error has no equivalent."""
         if type(exc).__name__ in _TEMPORARY_REJECTIONS:
             return NotReady(f"The broker is not accepting messages: {str(exc) or type(exc).__name__}")
         if _SIZE_REJECTION.search(str(exc)):
@@ -144,7 +150,10 @@ class Publisher:
 
 
 def _check_amqp_limits(queue: str, headers: dict[str, Any]) -> None:
-    """Reject a message that would make the broker close the connection, which would look like an outage."""
+    """Raise `Unpublishable` if a name or the headers exceed the limits of AMQP.
+
+    The broker would close the connection on such a message, which would look like an outage.
+    """
     for name in (queue, *headers):
         if len(name.encode()) > MAX_NAME_BYTES:
             raise Unpublishable(f'The name "{name[:50]}…" exceeds the AMQP limit of {MAX_NAME_BYTES} bytes.')
@@ -162,7 +171,7 @@ def open_channel(connection: Connection) -> Any:
 
 
 def is_declared(channel: Any, queue: str) -> bool:
-    """Return True if the queue was declared on a broker that does not speak AMQP.
+    """Return True if a queue has been declared. This is only for brokers that do not use AMQP, such as Redis.
 
     Redis deletes empty lists, so the only lasting trace of a queue is its binding to the exchange of the same name.
     """

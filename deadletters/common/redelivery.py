@@ -1,10 +1,11 @@
-"""A message on its way back to the system in which it failed."""
+"""Describe the message that a connector sends back to its source system when a letter is recovered."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 from uuid import UUID
 
+# The headers in which RabbitMQ, MassTransit, NServiceBus and Spring AMQP record failures and retries.
 _FAILURE_PREFIXES = (
     "x-first-death-",
     "x-last-death-",
@@ -21,12 +22,18 @@ _FAILURE_HEADERS = {
 
 @dataclass(frozen=True, kw_only=True)
 class Redelivery:
-    """A letter to send back to its source. Most attributes have the values of its `ImportedMessage`.
+    """A letter that a connector must send back to its source system.
 
     Attributes:
         id: Identifies this recovery. It stays the same if sending is retried.
-        token: Send it with the message if the source allows that, normally in the `TOKEN_HEADER` header.
+        token: The recovery token, which links a later receipt or failure to the letter. Send it with the message if the
+            source allows that, normally in the `TOKEN_HEADER` header.
+        type: The message type or task name.
+        destination: Where to send the message, usually a queue name.
+        identity: The source's own ID for the message, as in the letter's `ImportedMessage`.
         body: The original bytes, or the edited payload.
+        headers: The headers to send with the message.
+        properties: Any other values that the connector stored in `ImportedMessage.properties`.
         is_edited: The body was edited, so a consumer must not discard the message as a duplicate of the original.
         is_rerouted: The destination was chosen, or has changed since the import. Ignore any route in the properties.
     """

@@ -1,4 +1,4 @@
-"""The headers that identify the request for which a message was sent."""
+"""Recognise the message headers that hold a request, correlation or trace ID."""
 
 import re
 
@@ -13,11 +13,15 @@ TRACE_FORMATS = {
     "awstraceheader": r".*?\bRoot=([\da-f-]{35})",
     "trace_id": r"([\w-]+)\Z",
 }
-"""Where each propagation format has the trace ID, by header name and in order of preference."""
+"""Regular expressions that capture the trace ID in a tracing header, by header name and in order of preference.
+
+For example, a "traceparent" header is "00-TRACE_ID-SPAN_ID-01".
+"""
 
 _ID_HEADER = re.compile(r"(?:x-amzn-|x[-_]|ce[-_])?(?:request|correlation|trace)[-_]?id|x-cloud-trace-context")
+"""Matches lower-case header names such as "x-request-id", "correlation_id" and "traceid"."""
 
 
 def is_request_id(name: str) -> bool:
-    """Return True if a header of this name, in any case, has a request, correlation or trace ID."""
+    """Return True if `name` is a header that holds a request, correlation or trace ID. Case is ignored."""
     return name.lower() in TRACE_FORMATS or bool(_ID_HEADER.fullmatch(name.lower()))

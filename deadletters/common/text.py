@@ -7,14 +7,15 @@ from deadletters.common.introspect import class_name
 
 MASK = "••••••"
 
-# Includes the bidirectional overrides, which can make one name look like another, and any \r without \n.
+# Matches a control character other than a tab or a line break. That includes any \r without \n, and the bidirectional
+# overrides, which can make one name look like another.
 # A search is several times faster if its pattern starts with one set of characters.
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069](?!(?<=\r)\n)")
 _PLAIN_BYTES = b"\t\n" + bytes(range(0x20, 0x7F))
 
 
 def is_storable_text(value: object) -> TypeGuard[str]:
-    """Return True for a string without NUL characters or surrogates, which PostgreSQL cannot store."""
+    """Return True if `value` is a string that PostgreSQL can store, that is, one without NUL or surrogates."""
     if not isinstance(value, str) or "\x00" in value:
         return False
     try:
@@ -54,7 +55,7 @@ def truncate(text: str, limit: int) -> str:
 
 
 def excerpt(text: str, limit: int) -> str:
-    """Escape control characters and truncate. The limit applies to the escaped text."""
+    """Escape the control characters in `text`, and truncate the result to `limit` characters plus a marker."""
     head = escape_controls(text[:limit])
     if len(text) <= limit and len(head) <= limit:
         return head

@@ -36,7 +36,10 @@ _DECODERS: Mapping[str, Callable[[Any], Any]] = {
 
 
 def encode(value: Any, depth: int = MAX_DEPTH) -> Any:  # noqa: C901 - one case per type
-    """Return a JSON value that PostgreSQL can store and `decode` can restore."""
+    """Return a JSON value that PostgreSQL can store and `decode` can restore.
+
+    `depth` is the number of nesting levels that remain. Deeper containers and unsupported types are kept only as text.
+    """
     match value:
         case str():
             return value if is_storable_text(value) else {"$text": value.encode("unicode_escape").decode("ascii")}
@@ -83,4 +86,5 @@ def decode(value: Any) -> Any:
 
 
 def _is_tagged(value: Mapping[Any, Any]) -> bool:
+    """Return True if a mapping has the form of an encoded value, with a type tag such as "$decimal" as its only key."""
     return len(value) == 1 and next(iter(value)) in _DECODERS

@@ -14,11 +14,17 @@ RETRY_WRAPPER = re.compile(
     r"celery\.exceptions\.(?:Retry|Reject)"
     r"|(?:[\w.]+\.)?(?:Max|TooMany)?Retr(?:y|ies)(?:Exceeded|Exhausted|(?:Exceeded|Exhausted)?(?:Error|Exception))"
 )
-"""Matches the qualified names of exceptions that only say that retries have ended. Their cause is the real error."""
+"""Matches the qualified names of retry wrappers, such as "tenacity.RetryError" or "celery.exceptions.Retry".
+
+These exceptions only report what became of the retries. Their cause is the real error.
+"""
 
 
 class WrapperError(Exception):
-    """An exception that wraps another. Unlike `__cause__`, the link is not overwritten by `raise ... from`."""
+    """An exception that holds another exception in `wrapped`.
+
+    `__cause__` would not be enough, because `raise ... from` overwrites it.
+    """
 
     wrapped: BaseException | None = None
 
@@ -27,7 +33,8 @@ def walk(exc: BaseException) -> Iterator[BaseException]:
     """Yield `exc` and every exception chained to it, depth first, each once and at most MAX_NODES in total.
 
     As in a traceback, `__context__` is followed only if there is no cause and it was not suppressed with `from None`.
-    A soft time limit is never left out, because any `except Exception` can catch it and raise an unrelated error.
+    Celery's `SoftTimeLimitExceeded` is followed in any case, because any `except Exception` can catch it and raise an
+    unrelated error.
     """
     seen: set[int] = set()
     stack = [exc]
@@ -41,6 +48,7 @@ def walk(exc: BaseException) -> Iterator[BaseException]:
 
 
 def _get_linked(node: BaseException) -> list[BaseException]:
+    """Return the exceptions directly chained to `node`: group members, wrapped exception, cause and context."""
     members = safe_getattr(node, "exceptions") if safe_isinstance(node, BaseExceptionGroup) else ()
     wrapped = node.wrapped if safe_isinstance(node, WrapperError) else _get_last_attempt_error(node)
     cause = safe_getattr(node, "__cause__")
@@ -52,7 +60,7 @@ def _get_linked(node: BaseException) -> list[BaseException]:
 
 
 def _find_soft_limit(context: Any) -> Any:
-    """Return the soft time limit among an exception and those that were being handled when it was raised, or None."""
+    """Return the first `SoftTimeLimitExceeded` in `context` and its chain of `__context__` links, or None."""
     for _ in range(_MAX_SUPPRESSED):
         if context is None or qualified_name(type(context)) == SOFT_TIME_LIMIT:
             return context
@@ -61,11 +69,14 @@ def _find_soft_limit(context: Any) -> Any:
 
 
 def _get_last_attempt_error(node: BaseException) -> BaseException | None:
-    """Return the error that a retry wrapper holds. Python links them only if it is raised in an `except` block."""
+    """Return the real error that a retry wrapper keeps in an attribute, or None if `node` is not such a wrapper.
+
+    Python's own chaining misses that error unless the wrapper was raised inside an `except` block.
+    """
     if not RETRY_WRAPPER.fullmatch(qualified_name(type(node))):
         return None
     candidates = [safe_getattr(node, name) for name in ("exc", "reason", "cause", "last_exception")]
     exc_info = safe_getattr(safe_getattr(node, "last_attempt"), "value")  # The `retrying` package
     if type(exc_info) is tuple:
-        candidates += exc_info[1:2]
+        candidates += exc_info[1:2]  # The tuple is (type, exception, traceback).
     return next((error for error in candidates if safe_isinstance(error, BaseException)), None)

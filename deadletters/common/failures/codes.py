@@ -11,7 +11,11 @@ _ERROR_STATUSES = range(400, 600)
 
 
 def get_error_code(exc: BaseException) -> str | None:
-    """Return the SQLSTATE, or the HTTP status and the library's code: "23505" or "HTTP 429, insufficient_quota"."""
+    """Return an exception's error code, or None if it has none.
+
+    The code is a SQLSTATE such as "23505", or else an HTTP status, a library's own code, or both, as in "HTTP 429,
+    insufficient_quota".
+    """
     sqlstate = get_sqlstate(exc)
     if not sqlstate and qualified_name(type(exc)).startswith("django.db."):
         sqlstate = get_sqlstate(safe_getattr(exc, "__cause__"))  # Django wraps the driver's exception.
@@ -25,8 +29,12 @@ def get_error_code(exc: BaseException) -> str | None:
 
 
 def _find_library_code(exc: BaseException, status: int | None) -> str | None:
-    """Return the first attribute that looks like a library's own code: a name, or a number other than the status."""
-    # Beside a status, a `code` property is a deprecated alias that issues a warning, as in aiohttp.
+    """Return the error code that a client library has put on an exception, such as "card_declined", or None.
+
+    The code is the first candidate attribute that is a short name, or a number other than the HTTP `status`.
+    """
+    # If there is an HTTP status, do not run a `code` property. In aiohttp, for example, it is a deprecated alias of the
+    # status, and issues a warning.
     code = getattr_static(exc, "code", None) if status else safe_getattr(exc, "code")
     error = safe_getattr(exc, "error")  # The parsed response of Stripe or Azure
     candidates = [

@@ -103,7 +103,7 @@ class Failure:
 
     @classmethod
     def from_stored(cls, text: str | None, structure: Mapping[str, Any] | None) -> "Failure":
-        """Rebuild a failure from `text` and `structure()`, ignoring malformed parts of the structure.
+        """Rebuild a failure from the stored values of `text` and `structure()`. Malformed parts are ignored.
 
         The message ends at the first Python traceback header or, if there is none, after the first line.
         """
@@ -137,12 +137,28 @@ class _Context:
 
 
 def attribute(exc: E, *subjects: Subject) -> E:
-    """Attach subjects to an exception and return it: `raise attribute(exc, Subject("order", "42"))`."""
+    """Attach subjects to an exception, so that its dead letter can be found by them.
+
+    Args:
+        exc: The exception, which is changed in place. If it is None, nothing is attached.
+        subjects: The entities that the failure concerns.
+
+    Returns:
+        `exc`, so that you can write `raise attribute(exc, Subject("order", "42"))`.
+    """
     return _attach(exc, _Context(_as_subjects(subjects), {}))
 
 
 def detail(exc: E, mapping: Mapping[str, Any]) -> E:
-    """Attach diagnostic values to an exception and return it. Values that are not JSON are stored as strings."""
+    """Attach diagnostic values to an exception, to be stored with its dead letter.
+
+    Args:
+        exc: The exception, which is changed in place. If it is None, nothing is attached.
+        mapping: The values by name. Values that JSON cannot represent are stored as strings.
+
+    Returns:
+        `exc`, so that you can write `raise detail(exc, {"gateway": "acme"})`.
+    """
     try:
         values = dict(mapping)
     except Exception:  # Raising here would hide the original error.
@@ -169,7 +185,10 @@ def attributed(*subjects: Subject, **values: Any) -> AbstractContextManager[None
 
 
 class _Attributed(AbstractContextManager[None, None]):
-    """A class rather than `@contextmanager`, which assigns `__traceback__` and so fails on frozen exceptions."""
+    """The context manager that `attributed` returns.
+
+    It is a class because `@contextmanager` assigns `__traceback__`, which fails on a frozen exception.
+    """
 
     def __init__(self, context: _Context) -> None:
         self._context = context
@@ -187,12 +206,19 @@ class _Attributed(AbstractContextManager[None, None]):
 
 
 def get_active_contexts() -> tuple[_Context, ...]:
-    """Return the enclosing `attributed` blocks, which never see an exception that is caught inside them."""
+    """Return the subjects and detail of the `attributed` blocks that are currently open, outermost first.
+
+    An exception that is caught inside a block never reaches the block's exit, so nothing is attached to it. Pass this
+    result to `attribution` as `outer_contexts` instead.
+    """
     return _active_contexts.get()
 
 
 def _as_subjects(values: tuple[Any, ...]) -> tuple[Subject, ...]:
-    """Convert stray values to subjects with an empty type, because raising here would hide the original error."""
+    """Return the values as subjects. A value that is not a `Subject` becomes one with an empty type.
+
+    Raising a TypeError instead would hide the original error.
+    """
     return tuple(value if safe_isinstance(value, Subject) else Subject("", value) for value in values)
 
 
@@ -215,11 +241,18 @@ def attribution(
     callers: Sequence[tuple[FrameType, int]] = (),
     outer_contexts: Sequence[_Context] = (),
 ) -> Failure:
-    """Convert an exception to a `Failure`, merging the context attached anywhere in its chain.
+    """Convert an exception to a `Failure`, with the subjects and detail that are attached anywhere in its chain.
 
-    Subjects are listed outermost first, without duplicates. For a repeated detail key, the outermost value wins.
-    Every part is escaped and truncated, so the result can always be stored.
-    For an exception that was caught, `callers` and `outer_contexts` are the frames and blocks around its handler.
+    Args:
+        exc: The exception.
+        limits: The size limits of the result.
+        callers: For an exception that the application has caught, the (frame, line number) of each caller above the
+            `except` block, outermost first. The exception's own traceback lacks these frames.
+        outer_contexts: For such an exception, the result of `get_active_contexts()` where it was caught.
+
+    Returns:
+        A failure that can always be stored, because every part is escaped and truncated. Subjects are listed outermost
+        first, without duplicates. For a repeated detail key, the outermost value wins.
     """
     contexts = list(outer_contexts)
     for node in walk(exc):

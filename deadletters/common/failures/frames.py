@@ -1,6 +1,7 @@
 """Tell the application's stack frames from those of libraries, and read the statement that failed.
 
-Fingerprints depend on these rules, so changing them requires a new `fingerprints.VERSION`.
+Fingerprints, the hashes that group errors, depend on these rules. Changing the rules therefore requires a new `VERSION`
+in `contents.errors.fingerprints`.
 """
 
 import ast
@@ -20,26 +21,36 @@ _LIBRARY_PATH = re.compile(
     r"|(?:^|/)queues/(?:core|drainer|perspectives|store|task_backend|transports)(?:/|\.py)"
     r"|(?:^|/)deadletters/(?:client|common)/"
 )
+"""Matches the files of installed packages, the standard library and Deadletters, and names such as "<string>"."""
 _PACKAGE_PATH = re.compile(r".*/(?:site|dist)-packages/(?P<name>[^/]+)/?")
+"""Matches a path up to its installed package, as in "/venv/lib/python3.12/site-packages/shop/"."""
 _RUNNER_PATH = re.compile(r"/celery/app/trace\.py|/queues/(?:drainer/|core/calling|task_backend)")
+"""Matches the files that call a task or a handler, in Celery or in the built-in queues."""
 _BACKEND_PATH = re.compile(r"/(?:celery/backends|django/db/backends|kombu|queues/transports)/")
+"""Matches the files of result backends, database backends and broker transports."""
 _TASK_PATH = re.compile(r"/(?:tasks|handlers)(?:\.py|/[^/]+)$")
+"""Matches the usual places of tasks and handlers, such as "shop/tasks.py" and "shop/handlers/mail.py"."""
 _WRAPPER_PACKAGE = re.compile(
     r"celery(?:_\w+)?|queues|deadletters(?:_client)?|django|asgiref|anyio|gevent|eventlet|billiard|pydantic|tenacity"
     r"|backoff|stamina|sentry_sdk|opentelemetry|ddtrace|newrelic|elasticapm|wrapt|(?:retrying|six|decorator)\.py|retry"
 )
+"""Matches the packages that run or decorate tasks, and are never the application itself."""
 _WRAPPER_FUNCTION = re.compile(r"__call__|^_*inner$|wrappe[dr]|decorat(?:ed|or)")
+"""Matches the usual names of a decorator's inner function, such as "wrapper" and "_inner"."""
 _FORWARDED_ARGUMENTS = re.compile(r"\*\w+,\s*\*\*\w")
+"""Matches a line that passes on its arguments, as a decorator does: "func(*args, **kwargs)"."""
 _ESCAPE = re.compile(r"\\(?![N{}])[ -~]")
+r"""Matches a backslash escape in source code, such as `\d`."""
 
 
 def find_application_path(frames: Sequence[tuple[str, str, str]]) -> str:
-    """Return the path of the task's or handler's package if it is installed like a library, and otherwise "".
+    """Return the directory of the application's package if it is installed in site-packages, and otherwise "".
 
-    The task is the first function below Celery or the drainer that does not merely wrap another.
+    Such an application would otherwise be mistaken for a library. It is recognised by the frame of the task or handler,
+    which is the first function called by Celery or the drainer that does not merely wrap another function.
 
     Args:
-        frames: The file, function and source of each frame, outermost first.
+        frames: The (file, function name, source line) of each frame, outermost first.
     """
     paths = [file.replace("\\", "/") for file, _, _ in frames]
     has_runner = any(map(_RUNNER_PATH.search, paths))
@@ -50,7 +61,7 @@ def find_application_path(frames: Sequence[tuple[str, str, str]]) -> str:
         is_library = _WRAPPER_PACKAGE.fullmatch(package["name"]) if package else _LIBRARY_PATH.search(path)
         if is_library:
             continue
-        if not package:
+        if not package:  # The application is outside site-packages, so its frames are recognised anyway.
             break
         if _WRAPPER_FUNCTION.search(function):
             continue
@@ -60,7 +71,10 @@ def find_application_path(frames: Sequence[tuple[str, str, str]]) -> str:
 
 
 def is_application_file(file: str, application_path: str = "") -> bool:
-    """Return True unless a file belongs to a library. The path is the result of `find_application_path`."""
+    """Return True if a file belongs to the application, and False if it belongs to a library.
+
+    `application_path` is the result of `find_application_path`. Files below it always belong to the application.
+    """
     if application_path and file.startswith(application_path):
         return True
     return not _LIBRARY_PATH.search(file.replace("\\", "/"))
@@ -98,6 +112,7 @@ def read_statement(file: str, code: CodeType, line_number: int, instruction: int
         return own_line
     position = _find_position(code, line_number, instruction)
     end = (position.end_line, position.end_column)
+    # If no syntax node ends where the instruction does, the file has changed since it was imported.
     if position.end_column and not any((node.end_lineno, node.end_col_offset) == end for node in nodes):
         return ""
 
@@ -111,16 +126,19 @@ def read_statement(file: str, code: CodeType, line_number: int, instruction: int
 
 
 def _find_position(code: CodeType, line_number: int, instruction: int) -> _Position:
-    """Return an instruction's position, which is empty unless it is known and starts on this line."""
+    """Return an instruction's position, or an empty `_Position` if it is unknown or starts on another line."""
     if instruction < 0:
         return _Position()
-    positions = islice(code.co_positions(), instruction // 2, None)
+    positions = islice(code.co_positions(), instruction // 2, None)  # Each instruction has two bytes.
     position = _Position._make(next(positions, _Position()))
     return position if position.line == line_number else _Position()
 
 
 def _find_statement_lines(nodes: Sequence[Any], line_number: int) -> range | None:
-    """Return the line numbers of the first statement that covers a line, without the body of one such as `if`."""
+    """Return the line numbers of the statement that contains `line_number`, or None if there is none.
+
+    For a compound statement such as `if`, only the lines above its body count.
+    """
     for node in nodes:
         if not isinstance(node, ast.stmt) or isinstance(node, ast.Match):
             continue
@@ -131,7 +149,10 @@ def _find_statement_lines(nodes: Sequence[Any], line_number: int) -> range | Non
 
 
 def _insert_carets(statement: list[str], index: int, position: _Position) -> None:
-    """Underline the expression that starts in the line `index` of a statement, if a comma precedes it."""
+    """Insert a line of carets below `statement[index]`, to underline the expression at `position`.
+
+    Nothing is inserted unless the statement has a comma before the expression, as it does before a second argument.
+    """
     line = statement[index].encode()
     prefix = line[: position.column or 0].decode(errors="replace")
     if "," not in "".join([*statement[:index], prefix]):

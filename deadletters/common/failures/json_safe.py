@@ -83,7 +83,7 @@ def _convert(value: Any, limit: SizeLimit, depth: int) -> Any:
 def _convert_int(value: int, limit: SizeLimit) -> int | str:
     if value.bit_length() > _MAX_BITS:
         return f"{value.bit_length():,}-bit number"
-    limit.characters -= value.bit_length() // 3
+    limit.characters -= value.bit_length() // 3  # A decimal digit holds about three bits.
     return value
 
 

@@ -4,7 +4,10 @@ from enum import IntEnum, StrEnum
 
 
 class FailureReason(IntEnum):
-    """Why a message failed. The numbers are those of Whizbang, whose tables the `wh_*` tables mirror."""
+    """The general reason why a message failed.
+
+    The numbers come from Whizbang, the .NET library whose schema the `wh_*` tables mirror.
+    """
 
     NONE = 0
     TRANSPORT_NOT_READY = 1
@@ -28,7 +31,10 @@ class FailureReason(IntEnum):
 
 
 class SourceReason(StrEnum):
-    """Why a message failed, in the terms of its source. Each narrows a `FailureReason`, which policies match."""
+    """The specific reason why a message failed, in the terms of its source, such as Celery or RabbitMQ.
+
+    Each member is defined by its stored value and its `failure_reason`, the more general reason that policies match.
+    """
 
     # Any source. Further attempts cannot succeed, so policies treat it as the cause `terminal`.
     TERMINAL = "terminal", FailureReason.UNKNOWN
@@ -73,8 +79,12 @@ class SourceReason(StrEnum):
 
 SOURCE_REASONS = {str(reason): reason for reason in SourceReason}
 CRASH_REASONS = (SourceReason.WORKER_DIED, SourceReason.CRASH_LOOP)
+"""The whole worker crashed, or the task was removed from the broker after repeated crashes."""
 EXPIRY_REASONS = (SourceReason.EXPIRED, SourceReason.RETRY_EXPIRED)
 """The sender's deadline has passed, so policies treat these as the cause `expired`."""
 TIME_LIMIT_REASONS = (SourceReason.SOFT_TIME_LIMIT_EXCEEDED, SourceReason.TIME_LIMIT_EXCEEDED)
 LOST_WORKER_REASONS = (SourceReason.WORKER_LOST, SourceReason.TASK_INTERRUPTED, SourceReason.WORKER_DIED)
-"""The task's process or worker was killed or shut down. A time limit or a crash loop is the task's own failure."""
+"""The task's process or worker was killed or shut down.
+
+Time limits and crash loops are not listed, because they count as the task's own failure.
+"""

@@ -27,10 +27,14 @@ MAX_WRAPPERS = 100
 """The maximum number of nested wrappers to unwrap, which guards against cycles."""
 
 _OMITTED_MODULE = re.compile(r"^(?:builtins|__main__|queues\.core\.\w+|deadletters\.common\.\w+)\.")
+"""Matches the module prefixes that are left out of an exception's name, as in "builtins.ValueError"."""
 
 
 class _Frame(NamedTuple):
-    """A position in a stack. Unlike Python's frames, it holds no variables, so it can be a cache key."""
+    """A position in a stack. Unlike Python's frames, it holds no variables, so it can be a cache key.
+
+    `instruction` is the traceback's `tb_lasti`, or -1 if that is unknown.
+    """
 
     file: str
     code: CodeType
@@ -66,7 +70,11 @@ def format_chain(
     max_summary_length: int,
     callers: Sequence[tuple[FrameType, int]] = (),
 ) -> str:
-    """Format each exception's stack, summary and notes. Return "" if that would only repeat the summary of `exc`."""
+    """Return the traceback text of `exc` and its chained exceptions, each with its stack, summary line and notes.
+
+    Return "" if the text would only repeat the summary of `exc`. `callers` are extra (frame, line number) pairs that
+    are shown above the frames of `exc`.
+    """
     chain = list(walk(exc))
     stacks = [_get_frames(node, callers if node is exc else ()) for node in chain[:max_exceptions]]
     if len(chain) == 1 and not stacks[0] and not _get_notes(exc):
@@ -108,7 +116,10 @@ def _get_frames(node: BaseException, callers: Sequence[tuple[FrameType, int]]) -
 
 @lru_cache(maxsize=64)
 def _format_stacks(stacks: tuple[tuple[_Frame, ...], ...], limit: int) -> list[str]:
-    """Format up to `limit` frames of each stack. Two thirds are taken from the end, where the exception was raised."""
+    """Return the text of each stack, with at most `limit` frames.
+
+    A longer stack loses its middle. Two thirds of the frames are taken from its end, where the exception was raised.
+    """
     frames = [frame for stack in stacks for frame in stack]
     for file in {frame.file for frame in frames}:
         linecache.checkcache(file)
@@ -126,7 +137,7 @@ def _format_stacks(stacks: tuple[tuple[_Frame, ...], ...], limit: int) -> list[s
 
 
 def _format_frames(frames: Sequence[_Frame], application_path: str) -> str:
-    """Format one line of each frame, but the whole statement of the innermost application frame."""
+    """Format frames as Python does, but show the whole failing statement for the innermost application frame."""
     entries = [traceback.FrameSummary(frame.file, frame.line_number, frame.code.co_name) for frame in frames]
     for index, frame in reversed(list(enumerate(frames))):
         if is_application_file(frame.file, application_path):

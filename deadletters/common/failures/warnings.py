@@ -1,15 +1,23 @@
-"""The warnings of letters. A code decides the effect of a warning, and its text is only displayed."""
+"""The warnings that tell an operator why recovering a letter could do harm.
+
+A warning's code decides whether it restricts recovery. Its text is shown to the operator.
+"""
 
 from enum import StrEnum
 from typing import NamedTuple
 
-# The `delivery` of a stored warning names the evidence that clears it. For a recovery, it is the token's cycle.
+# A stored warning can have a "delivery" key, which names the delivery that the warning is about, so that later news of
+# that delivery can clear it. These values stand for the original message, and for the deliveries that were lost in
+# crashes. A recovered message is named by the `cycle` number of its recovery token instead.
 ORIGINAL_MESSAGE = "original"
 LOST_DELIVERIES = "lost"
 
 
 class WarningCode(StrEnum):
-    """The kind of a letter's warning. The dashboard gives each its class; see `docs/reference/lifecycle.md`."""
+    """The kind of a letter's warning, which decides whether a policy or an operator may recover the letter.
+
+    `docs/reference/lifecycle.md` lists the meaning and the effect of each code.
+    """
 
     MAY_NOT_RETURN = "may_not_return"
     MAY_HAVE_RUN = "may_have_run"
@@ -58,7 +66,10 @@ RESENT_WARNING = LetterWarning(
 REDELIVERED_WARNING = LetterWarning(
     WarningCode.MAY_HAVE_RUN, "The broker delivered this task more than once. Another delivery may have done the work."
 )
-"""Its text is part of the protocol: the dashboard clears only this warning when all deliveries have failed."""
+"""Do not reword this text, which is part of the protocol between workers and the dashboard.
+
+The dashboard recognises the warning by its text, and clears it once all deliveries are known to have failed.
+"""
 BROKER_HAS_TASK_WARNING = LetterWarning(
     WarningCode.IN_FLIGHT,
     "The broker may still have this task and deliver it again. Recovery could then run it twice. If that delivery "

@@ -1,6 +1,13 @@
 """Extract exception types and application frames from stack traces, for fingerprints, titles and error lines.
 
-Each language has a module with a `parse` function, which returns an empty list for other formats.
+Start with `parse_error_text`. Each language has a module with a `parse` function, which returns an empty list for other
+formats.
+
+Terms:
+- Application frame: A stack frame in the user's own code, as opposed to a library.
+- Outermost exception: The exception that was raised last. The *root cause*, or innermost exception, was raised first.
+- Headline: The one exception of a chain that represents the error on the dashboard.
+- Retry wrapper: An exception such as `RetryError`, whose cause is the real error.
 """
 
 import re
@@ -20,7 +27,8 @@ MAX_TEXT_LENGTH = 64_000
 # .NET comes after Java and Node because its frame syntax is the least specific.
 _PARSERS = (python.parse, java.parse, node.parse, dotnet.parse, go.parse, ruby.parse)
 
-# `move_to_dead_letters` appends the message's last stored error to the text supplied by its caller.
+# The SQL function `move_to_dead_letters` stores the reason for the move, then this separator, and then the last error
+# of the message.
 _STORED_ERROR = re.compile(r"(?:\n| — )last error: (?=\S)")
 
 
@@ -33,9 +41,10 @@ def clean_error_text(text: str) -> str:
 
 
 def find_headline(text: str) -> ParsedException:
-    """Return the exception by which an error is shown.
+    """Return the exception that represents an error text on the dashboard.
 
-    For Python this is the outermost one that is not a retry wrapper, and for other languages the root cause.
+    For Python this is the outermost exception, skipping wrappers such as `RetryError`. For other languages it is the
+    root cause.
     """
     outermost = parse_error_text(python.trim_to_outermost(text))[0]
     if RETRY_WRAPPER.fullmatch(outermost.type) and len(chain := parse_error_text(text)) > 1:
@@ -44,16 +53,16 @@ def find_headline(text: str) -> ParsedException:
 
 
 def has_stored_error(text: str) -> bool:
-    """Return True if the text is the reason for a move, followed by the message's last error."""
+    """Return True if the text has the form "<why the message was dead-lettered> last error: <its last error>"."""
     match = _STORED_ERROR.search(text) if "last error: " in text else None
     return match is not None and not python.HEADER.search(text, 0, match.start())
 
 
 @lru_cache(maxsize=2)  # The fingerprint and the error lines of a failure read the same text, one after another.
 def parse_error_text(text: str) -> Sequence[ParsedException]:
-    """Return the exceptions that identify an error, at least one.
+    """Parse an error text in any supported language, and return at least one exception.
 
-    For Python this is the whole chain, outermost first. For other languages it is the root cause alone, because
+    For Python the result is the whole chain, outermost first. For other languages it is the root cause alone, because
     their frameworks routinely wrap exceptions. Plain text yields one exception without frames.
     """
     texts = _STORED_ERROR.split(text, maxsplit=1) if "last error: " in text else [text]

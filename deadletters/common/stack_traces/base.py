@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
 ROOT_CAUSE_FRAMES = 3
-"""Application frames that identify a root cause. Outer frames are unreliable because runtimes truncate stacks."""
+"""How many application frames identify a root cause. Outer frames are unreliable, as runtimes truncate stacks."""
 
 _EXCEPTION_LINE = re.compile(
     r"""(?P<type>[^\W\d][\w$+`]*+(?>(?:\.|::)(?:<locals>|[^\W\d][\w$+`]*+))*+)
@@ -13,7 +13,9 @@ _EXCEPTION_LINE = re.compile(
         (?::[ ]?(?P<message>.*))?""",
     re.VERBOSE,
 )
+"""Matches "shop.Declined [51]: no funds". The code and the message are optional."""
 _TYPE_IN_LOG_LINE = re.compile(r"(?<!\S)[\w.$+]*(?:Exception|Error)(?=: |$| \[)")
+"""Finds the class name in a line such as "12:00:01 ERROR java.io.IOException: closed"."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -26,7 +28,7 @@ class ParsedException:
         message: The first line of the message.
         details: The other lines of the message, for Python only.
         frames: Distinct application frames without line numbers, innermost first.
-        source: The lines that a Python traceback prints below the first of those frames.
+        source: The source code that a Python traceback prints for the innermost application frame.
     """
 
     type: str = ""

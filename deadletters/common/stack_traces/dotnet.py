@@ -12,9 +12,12 @@ _LIBRARY = re.compile(
     r"(?:System|Microsoft|Npgsql|Newtonsoft|Polly|Dapper|MediatR|MassTransit|NServiceBus|RabbitMQ|StackExchange"
     r"|Azure|Amazon|Grpc|Castle|Whizbang\.Core)\.|lambda_method"
 )
-# Async methods and lambdas: "Billing.<ChargeAsync>d__4.MoveNext", "Billing.<>c__DisplayClass2_0.<Charge>b__0".
+# Captures the real name in the names that the compiler gives to async methods and lambdas, such as
+# "Billing.<ChargeAsync>d__4.MoveNext" and "Billing.<>c__DisplayClass2_0.<Charge>b__0".
 _GENERATED_METHOD = re.compile(r"(?:[.+]<>c[\w`]*)?[.+]<{1,3}(\w+)>.*")
+# The number in "SqlException (0x80131904)".
 _NATIVE_ERROR_CODE = re.compile(r"(?<=Exception) \((?:0x)?[0-9A-Fa-f]+\)")
+# The code at the start of "23505: duplicate key value".
 _SQLSTATE = re.compile(r"([0-9A-Z]{5}): ")
 
 

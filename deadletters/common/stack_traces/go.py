@@ -9,6 +9,7 @@ from deadletters.common.stack_traces.base import ParsedException, with_frames
 # A frame has two lines: "main.(*Billing).Charge(0xc000010000)" and "\t/src/billing.go:42 +0x1d".
 _FILE_LINE = re.compile(r"\s++(?P<file>.+\.go):\d+(?: |$)")
 _ARGUMENTS = re.compile(r"\([^()]*\)$")
+# The suffix that the compiler gives to a closure, as in "main.Charge.func2.1".
 _CLOSURE_NUMBER = re.compile(r"\.(?:func|gowrap)\d[\d.]*")
 _DEPENDENCY_PATH = re.compile(r"/pkg/mod/|/vendor/|@v\d")
 _STANDARD_LIBRARY = re.compile(
@@ -16,6 +17,7 @@ _STANDARD_LIBRARY = re.compile(
     r"|log|time|context|math|regexp|encoding|database|crypto|compress|text|html)[./]"
 )
 _PANIC = re.compile(r"(panic|fatal error): (.*)")
+# Captures "index out of range" in "runtime error: index out of range [5] with length 3".
 _RUNTIME_ERROR = re.compile(r"runtime error: ([a-z ]{1,64})")
 
 
@@ -30,7 +32,7 @@ def parse(lines: Sequence[str]) -> list[ParsedException]:
             has_stack = True
             function = _ARGUMENTS.sub("", call.strip())
             if function in ("panic", "runtime.gopanic"):
-                frames.clear()  # The frames above belong to the deferred function that recovered.
+                frames.clear()  # The frames above belong to the deferred function that called recover().
             elif not (_STANDARD_LIBRARY.match(function) or _DEPENDENCY_PATH.search(match["file"])):
                 frames.append(_CLOSURE_NUMBER.sub(".func", function))
     if not has_stack:

@@ -15,7 +15,9 @@ _LIBRARY = re.compile(
     r"|io\.(?:netty|grpc|micrometer|micronaut|quarkus|vertx|reactivex|lettuce|opentelemetry|undertow)"
     r"|org\.(?:springframework|apache|hibernate|postgresql|eclipse|jboss|jooq|glassfish|aspectj|slf4j|quartz))\."
 )
+# Generated proxy classes, such as "Billing$$SpringCGLIB$$0" and "$Proxy12".
 _PROXY = re.compile(r"\$\$|\$Proxy|\$HibernateProxy")
+# The number of a lambda or an anonymous class, as in "lambda$charge$0" and "Billing$1".
 _GENERATED_NUMBER = re.compile(r"\$\d+")
 
 
@@ -25,6 +27,7 @@ def parse(lines: Sequence[str]) -> list[ParsedException]:
     if start is None:
         return []
     root_cause = find_exception([_THREAD_PREFIX.sub("", line) for line in lines[:start]])
+    # The lines below each exception, outermost exception first.
     stacks: list[list[str]] = [[]]
     suppressed_indent = None
     for line in lines:
@@ -46,7 +49,7 @@ def parse(lines: Sequence[str]) -> list[ParsedException]:
 
 
 def find_application_method(line: str) -> str:
-    """Return the method that a line names, or "" unless it is a frame of the application's own code."""
+    """Return the method in a stack frame line, or "" if the line is not a frame of the application's own code."""
     if not (match := FRAME.match(line)):
         return ""
     method = match["method"].rpartition("/")[2]  # Remove the class loader and module.

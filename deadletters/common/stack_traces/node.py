@@ -15,9 +15,12 @@ from deadletters.common.stack_traces.base import (
 #     at async Billing.charge (/srv/app/billing.js:10:5)
 #     at /srv/app/billing.js:10:5
 _FRAME = re.compile(r"\s+at (?:async )?(?:(?P<function>[^(]+) \()?(?P<file>.+):\d+:\d+\)?(?: \{|,)?$")
+# "  [cause]: Error: timeout" or "Caused by: Error: timeout"
 _CAUSE = re.compile(r"\s*(?:\[cause\]|cause|[Cc]aused by): (.+)")
+# "  code: 'ECONNREFUSED'"
 _CODE = re.compile(r"\s+code: '(\w{1,64})'")
 _LIBRARY_PATH = re.compile(r"^(?:node:|internal/|eval at )|node_modules[\\/]")
+# The hash that a bundler adds to a file name, such as ".3f9a1c2b" in "main.3f9a1c2b.js".
 _BUNDLE_HASH = re.compile(r"[.-](?=[A-Za-z_]{0,31}\d)\w{6,32}(?=\.[cm]?js$)")
 
 
@@ -29,6 +32,7 @@ def parse(lines: Sequence[str]) -> list[ParsedException]:
     # An uncaught error starts with a source excerpt that is underlined with carets.
     excerpt_end = next((index + 1 for index in range(start) if lines[index].lstrip().startswith("^")), 0)
     root_cause = find_exception(lines[excerpt_end:start])
+    # The application frames of each error, outermost error first.
     stacks: list[list[str]] = [[]]
     for line in lines[start:]:
         if (match := _CAUSE.match(line)) and (cause := parse_exception_line(match[1])).type:

@@ -1,4 +1,11 @@
-"""Parse Python tracebacks, as printed by Python (outermost exception last) or stored by the drainer (first)."""
+"""Parse Python tracebacks, in either of two formats.
+
+- Python's own format prints the root cause first, and the outermost exception (the one raised last) at the end.
+- The Deadletters format (`failures.tracebacks`) starts with a summary of the outermost exception. Its traceback
+  follows, and then each cause after a line "Caused by:".
+
+A text may also have log prefixes, exception groups, or a truncation marker in place of its middle.
+"""
 
 import re
 from collections.abc import Iterable, Sequence
@@ -14,16 +21,20 @@ MAX_FRAMES = 10
 """Application frames used per exception, counted from the innermost."""
 
 _HEADER_TEXT = "Traceback (most recent call last):"
-# With an optional prefix instead of two alternatives, a search could not skip ahead to the first letter.
+# Two alternatives are faster than an optional prefix, with which a search could not skip ahead to the first letter.
 HEADER = re.compile(f"{re.escape(_HEADER_TEXT)}|Exception Group {re.escape(_HEADER_TEXT)}")
 _FRAME = re.compile(r'\s+File "(?P<file>[^"]*)", line \d+, in (?P<function>.+)')
 _FILE_LINE = re.compile(r'\s*File "[^"]*", line \d+')
 _LOG_LEVEL = re.compile(r"(?:ERROR|CRITICAL|WARNING):")
+# The margin that Python draws to the left of an exception group: "  | " or "  + ".
 _GROUP_MARGIN = re.compile(r"^ +[|+] ")
+# A line before an inner exception: "Caused by:", or "+---- 1 ----" before a member of a group.
 _INNER_FOLLOWS = re.compile(r"Caused by:$| *\+(?:-\+)?-{4,} \d+ -{4}")
 _OUTER_FOLLOWS = ("The above exception was the direct cause of", "During handling of the above exception")
-# A quoted traceback ends with its own line break or with quotes, and the members of a group end with a rule.
+# The last line of a traceback that an exception's message quotes: an empty line, triple quotes, or the "+----" that
+# closes an exception group.
 _END_OF_QUOTE = re.compile(r'|"""| +\+-+')
+# The line that replaces the middle of a long text: "… (truncated, 70,000 characters) …".
 _TRUNCATED_MIDDLE = re.compile(r"… \((?:cut|truncated), [\d,]+ characters\) …")
 _MARKERS = ("Traceback (", 'File "', "… (", *_OUTER_FOLLOWS)
 """`trim_to_outermost` has nothing to do in a text without these, except to remove blank lines at its start."""
@@ -46,7 +57,10 @@ def parse(lines: Sequence[str]) -> list[ParsedException]:
 
 
 def parse_chain(lines: Sequence[str]) -> list[ParsedException]:
-    """Return at least one exception, outermost first. The lines need not contain a traceback."""
+    """Parse lines into a chain of exceptions, outermost first.
+
+    The result always has at least one exception, even if the lines contain no traceback.
+    """
     # The lines on either side of a truncation marker may be incomplete.
     markers = {index for index, line in enumerate(lines) if _TRUNCATED_MIDDLE.fullmatch(line)}
     has_group = any("Exception Group Traceback" in line for line in lines)  # Otherwise, "+" and "|" are operators.
@@ -64,7 +78,8 @@ def parse_chain(lines: Sequence[str]) -> list[ParsedException]:
     if start == 0:
         return chain or [ParsedException(message=_first_nonblank(lines[1:]))]
 
-    # The drainer repeats the outermost exception above the traceback, with a longer message.
+    # There is text above the traceback. In the Deadletters format, it repeats the outermost exception with a longer
+    # message, so the two are merged if their type and code agree.
     details = list(takewhile(lambda line: not _INNER_FOLLOWS.match(line), lines[1:start]))
     summary = replace(parse_exception_line(lines[0], expect_type=bool(chain)), details=details)
     if not summary.message.strip():
@@ -77,7 +92,10 @@ def parse_chain(lines: Sequence[str]) -> list[ParsedException]:
 
 
 def remove_retry_wrappers(chain: Sequence[ParsedException]) -> list[ParsedException]:
-    """Return a chain from its real error on. If that has no application frames, it gets those of its wrapper."""
+    """Remove retry wrappers, such as `RetryError`, from the start of a chain, so that the real error comes first.
+
+    If the real error has no application frames, it gets the frames of its wrapper.
+    """
     error = chain[0]
     index = 1
     while index < len(chain) and chain[index].type and RETRY_WRAPPER.fullmatch(error.type):
@@ -88,18 +106,22 @@ def remove_retry_wrappers(chain: Sequence[ParsedException]) -> list[ParsedExcept
 
 
 def starts_with_summary(text: str) -> bool:
-    """Return True for the drainer's format, whose first line is repeated in the traceback."""
+    """Return True if a text is in the Deadletters format: a summary line, and a traceback that repeats that line."""
     first_line, _, rest = text.partition("\n")
     return _HEADER_TEXT in rest and _HEADER_TEXT not in first_line and f"\n{first_line[:200]}" in rest
 
 
 def trim_to_outermost(text: str) -> str:
-    """Keep only the exception that was raised last, in a text that Python has printed."""
+    """Return the part of a traceback in Python's own format that describes the exception that was raised last.
+
+    Log prefixes are removed. A text in the Deadletters format, or in no Python format, is returned unchanged.
+    """
     is_other_format = text[:1].strip() and not any(marker in text for marker in _MARKERS)
     if is_other_format or starts_with_summary(text):
         return text
     lines = _find_last_section(_remove_margin(text.split("\n")))
-    # `parse_chain` ignores the line before a truncation marker, but the start of an exception's line is enough here.
+    # `parse_chain` drops the line before a truncation marker as incomplete. If that line is "Type: message", its start
+    # is enough here, so insert a blank line to be dropped in its place.
     for index, (previous_line, line) in enumerate(pairwise(lines), 1):
         if _TRUNCATED_MIDDLE.fullmatch(line) and not previous_line.startswith(" ") and ": " in previous_line:
             lines.insert(index, "")
@@ -107,14 +129,17 @@ def trim_to_outermost(text: str) -> str:
     if _LOG_LEVEL.match(lines[0]) and any(map(HEADER.search, lines)):
         lines = list(dropwhile(lambda line: not HEADER.search(line), lines))
     if header := HEADER.search(lines[0]):
-        lines[0] = header[0]  # It can follow a log prefix.
+        lines[0] = header[0]  # Drop any log prefix before the header.
     elif _FILE_LINE.match(lines[0]):  # A SyntaxError can be printed without a header.
         lines[:1] = ["Traceback (most recent call last):", f"  {lines[0].lstrip()}"]
     return "\n".join(lines)
 
 
 def _remove_margin(lines: list[str]) -> list[str]:
-    """Remove the indentation or log prefix, if every line of a traceback has the same."""
+    """Remove a traceback's indentation or log prefix from every line.
+
+    The margin is the text before the first traceback header. It is removed only if the next line starts with it too.
+    """
     for line, next_line in pairwise(lines):
         if header := HEADER.search(line):
             margin = line[: header.start()].removesuffix("  + ")
@@ -123,10 +148,14 @@ def _remove_margin(lines: list[str]) -> list[str]:
 
 
 def _find_last_section(lines: list[str]) -> list[str]:
-    """Return the lines of a chain's last exception, without group members or a traceback that its message quotes."""
+    """Return the lines of the last exception that Python has printed in a chain.
+
+    The members of an exception group are left out, and so is any traceback that the exception's message quotes.
+    """
+    # `end` is the line where a quoted traceback or a group member begins, or None if there has been none.
     start, end, has_header = 0, None, False
     for index, line in enumerate(lines):
-        # The separators of a quoted traceback do not count.
+        # A line such as "During handling of…" starts the next exception, unless it is inside a quoted traceback.
         if line.startswith(_OUTER_FOLLOWS) and (end is None or _END_OF_QUOTE.fullmatch(lines[index - 2])):
             start, end, has_header = index + 1, None, False
         elif end is None and has_header and (HEADER.match(line) or _INNER_FOLLOWS.match(line)):
@@ -139,8 +168,11 @@ def _find_last_section(lines: list[str]) -> list[str]:
 # complexipy: ignore (a parser with one branch per kind of line)
 def _read_stacks(lines: Iterable[str]) -> list[tuple[ParsedException, list[Frame]]]:  # noqa: C901 - one branch per kind of line
     """Return each exception with all of its frames, outermost exception first."""
+    # Python prints sections from the innermost to the outermost, separated by `_OUTER_FOLLOWS`. Within a section, the
+    # outermost exception comes first.
     sections: list[list[tuple[ParsedException, list[Frame]]]] = [[]]
     frames: list[Frame] | None = None  # None while no exception line is expected.
+    # The further lines of the latest message. The exception shares this list, which is filled in afterwards.
     details: list[str] = []
     after_truncation = False
     for line in lines:
@@ -174,7 +206,10 @@ def _read_stacks(lines: Iterable[str]) -> list[tuple[ParsedException, list[Frame
 def _add_application_frames(
     exception: ParsedException, frames: Sequence[Frame], application_path: str
 ) -> ParsedException:
-    """Add "directory/file:function" for each application frame, and the source of the innermost one."""
+    """Return the exception with its application frames, and with the source code of the innermost of those frames.
+
+    Each frame is written as "directory/file:function".
+    """
     frames = [frame for frame in reversed(frames) if is_application_file(frame.file, application_path)]
     names = (
         f"{'/'.join(split_path(file)[-2:])}:{function.rpartition('<locals>.')[2]}"

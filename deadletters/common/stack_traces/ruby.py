@@ -10,8 +10,11 @@ from deadletters.common.stack_traces.base import ParsedException, parse_exceptio
 _FRAME = re.compile(
     r"\s*+(?:from )?(?P<file><internal:[^>]+>|(?:[A-Za-z]:)?[^:]+):\d+:in [`'](?P<label>[^']+)'(?:: (?P<error>.*))?"
 )
+# "card declined (Billing::Declined)"
 _TRAILING_CLASS = re.compile(r"(?P<message>.*) \((?P<type>[A-Z][\w:]*)\)")
+# "Billing::Declined (card declined):"
 _RAILS_HEADER = re.compile(r"(?P<type>[A-Z][\w:]*) \((?P<message>.*)\):")
+# Gems, Ruby itself, scripts in bin/, and Rails' short paths such as "activejob (7.1.0) lib/job.rb".
 _LIBRARY_PATH = re.compile(r"/gems/|/lib/ruby/|^<internal:|^[\w-]+ \(\d|(?:^|/)bin/")
 
 
@@ -20,6 +23,7 @@ def parse(lines: Sequence[str]) -> list[ParsedException]:
     if not any(map(_FRAME.match, lines)):
         return []
     header = lines[0]
+    # The application frames of each exception, outermost exception first.
     stacks: list[list[str]] = [[]]
     for line in lines:
         if line.startswith("Caused by: "):
