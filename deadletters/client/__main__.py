@@ -39,7 +39,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             parser.exit(2, f"{options.app} gives a {type(app).__name__}. Name the Celery app: --app MODULE:NAME.\n")
         app.loader.import_default_modules()
     except Exception as error:  # Importing the application can raise anything.
-        if not (isinstance(error, ModuleNotFoundError) and options.app.startswith(str(error.name))):
+        is_app_missing = isinstance(error, ModuleNotFoundError) and options.app.startswith(str(error.name))
+        if not is_app_missing:
             sys.stderr.write(mask_credentials(traceback.format_exc()))
         parser.exit(2, f"The app cannot be loaded: {mask_credentials(str(error))}. Set --app to {_APP_HELP}.\n")
     try:

@@ -84,14 +84,17 @@ def add_arguments(parser: ArgumentParser) -> None:
 def handle(app: Celery, options: Namespace) -> int:
     check = Check(app, options)
     check.run()
-    return int(check.has_failed)
+    return 1 if check.has_failed else 0
 
 
 class Check:
     """Prints a line for each step. It sends no heartbeat, so it never counts as a worker."""
 
     def __init__(self, app: Celery, options: Namespace) -> None:
-        self.app, self.options, self.task_id, self.has_failed = app, options, str(uuid4()), False
+        self.app = app
+        self.options = options
+        self.task_id = str(uuid4())
+        self.has_failed = False
         self.malformed_setting = ""
         self.needs_pickle = False
 
@@ -157,13 +160,16 @@ class Check:
         if not is_remote and not state["has_outbox_worker"]:
             raise CheckFailed(NO_PUBLISHER.format(queue=state["outbox_queue"]))
         workers = state["workers"]
-        if self.needs_pickle and (names := [each["name"] for each in workers if SERIALIZER_CHECK in each["checks"]]):
-            raise CheckFailed(f"{names[0]} runs without allow_pickle, and refuses recoveries. Restart it.")
+        if self.needs_pickle:
+            refusing = [worker["name"] for worker in workers if SERIALIZER_CHECK in worker["checks"]]
+            if refusing:
+                raise CheckFailed(f"{refusing[0]} runs without allow_pickle, and refuses recoveries. Restart it.")
 
         addresses = [*get_broker_addresses(self.app), *self.capture.options.broker_aliases]
-        if others := [each for each in workers if each.get("brokers") and each["brokers"][0] not in addresses]:
+        elsewhere = [worker for worker in workers if worker.get("brokers") and worker["brokers"][0] not in addresses]
+        if elsewhere:
             ours = "another" if self.malformed_setting else addresses[0]
-            text = OTHER_BROKER.format(worker=others[0]["name"], theirs=others[0]["brokers"][0], ours=ours)
+            text = OTHER_BROKER.format(worker=elsewhere[0]["name"], theirs=elsewhere[0]["brokers"][0], ours=ours)
             if not is_remote:  # Over HTTP, that worker can still publish its own recoveries.
                 raise CheckFailed(text)
             self.write("warning", "recovery", text)
@@ -182,12 +188,14 @@ class Check:
         if not (workers := state["workers"]):
             raise CheckFailed(NO_WORKER.format(source=state["source"]))
         queues = {name for worker in workers for name in worker["destinations"]}
-        if (chosen := self.options.queue) and chosen not in queues:
+        chosen = self.options.queue
+        if chosen and chosen not in queues:
             raise CheckFailed(f"No connected worker consumes “{chosen}”. They consume: {', '.join(sorted(queues))}.")
-        unable = [worker for worker in workers if check_task.NAME not in worker["checks"]]
-        queues = ({chosen} if chosen else queues).difference(*(worker["destinations"] for worker in unable))
+        without_task = [worker for worker in workers if check_task.NAME not in worker["checks"]]
+        candidates = {chosen} if chosen else queues
+        queues = candidates.difference(*(worker["destinations"] for worker in without_task))
         if not queues:
-            names = ", ".join(sorted(worker["name"] for worker in unable)[:5])
+            names = ", ".join(sorted(worker["name"] for worker in without_task)[:5])
             raise CheckFailed(f"These workers lack the test task, and would discard it. Stop them: {names}.")
         # A queue that the app does not name may be a worker's private one.
         default, known = self.app.conf.task_default_queue, self.app.amqp.queues

@@ -53,18 +53,18 @@ def connect(
     if not isinstance(app, Celery):
         raise TypeError(f"connect() takes the Celery app, not {type(app).__name__}.")
     reject_removed_options(options)
-    checked = Options(**options)
+    capture_options = Options(**options)
     arguments = {"URL": url, "TOKEN": token, "BUILD": build, "SPOOL_DIR": spool_dir, "CA_FILE": ca_file}
 
     def open_remote(app: Celery) -> Connection | None:
-        values = {name: str(value or os.getenv(f"DEADLETTERS_{name}", "")).strip() for name, value in arguments.items()}
-        if not values["URL"] and not values["TOKEN"]:
+        config = {name: str(value or os.getenv(f"DEADLETTERS_{name}", "")).strip() for name, value in arguments.items()}
+        if not config["URL"] and not config["TOKEN"]:
             return None
         from deadletters.client.sending import api, remote
 
-        client = api.API(values["URL"], values["TOKEN"], values["CA_FILE"] or None)
-        location = SpoolLocation(app, values["SPOOL_DIR"], client.url, client.token)
-        capture = Capture(location.directory, values["BUILD"], checked, location.find_spools)
+        client = api.API(config["URL"], config["TOKEN"], config["CA_FILE"] or None)
+        location = SpoolLocation(app, config["SPOOL_DIR"], client.url, client.token)
+        capture = Capture(location.directory, config["BUILD"], capture_options, location.find_spools)
         return capture, remote.RemoteDashboard(client, capture, app)
 
     setattr(app, _OPENER, open_remote)

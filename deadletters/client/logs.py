@@ -69,9 +69,11 @@ class ClientLog(logging.LoggerAdapter[logging.Logger]):
             text += _format_traceback(error)
         text = excerpt(mask_credentials(text), MAX_LENGTH)
 
-        repeats, now = _get_repeats(text), time.monotonic()
+        repeats = _get_repeats(text)
+        now = time.monotonic()
         if now >= repeats.until:
-            repeats.count, repeats.until = 0, now + REPEAT_SECONDS
+            repeats.count = 0
+            repeats.until = now + REPEAT_SECONDS
         repeats.count += 1
         if repeats.count == MAX_REPEATS:
             text += f" (Repeats are not logged for up to {REPEAT_SECONDS // 60} minutes.)"

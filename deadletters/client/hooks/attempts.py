@@ -235,7 +235,8 @@ class ObservedTrace:
             raise
         outcome = self.attempt.outcome
         if outcome is None:  # For example, Celery has skipped a duplicate. That is no evidence of a success.
-            return result if result[0] else TraceResult(result, Outcome(states.RETRY))
+            has_failed = result[0]  # Celery's result is (failed, return value, runtime).
+            return result if has_failed else TraceResult(result, Outcome(states.RETRY))
         if outcome.state == states.SUCCESS:
             has_logged_problem = outcome.has_logged_problem(self.attempt.recovery)
             journal.mark(self.attempt.slot, journal.LOGGED_PROBLEM if has_logged_problem else journal.SUCCEEDED)
@@ -383,7 +384,7 @@ def _pass_on_warnings(sender: str, headers: dict[str, Any], body: Any, **_: Any)
 def _has_reached_soft_limit(attempt: Attempt) -> bool:
     """The task may have left its `except` block, and the journal may be unusable, so look at both."""
     error = sys.exception()
-    if error is not None and any(isinstance(each, SoftTimeLimitExceeded) for each in walk(error)):
+    if error is not None and any(isinstance(cause, SoftTimeLimitExceeded) for cause in walk(error)):
         return True
     return journal.has_mark(attempt.slot, journal.SOFT_LIMIT)
 
@@ -415,7 +416,7 @@ def _record_publish(sender: str, headers: dict[str, Any], body: Any, **_: Any) -
     workflow = body if isinstance(body, dict) else body[2:]
     if attempt.is_retried:
         journal.mark(attempt.slot, journal.RETRIED)
-    elif sender == attempt.task_name or any(each["task"] == attempt.task_name for each in _find_signatures(workflow)):
+    elif sender == attempt.task_name or any(step["task"] == attempt.task_name for step in _find_signatures(workflow)):
         attempt.retry_warnings.add(RESENT_WARNING)
         journal.mark(attempt.slot, journal.SENT_ITSELF)
 
@@ -456,7 +457,8 @@ def _find_outcome(attempt: Attempt, task: Task, state: str | None, value: Any, e
 
     own_error = _find_first_error(error) if state is None and error else value
     if isinstance(own_error, Ignore):
-        return Outcome(states.RETRY if _was_raised_in(own_error, Task.replace) else states.IGNORED)
+        is_replaced = _was_raised_in(own_error, Task.replace)
+        return Outcome(states.RETRY if is_replaced else states.IGNORED)
     if isinstance(own_error, Retry):
         if own_error.sig is not None and own_error.sig.id in attempt.published:  # It has its own ID or count.
             return Outcome(states.RETRY)
@@ -496,7 +498,8 @@ def _find_caught_outcome(errors: CaughtErrors, state: str) -> Outcome:
     has_logged_error = errors.has_logged and has_returned
     if errors.chosen is None:
         return Outcome(state, has_logged_error=has_logged_error)
-    reason, warning = errors.chosen.reason, CAUGHT_WARNING
+    reason = errors.chosen.reason
+    warning = CAUGHT_WARNING
     if reason is SourceReason.RECOVERY_LOGGED_ERROR:
         if not has_returned:  # A recovery that raises Ignore reopens its letter anyway.
             return Outcome(state)

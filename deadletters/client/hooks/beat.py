@@ -28,6 +28,7 @@ def install(service: Service) -> None:
 
 def _mark_task(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
     if (entry := _due_entry.get()) and sender == entry.task:
-        task_id = (body if isinstance(body, dict) else headers).get("id")  # Protocol 1 or 2.
+        fields = body if isinstance(body, dict) else headers  # Celery's message protocol 1 has the ID in the body.
+        task_id = fields.get("id")
         is_one_off = getattr(getattr(entry, "model", None), "one_off", False)  # django-celery-beat has no next run.
         headers[PERIODIC_HEADER] = "" if is_one_off else task_id

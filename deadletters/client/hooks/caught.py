@@ -53,7 +53,8 @@ class CaughtError:
     def get_exception(self) -> BaseException:
         if self.error is not None:
             return self.error
-        return (LoggedError if self.record else ReportedFailure)(self.format_message())
+        error_class = LoggedError if self.record else ReportedFailure
+        return error_class(self.format_message())
 
     def get_callers(self) -> Stack:
         """Return the frames that the exception's traceback lacks, because a traceback begins at the handler."""
@@ -95,9 +96,11 @@ class CaughtErrors:
         if not _is_own_code(self.task, stack):
             return
         self.has_logged = True
-        values = [*(record.exc_info or ()), record.msg, *(record.args if type(record.args) is tuple else ())]
+        log_args = record.args if type(record.args) is tuple else ()
+        candidates = [*(record.exc_info or ()), record.msg, *log_args]
         # isinstance() would evaluate a lazy object.
-        error = next((value for value in values if issubclass(type(value), BaseException)), self.get_handled_error())
+        exceptions = (value for value in candidates if issubclass(type(value), BaseException))
+        error = next(exceptions, self.get_handled_error())
         if not self.is_excluded(error):
             self.add_if_failure(error, stack, record)
 

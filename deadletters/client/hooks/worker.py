@@ -206,7 +206,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
     """See `Recovery.parameters`."""
     refusal = ""
     """Why a recovered task must not run."""
-    choice: dict[str, Any] | None = None
+    refusal_fields: dict[str, Any] | None = None
     """The fields of that refusal that let an operator choose a call."""
 
     def __init__(self, message: Message, *args: Any, **kwargs: Any) -> None:
@@ -228,7 +228,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
         if self.recovery and isinstance(routing := self.request_dict.pop(ROUTING_HEADER, None), dict):
             self.delivery_info.update(routing)
         if self.recovery:
-            if self.request_dict.pop(REASON_HEADER, None) in _TIME_LIMITS.values() and not self.get_retries():
+            last_reason = self.request_dict.pop(REASON_HEADER, None)
+            if last_reason in _TIME_LIMITS.values() and not self.get_retries():
                 with _log_errors():
                     self.extend_time_limits()
             self.request_dict.pop(PARAMETERS_HEADER, None)
@@ -238,11 +239,13 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def extend_time_limits(self) -> None:
         """Give a recovered task more time than its sender did, because no fix can change that option."""
-        options, (hard, soft) = self.consumer.pool.options, self.time_limits
+        options = self.consumer.pool.options
+        hard, soft = self.time_limits
         own_hard = self.task.time_limit or options.get("timeout")
         new_hard = extend_time_limit(hard, own_hard)
         new_soft = extend_time_limit(soft, self.task.soft_time_limit or options.get("soft_timeout"))
-        if new_soft and (deadline := new_hard or own_hard) and new_soft >= deadline:
+        deadline = new_hard or own_hard
+        if new_soft and deadline and new_soft >= deadline:
             new_soft = max(soft or 0, deadline * 0.9)  # The task would otherwise be killed before it could clean up.
         self.time_limits = self.request_dict["timelimit"] = [new_hard, new_soft]
 
@@ -257,8 +260,9 @@ class CapturingRequest(Request):  # type: ignore[misc]
                 return {}  # Celery reports an invalid body.
             args, kwargs = bind_message(task, stored, args, kwargs, workflow, by_name=BY_NAME_HEADER in message.headers)
         except ArgumentsMoved as error:
-            self.refusal = (MOVED_REFUSAL if error.fits_by_name else SIGNATURE_REFUSAL).format(error)
-            self.choice = {"parameters": self.parameters, "fits_by_name": error.fits_by_name}
+            template = MOVED_REFUSAL if error.fits_by_name else SIGNATURE_REFUSAL
+            self.refusal = template.format(error)
+            self.refusal_fields = {"parameters": self.parameters, "fits_by_name": error.fits_by_name}
             return {}
         except Exception as error:  # Any exception here would stop the worker.
             is_expected = isinstance(error, SignatureChanged)
@@ -320,7 +324,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
         """Also keep a task out of the pool if it is refused, or has reached `max_worker_deaths`."""
         if self.refusal and self.recovery:
             if not self.acknowledged:
-                self.consumer.refuse(self.type, self.recovery, SIGNATURE_CHANGED, self.refusal, **(self.choice or {}))
+                fields = self.refusal_fields or {}
+                self.consumer.refuse(self.type, self.recovery, SIGNATURE_CHANGED, self.refusal, **fields)
                 state.task_ready(self)
                 self.acknowledge()
             return True
@@ -336,17 +341,15 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def apply_crash_cap(self) -> bool:
         """Look for deliveries of this task that died. Return True if it has therefore been stored and removed."""
-        deliveries, cap = self.consumer.deliveries, self.consumer.capture.options.max_worker_deaths
+        deliveries = self.consumer.deliveries
+        cap = self.consumer.capture.options.max_worker_deaths
         with _log_errors():
             self.consumer.report_lost_tasks()  # RabbitMQ redelivers as soon as another worker of this host dies.
             crashes = deliveries.crashes.read(self.key)
             self.follows_crash = bool(crashes)
             self.follows_delivery |= self.follows_crash
-            if (
-                cap
-                and len(crashes) >= cap
-                and deliveries.store_crash_loop(self.describe(), crashes, self.message.payload)
-            ):
+            has_reached_cap = cap and len(crashes) >= cap
+            if has_reached_cap and deliveries.store_crash_loop(self.describe(), crashes, self.message.payload):
                 self.is_recorded = True
                 self.count(Outcome(states.FAILURE))
                 self.acknowledge()
@@ -438,7 +441,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
         if self.time_start is None:  # For example, its ETA is out of range.
             self.end(_describe_error(sys.exception() or Reject("The worker rejected the task before it started.")))
         if requeue and not self.acknowledged:
-            self.outcome, self.is_requeued = Outcome(states.RETRY), True
+            self.outcome = Outcome(states.RETRY)
+            self.is_requeued = True
             if self.has_lost_process and self.delivery:
                 with _log_errors():
                     self.consumer.deliveries.count_lost_process(self.delivery, self.message.payload)
@@ -470,7 +474,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def interrupt(self) -> None:
         """End a task that the worker abandons. It is lost if Celery acknowledges it, which gevent's pool also does."""
-        self.is_interrupted |= self.outcome is None
+        if self.outcome is None:
+            self.is_interrupted = True
         failure = Failure(message="The worker cancelled the task, because it shut down or lost its broker.")
         self.end(Outcome(states.FAILURE, failure, SourceReason.TASK_INTERRUPTED, (UNKNOWN_OUTCOME_WARNING,)))
 
@@ -705,9 +710,11 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         return super().create_task_handler(*args, **kwargs)
 
     def on_connection_error_after_connected(self, exc: Exception) -> None:
-        for delivery in self.deliveries.active.copy().values() if self.reporter else ():
-            if (request := delivery.request()) and not request.message.acknowledged:
-                request.has_lost_connection = True
+        if self.reporter:  # `deliveries` exists only once reporting has started.
+            for delivery in self.deliveries.active.copy().values():
+                request = delivery.request()
+                if request and not request.message.acknowledged:
+                    request.has_lost_connection = True
         super().on_connection_error_after_connected(exc)
 
     def report_lost_tasks(self) -> None:
@@ -792,7 +799,8 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
 
     def on_unknown_task(self, body: Any, message: Message, exc: KeyError) -> None:
         decoded = None if "task" in message.headers else message.payload  # Celery has decoded and cached it.
-        name, task_id = str(exc.args[0]), (decoded or message.headers).get("id")
+        name = str(exc.args[0])
+        task_id = (decoded or message.headers).get("id")
         recovery = Recovery.from_headers(message.headers, task_id)
         was_registered = message.headers.get(REASON_HEADER) not in (None, SourceReason.UNREGISTERED_TASK)
         if recovery and (was_registered or get_sent_parameters(message.headers, task_id)):

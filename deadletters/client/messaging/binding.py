@@ -78,7 +78,8 @@ def bind_call(
     """
     if task.name in _ROW_TASKS:
         return list(args), _bind_rows(task, parameters, kwargs, by_name=by_name)
-    stored, current = parameters.partition(";")[0], describe_parameters(task.run)
+    stored = parameters.partition(";")[0]  # The names of linked tasks follow the semicolon.
+    current = describe_parameters(task.run)
     if not stored or (signature := read_signature(task.run)) is None:
         return list(args), dict(kwargs)
     old, new = stored.split(", "), current.split(", ")
@@ -153,6 +154,7 @@ def bind_workflow(app: Celery, parameters: str, workflow: Mapping[str, Any], *, 
         for name, stored in get_linked_parameters(parameters).items()
         if name in app.tasks and stored != describe_parameters(app.tasks[name].run)
     }
+    # If no task has changed, there is nothing to visit. Otherwise, the loop appends the nested steps that it finds.
     pending: list[Any] = [workflow.get(key) for key in ("chain", "callbacks", "chord") if changed]
     seen = set()  # A pickle can refer to one step twice.
     for step in islice(pending, _MAX_STEPS):
@@ -169,9 +171,10 @@ def bind_workflow(app: Celery, parameters: str, workflow: Mapping[str, Any], *, 
                 elif step.get("subtask_type"):
                     pending += [kwargs.get(key) for key in ("tasks", "header", "body")]
                 elif name in changed:
-                    task, results = app.tasks[name], 0 if step.get("immutable") else 1
+                    task = app.tasks[name]
+                    prepended = 0 if step.get("immutable") else 1  # The result of the previous step.
                     step["args"], step["kwargs"] = bind_call(
-                        task, changed[name], args, kwargs, prepended=results, by_name=by_name
+                        task, changed[name], args, kwargs, prepended=prepended, by_name=by_name
                     )
 
 
@@ -187,7 +190,8 @@ def update_parameters(task: Task, parameters: str) -> str:
 def _bind_rows(caller: Task, parameters: str, kwargs: Mapping[str, Any], *, by_name: bool) -> dict[str, Any]:
     """Apply `bind_call` to each row in the keyword arguments of one of `_ROW_TASKS`."""
     name = kwargs.get("task", {}).get("task")
-    stored, task = get_linked_parameters(parameters).get(name), caller.app.tasks.get(name)
+    stored = get_linked_parameters(parameters).get(name)
+    task = caller.app.tasks.get(name)
     if not stored or task is None or stored == describe_parameters(task.run):
         return dict(kwargs)
     is_map = caller.name == "celery.map"
@@ -223,7 +227,8 @@ def _arrange(
     old: list[str], new: list[str], signature: Signature, offset: int, count: int, *, is_wrapped: bool
 ) -> tuple[list[int], dict[str, int]]:
     """Return the indexes of the arguments to pass by position and by keyword. `offset` other values precede them."""
-    names, new_names = (name_positions(", ".join(each), offset + count) for each in (old, new))
+    names = name_positions(", ".join(old), offset + count)
+    new_names = name_positions(", ".join(new), offset + count)
     if not all(name.isidentifier() for name in names):
         raise SignatureChanged("Some arguments have no names.")
     if names[:offset] != new_names[:offset]:
@@ -288,7 +293,7 @@ def _is_wrapped(task: Task) -> bool:
         if "__call__" in vars(cls):
             wrappers += _list_layers(vars(cls)["__call__"])
     # `wraps` overwrites `__module__`.
-    packages = {getattr(each, "__globals__", {}).get("__name__", "").partition(".")[0] for each in wrappers}
+    packages = {getattr(wrapper, "__globals__", {}).get("__name__", "").partition(".")[0] for wrapper in wrappers}
     return type(task).before_start is not Task.before_start or not packages.issubset(_TRANSPARENT_PACKAGES)
 
 

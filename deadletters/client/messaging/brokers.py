@@ -49,8 +49,10 @@ def _list_addresses(connection: Connection) -> list[str]:
     options = connection.transport_options or {}
     suffix = "".join(f" {name}={options[name]}" for name in _PREFIX_OPTIONS if options.get(name))
     addresses = []
-    for each in [Connection(url) for url in connection.alt] or [connection]:
-        info, driver = each.info(), each.transport.driver_type
+    alternatives = [Connection(url) for url in connection.alt] or [connection]
+    for alternative in alternatives:
+        info = alternative.info()
+        driver = alternative.transport.driver_type
         host = "localhost" if info["hostname"] in (None, "127.0.0.1", "::1") else info["hostname"]
         path = (info["virtual_host"] or "").lstrip("/") or ("0" if driver == "redis" else "")
         port = f":{info['port']}" if info["port"] else ""

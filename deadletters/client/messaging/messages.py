@@ -226,7 +226,8 @@ def _matches(binding: Any, key: str) -> bool:
     if binding.exchange.type != "topic":
         return True
     # A regular expression would backtrack at each "#". `counts` has how many words can be matched so far.
-    words, counts = key.split("."), {0}
+    words = key.split(".")
+    counts = {0}
     for part in binding.routing_key.split("."):
         if part == "#" and counts:
             counts = set(range(min(counts), len(words) + 1))

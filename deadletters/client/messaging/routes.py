@@ -14,7 +14,8 @@ MAX_ROUTES = 2_000
 def list_routes(app: Celery) -> dict[str, str]:
     """Return queues by task name. A task is left out if its router needs arguments, or reaches several queues."""
     routes = {}
-    for name in sorted(name for name in app.tasks if not name.startswith(("celery.", "deadletters.")))[:MAX_ROUTES]:
+    names = sorted(name for name in app.tasks if not name.startswith(("celery.", "deadletters.")))
+    for name in names[:MAX_ROUTES]:
         with suppress(Exception):  # A router is the application's code.
             routes[name] = _find_queue(app, app.tasks[name])
     return routes
@@ -22,8 +23,8 @@ def list_routes(app: Celery) -> dict[str, str]:
 
 def _find_queue(app: Celery, task: Task) -> str:
     # Router.route() would add a missing queue to the app, and the worker could then start to consume it.
-    found = app.amqp.router.lookup_route(task.name, (), {}, {}, task) or {}
-    options = {"queue": found} if isinstance(found, str) else found
+    task_route = app.amqp.router.lookup_route(task.name, (), {}, {}, task) or {}
+    options = {"queue": task_route} if isinstance(task_route, str) else task_route
     queue, exchange, key = (
         getattr(task, name, None) or options.get(name) for name in ("queue", "exchange", "routing_key")
     )

@@ -42,4 +42,6 @@ def decode_call(message: Message) -> tuple[Any, Any, dict[str, Any]]:
         payload = payload.get("args", ()), payload.get("kwargs", {}), workflow
     args, kwargs, workflow = payload
     empty = dict.fromkeys(["callbacks", "errbacks", "chain", "chord"])
-    return args, kwargs, empty if skips_workflow(message) else empty | (workflow or {})
+    if skips_workflow(message):
+        return args, kwargs, empty
+    return args, kwargs, empty | (workflow or {})

@@ -81,7 +81,8 @@ def run_replay(
     Raises:
         CannotReplay: The user cancelled, or the call refused to go on.
     """
-    export, error = replay.export, None
+    export = replay.export
+    error = None
     for sentence in export.describe_differences():
         write(sentence)
     try:
@@ -102,7 +103,8 @@ def run_replay(
     if verdict != "failed_same" and export.has_masked_input():
         letter_id = export.letter["dead_letter_id"]
         flags = [f"--{name.replace('_', '-')}" for name, is_set in get_task_options(options).items() if is_set]
-        flags += [f"--letter={options.letter}"] if options.letter else []
+        if options.letter:
+            flags.append(f"--letter={options.letter}")
         unmasked = shlex.join([*command, options.file, *flags, f"--payload=payload-{letter_id}.bin"])
         write(f"To use the real values, download the unmasked payload from the letter's page, and run:\n{unmasked}")
     data = {"verdict": verdict, "error": error, "masked": export.find_masked(), "warnings": [*export.find_warnings()]}

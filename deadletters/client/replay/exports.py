@@ -207,6 +207,10 @@ def _find_masked(value: Any, pointer: str) -> Iterator[str]:
     if (isinstance(value, str) and MASK in value) or (isinstance(value, dict) and OMITTED in value):
         yield pointer
     elif isinstance(value, dict | list) and pointer.count("/") <= MAX_DEPTH:
-        for key, child in value.items() if isinstance(value, dict) else enumerate(value):
+        children = value.items() if isinstance(value, dict) else enumerate(value)
+        for key, child in children:
             child_pointer = join_pointer(pointer, str(key))
-            yield from [child_pointer] if MASK in str(key) else _find_masked(child, child_pointer)
+            if MASK in str(key):
+                yield child_pointer
+            else:
+                yield from _find_masked(child, child_pointer)

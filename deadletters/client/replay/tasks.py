@@ -96,7 +96,9 @@ def _read_message(export: Export, *, allow_pickle: bool) -> _TaskMessage:
 
 def _decode(export: Export, *, allow_pickle: bool) -> tuple[Any, dict[str, Any]]:
     """Return a task's payload and headers. Without the unmasked payload, only the export's JSON is decoded."""
-    body, content_type, properties = export.body, export.content_type, get_object(export.metadata, "properties")
+    body = export.body
+    content_type = export.content_type
+    properties = get_object(export.metadata, "properties")
     if body is not None and may_be_pickle(content_type) and not allow_pickle:
         raise CannotReplay(PICKLE_WARNING)
     try:

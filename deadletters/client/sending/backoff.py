@@ -24,10 +24,12 @@ class Backoff:
 
     def add_failure(self, retry_after: float = 0) -> None:
         """Start the next wait. `retry_after` is the number of seconds that the response has asked for."""
-        now, retry_after = time.monotonic(), min(retry_after, self.max_retry_after)
+        now = time.monotonic()
+        retry_after = min(retry_after, self.max_retry_after)
         self.interval = min(2 * self.interval or 1, self.max_seconds)
         self.next_attempt_at_shutdown = now + min(retry_after, MAX_SHUTDOWN_RETRY_AFTER_SECONDS)
-        self.next_attempt = now + max(retry_after, self.interval / 2) + random.uniform(0, self.interval / 2)  # noqa: S311
+        jitter = random.uniform(0, self.interval / 2)  # noqa: S311
+        self.next_attempt = now + max(retry_after, self.interval / 2) + jitter
 
     def begin_shutdown(self) -> None:
         """Shorten the current wait and the later ones. Further calls change nothing."""

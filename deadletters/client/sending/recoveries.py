@@ -65,13 +65,16 @@ def get_route(message: Redelivery, app: Celery) -> Route:
     exchange = message.properties.get("exchange", "")
     bindings = list_bindings(app.amqp.queues.values(), exchange) if exchange else []
     key = message.properties.get("routing_key", message.destination)
-    return bindings[0][1].exchange if bindings else Exchange(exchange), key
+    if bindings:
+        _, binding = bindings[0]
+        return binding.exchange, key
+    return Exchange(exchange), key
 
 
 def list_own_destinations(queues: Sequence[Queue], *, is_amqp: bool) -> dict[str, Route]:
     """Return the routes that reach a worker's own queues, by destination. On Redis, a broadcast has no queue."""
     exchanges = [binding.exchange for _, binding in list_bindings(queues, None)]
-    broadcasts = {each.name: (each, "") for each in exchanges if each.type == "fanout" and not is_amqp}
+    broadcasts = {exchange.name: (exchange, "") for exchange in exchanges if exchange.type == "fanout" and not is_amqp}
     return {queue.name: (Exchange(""), queue.name) for queue in queues} | broadcasts
 
 
@@ -85,8 +88,9 @@ def find_own_routes(message: Redelivery, queues: Sequence[Queue], *, is_amqp: bo
     if message.destination not in own:
         raise Unpublishable(f'The worker does not consume the queue "{message.destination}".')
     exchange, key = message.properties.get("exchange"), message.properties.get("routing_key", "")
-    if own[message.destination][0].name:
-        return [(own[message.destination][0], key) if exchange else (Exchange(""), message.destination)]
+    own_exchange, _ = own[message.destination]
+    if own_exchange.name:  # The destination is a broadcast. A queue is reached through the nameless default exchange.
+        return [(own_exchange, key) if exchange else (Exchange(""), message.destination)]
     names = {queue.name for queue in route(queues, exchange, key)} if exchange else set()
     return [(Exchange(""), name) for name in sorted(names or {message.destination})]
 
@@ -111,7 +115,7 @@ def publish(message: Redelivery, routes: Sequence[Route], publisher: Publisher) 
                 trust_seconds=BURST_SECONDS,
             )
         except Exception as error:
-            if number:
+            if number > 0:
                 raise PublishUnconfirmed(f"The task was sent to only some of its queues: {error}") from error
             if isinstance(error, DestinationMissing):
                 raise Unpublishable(f'There is no queue "{message.destination}" on the broker. {_ADVICE}') from error
@@ -143,7 +147,8 @@ def _restore_message(
     if compression := original.get("compression"):
         with suppress(KeyError):  # Its library has been removed. Every worker reads an uncompressed body.
             body, headers["compression"] = compress(body, compression)
-    if not routes[0][0].name and original.get("routing", {}).get("exchange"):
+    first_exchange, _ = routes[0]
+    if not first_exchange.name and original.get("routing", {}).get("exchange"):
         headers[ROUTING_HEADER] = original["routing"]
     return body, headers, properties
 

@@ -56,7 +56,10 @@ class RemoteDashboard:
     gather_seconds = MIN_POLL_SECONDS
 
     def __init__(self, api: API, capture: Capture, app: Celery) -> None:
-        self.api, self.capture, self.spool, self.app = api, capture, capture.spool, app
+        self.api = api
+        self.capture = capture
+        self.spool = capture.spool
+        self.app = app
         self.claim_id = uuid4()
         self.should_claim = True
         """Only the response to a claim clears this, so a claim whose response was lost is always repeated."""
@@ -132,7 +135,9 @@ class RemoteDashboard:
     def _correct_time(self, record: Record) -> Record:
         """Use the dashboard's clock, because it compares the times of failures and successes on different hosts."""
         record = record.copy()  # The original may be sent again.
-        for name in record.keys() & {"failed_at", "succeeded_at", "due_at"} if self.clock_offset else ():
+        if not self.clock_offset:
+            return record
+        for name in record.keys() & {"failed_at", "succeeded_at", "due_at"}:
             with suppress(TypeError, ValueError, OverflowError):
                 record[name] = (datetime.fromisoformat(record[name]) + self.clock_offset).isoformat()
         return record
@@ -233,7 +238,8 @@ class RemoteDashboard:
             text = excerpt(str(error) if isinstance(error, QueuesError) else repr(error), 1_000)
             if isinstance(error, NotReady | PublishUnconfirmed):
                 self.broker_problem = text
-                return "released" if isinstance(error, NotReady) else "unconfirmed", text
+                outcome = "released" if isinstance(error, NotReady) else "unconfirmed"
+                return outcome, text
             return "refused", text
         return "published", ""
 

@@ -26,7 +26,8 @@ class UnsentLog:
     def write(self, *, only_failures: bool = False) -> None:
         """Log the failures, and then the other records. Leave those out while more failures can follow."""
         with self.lock:
-            deadline, failures = time.monotonic() + READ_SECONDS, list[str]()
+            deadline = time.monotonic() + READ_SECONDS
+            failures: list[str] = []
             limit = MAX_READ - len(self.seen) if self.count < MAX_LOGGED else 0
             for record in islice(self.spool.read_unsent(skip=self.seen), limit):
                 self.seen.add(record["record_id"])

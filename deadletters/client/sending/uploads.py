@@ -43,7 +43,8 @@ class Uploader:
         self, post: Callable[[list[Record]], None], refuse: Callable[[Record, str], None], spool: Spool
     ) -> None:
         self.post, self.refuse, self.spool = post, refuse, spool
-        self.limit, self.failure_count = BATCH_SIZE, 0
+        self.limit = BATCH_SIZE
+        self.failure_count = 0
         self.is_check_due = False
         self.stored_counts = Counter[str]()
         self.suspects: dict[str, Suspect] = {}
@@ -72,7 +73,7 @@ class Uploader:
                     del remaining[record["record_id"]]
             if time.monotonic() > deadline:
                 return False
-        self._postpone_endings(remaining.values())
+        self._postpone_ended_records(remaining.values())
         return True
 
     def _is_due(self, record: Record) -> bool:
@@ -81,8 +82,8 @@ class Uploader:
         is_early = isinstance(failure_id, str) and self.spool.contains(failure_id)
         return not is_early and record["record_id"] not in self.skipped
 
-    def _postpone_endings(self, unsent: Iterable[Record]) -> None:
-        """Postpone the endings of refused failures. While records are waiting, the dashboard waits for them too."""
+    def _postpone_ended_records(self, unsent: Iterable[Record]) -> None:
+        """Set aside the endings of refused failures. While records are waiting, the dashboard waits for them too."""
         for record in unsent:
             if record["record_id"] not in self.skipped and record.get("after") not in self.skipped:
                 self.spool.postpone(record)
@@ -118,7 +119,8 @@ class Uploader:
 
     def _is_caused_by(self, batch: list[Record], error: RequestFailed) -> bool:
         """Return True if the content is to blame for an error. If that is unclear, narrow down the next attempt."""
-        record, suspect = batch[0], self.suspects.get(batch[0]["record_id"])
+        record = batch[0]
+        suspect = self.suspects.get(record["record_id"])
         is_refusal = _blames_content(error) or (suspect is not None and suspect.is_refused)
         self.failure_count += 1
         if not is_refusal and self.failure_count < ATTEMPTS:
@@ -134,7 +136,8 @@ class Uploader:
             return False
         if isinstance(error, ConnectionLost) and _is_large(record):
             return True  # A proxy may refuse a large body by closing the connection.
-        if self._suspect(record).stored_count < self.stored_counts[str(record.get("kind"))]:
+        were_others_stored = self._mark_suspect(record).stored_count < self.stored_counts[str(record.get("kind"))]
+        if were_others_stored:
             return True
         self.skipped.add(record["record_id"])
         return False
@@ -147,7 +150,7 @@ class Uploader:
         if error.status == HTTPStatus.INTERNAL_SERVER_ERROR and self.failure_count < ATTEMPTS:
             return True
         record = batch[0]
-        self._suspect(record).is_refused = True
+        self._mark_suspect(record).is_refused = True
         may_be_too_large = _blames_content(error) or _is_large(record)
         if may_be_too_large and not error.retry_after:
             decoded = record.pop("decoded", None)  # The record may fit without it.
@@ -163,7 +166,7 @@ class Uploader:
             self.limit, self.failure_count = BATCH_SIZE, 0
             raise
 
-    def _suspect(self, record: Record) -> Suspect:
+    def _mark_suspect(self, record: Record) -> Suspect:
         if len(self.suspects) >= MAX_SUSPECTS:
             self.suspects, self.skipped = {}, set()
         return self.suspects.setdefault(record["record_id"], Suspect(self.stored_counts[str(record.get("kind"))]))
