@@ -1,7 +1,31 @@
 """Connect a Celery app to a dashboard over HTTP, with or without Django. See `docs/how-to/services.md`.
 
-`hooks` observes each task. `storage` writes the failures to the spool, from which `sending` takes them to the
-dashboard: over HTTP, or through the Celery connector if the worker has the dashboard's database.
+Start reading at `connecting.connect`. The subpackages follow the path of a failure: `hooks` observes each task,
+`storage` writes the failures to the local disk, and `sending` takes them to the dashboard. `messaging` reads Celery's
+messages, and `replay` runs an exported letter on a developer's machine. A worker that has the dashboard's database runs
+the same code, but sends through `deadletters.connectors.celery` instead of HTTP.
+
+Example:
+    from deadletters.client import Subject, Terminal, attributed, connect, detail
+
+    connect(app)
+
+    @app.task
+    def charge(order_id):
+        with attributed(Subject("order", order_id)):
+            response = gateway.charge(order_id)
+            if response.status == "declined":
+                raise detail(Terminal("The card was declined"), {"code": response.code})
+
+Terms:
+    Capture: To notice that a task has failed, and to write the failure to the spool.
+    Record: A JSON object that a worker reports, such as a failure. `docs/reference/protocol.md` lists the kinds.
+    Spool: The local directory in which records wait until the dashboard has stored them.
+    Journal: A file that lists the tasks in a worker's pool, so that they get letters if the whole worker crashes.
+    Recovery: A letter's task that is sent again. Its message has a token, which links the outcome to the letter.
+    Receipt: The record which says that a recovered task has succeeded.
+    Refusal: The record which says that a worker has discarded a recovered task without running it.
+    Workflow: The chain, chord and callbacks of a task, which Celery calls a canvas.
 """
 
 from deadletters.client.connecting import connect

@@ -22,7 +22,10 @@ _APP_HELP = 'the value that follows "celery -A" when you start a worker'
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Return the exit status of a command. If the command cannot run, exit with 2."""
+    """Load the Celery app, run the command named in `arguments`, and return its exit status.
+
+    If the app cannot be loaded or the command cannot run, print the reason and exit with the status 2.
+    """
     parser = ArgumentParser(prog="python -m deadletters.client")
     subparsers = parser.add_subparsers(dest="command", required=True)
     default_app = os.getenv("CELERY_APP")

@@ -1,4 +1,6 @@
-"""Compute the version of both distributions when they are built. pip replaces a package only if its version differs.
+"""Compute the version of the distributions `deadletters` and `deadletters-client` when they are built.
+
+pip replaces an installed package only if the version differs, so every change to the code must give a new version.
 
 A wheel that is built from an sdist does not run this code. Hatchling reads its version from the sdist's `PKG-INFO`.
 """
@@ -16,9 +18,10 @@ GENERATED = {"__pycache__", "dist"}
 
 
 def compute_version() -> str:
-    """Return `VERSION` in an unchanged checkout of its tag, and otherwise one such as "0.5.0.dev1798331876+h3f9a0c1d".
+    """Return `VERSION` in an unchanged checkout of the release's tag, and otherwise a development version.
 
-    The time of the commit orders the versions. The digest of the source files tells them apart, even without Git.
+    An example is "0.5.0.dev1798331876+h3f9a0c1d". The number after "dev" is the time of the commit, which orders the
+    versions. The text after "+h" is a digest of the source files, which tells versions apart even without Git.
     """
     tag = f"v{VERSION}"
     is_tagged = _run_git("tag", "--no-column", "--points-at=HEAD", "--list", tag) == tag

@@ -1,4 +1,8 @@
-"""The client's `check` command."""
+"""The client's `check` command, which tests a service's connection to the dashboard from end to end.
+
+It checks the settings, the dashboard, the spool, the broker, the serializers and the running workers. It then sends a
+test task that fails on purpose (see `check_task`), and waits until the dashboard has a letter for that task.
+"""
 
 import json
 import os
@@ -67,7 +71,7 @@ UNCONSUMED = (
 
 
 class CheckFailed(Exception):
-    """The message says what to do."""
+    """A step of the check has failed. The message tells the user how to fix the problem."""
 
 
 def add_arguments(parser: ArgumentParser) -> None:
@@ -82,13 +86,23 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 
 def handle(app: Celery, options: Namespace) -> int:
+    """Run the check, and return the exit status: 1 if any step has failed, and otherwise 0."""
     check = Check(app, options)
     check.run()
     return 1 if check.has_failed else 0
 
 
 class Check:
-    """Prints a line for each step. It sends no heartbeat, so it never counts as a worker."""
+    """One run of the command, which prints the result of each step.
+
+    The command sends no heartbeat, so the dashboard never counts it as a worker.
+
+    Attributes:
+        task_id: The ID of the test task.
+        malformed_setting: The name of a setting whose URL looks malformed, or "". If there is one, the output omits the
+            broker's address and the text of unexpected errors, because they may contain a password.
+        needs_pickle: Whether any task of the app uses pickle, or another serializer that can run code.
+    """
 
     def __init__(self, app: Celery, options: Namespace) -> None:
         self.app = app
@@ -132,7 +146,10 @@ class Check:
                 self.send_task(queue)
 
     def check_serializers(self) -> None:
-        """Check the serializers of the app's own tasks, about which the test task proves nothing."""
+        """Check that workers can read and recover messages in the serializers that the app's tasks use.
+
+        The test task does not prove this, because it may use another serializer.
+        """
         conf = self.app.conf
         tasks = [task for name, task in self.app.tasks.items() if not self.capture.is_excluded(name)]
         used = prepare_accept_content({task.serializer or conf.task_serializer for task in tasks})
@@ -154,7 +171,11 @@ class Check:
             self.write("warning", "content", text)
 
     def check_recovery(self) -> None:
-        """Check all connected workers, and not only those that may run the test task."""
+        """Check that the app's failed tasks could be recovered.
+
+        A worker must be available to publish recoveries, and all connected workers must use the app's broker and allow
+        its serializers. Also warn about tasks that are routed to a queue which no connected worker consumes.
+        """
         is_remote = isinstance(self.dashboard, RemoteDashboard)
         state = self.wait_for("workers" if is_remote else "has_outbox_worker")
         if not is_remote and not state["has_outbox_worker"]:
@@ -183,7 +204,11 @@ class Check:
             self.write("warning", "recovery", UNCONSUMED.format(queues=", ".join(sorted(unconsumed))))
 
     def find_queue(self) -> str:
-        """Return a queue whose connected workers all have the task. Any other worker would discard it."""
+        """Choose the queue for the test task, and check the workers that consume that queue.
+
+        All connected workers of the queue must have the test task registered, because a worker discards an unknown
+        task.
+        """
         state = self.wait_for("workers")
         if not (workers := state["workers"]):
             raise CheckFailed(NO_WORKER.format(source=state["source"]))
@@ -197,7 +222,7 @@ class Check:
         if not queues:
             names = ", ".join(sorted(worker["name"] for worker in without_task)[:5])
             raise CheckFailed(f"These workers lack the test task, and would discard it. Stop them: {names}.")
-        # A queue that the app does not name may be a worker's private one.
+        # Prefer the default queue, and then the app's other queues. Any other queue may be private to one worker.
         default, known = self.app.conf.task_default_queue, self.app.amqp.queues
         queue = str(min(queues, key=lambda name: (name != default, name not in known, name)))
         workers = [worker for worker in workers if queue in worker["destinations"]]
@@ -209,6 +234,7 @@ class Check:
         return queue
 
     def send_task(self, queue: str) -> None:
+        """Send the test task to `queue`, and wait until the dashboard has a letter for it."""
         with self.connect_to_broker() as connection:
             self.app.send_task(
                 check_task.NAME,
@@ -227,7 +253,10 @@ class Check:
         self.write("ok", "task", f"The task has failed on purpose. Choose Recover, and it will succeed: {url}")
 
     def wait_for(self, key: str) -> dict[str, Any]:
-        """Return the dashboard's answer as soon as it has a value for `key`, or when the time is up."""
+        """Poll `Dashboard.get_check` until the response has a true value for `key`, and return that response.
+
+        After `--timeout` seconds, return the current response whatever it contains.
+        """
         deadline = time.monotonic() + self.options.timeout
         while time.monotonic() < deadline:
             with suppress(DashboardBusy):
@@ -238,6 +267,7 @@ class Check:
 
     @contextmanager
     def connect_to_broker(self) -> Iterator[Any]:
+        """Open a connection to the broker for the block, and convert the broker's errors to `CheckFailed`."""
         connection = connect_for_recovery(self.app, BROKER_TIMEOUT_SECONDS)
         is_open = False
         try:
@@ -245,7 +275,8 @@ class Check:
             is_open = True
             yield connection
         except Exception as error:  # Each transport has its own exceptions.
-            # Only sending a task can raise an error of the result backend.
+            # If a malformed URL may have caused the error, leave it to `step`, which hides the error's text. The URL of
+            # the result backend can be the cause only after the connection has opened, when a task is sent.
             if self.malformed_setting.startswith("broker_") or (self.malformed_setting and is_open):
                 raise
             raise CheckFailed(f"{describe_broker(self.app)} cannot be used ({error}). Check broker_url.") from error
@@ -254,6 +285,7 @@ class Check:
 
     @contextmanager
     def step(self, name: str) -> Iterator[None]:
+        """Run the block as the step `name`. If it raises an exception, print the step as failed and carry on."""
         try:
             yield
         except Exception as error:  # The app's settings can raise anything.
@@ -275,25 +307,33 @@ class Check:
 
 
 def find_malformed_setting(app: Celery) -> str:
-    """Name a setting whose password could be taken for a host, a port or a path, or return "".
+    """Return the name of the first broker or result backend setting whose URL looks malformed, or "".
 
-    This alone fails no check, because some transports parse their URLs themselves.
+    If a password has an unescaped character such as "/", a part of it is parsed as the host, the port or the path, and
+    error messages may quote that part. A malformed URL alone does not fail the check, because some transports parse
+    their URLs themselves.
     """
     for setting in ("broker_url", "broker_read_url", "broker_write_url", "result_backend"):
         value = getattr(app.conf, setting)
         for url in value if isinstance(value, list | tuple) else str(value).split(";"):
             try:
                 parts = urlsplit(url)
-                _ = parts.port
+                _ = parts.port  # This raises ValueError if the port is not a valid number.
             except ValueError:
                 return setting
+            # An unescaped "/" in a password leaves the "@" outside the host part. A ";" splits the value, and can leave
+            # a piece such as "key=value" that is not a URL.
             if url.count("@") > parts.netloc.count("@") or ("=" in url and "://" not in url):
                 return setting
     return ""
 
 
 def check_spool(spool: Spool) -> None:
-    """Raise CheckFailed if the spool cannot be written. No directory is left, because the worker must own it."""
+    """Raise CheckFailed if the spool directory cannot be written.
+
+    Any directories that this creates are removed again. The worker's user must own them, and another user may be
+    running this command.
+    """
     missing = [path for path in (spool.directory, *spool.directory.parents) if not os.path.lexists(path)]
     try:
         spool.prepare_directory()

@@ -8,11 +8,15 @@ NAME = "deadletters.check"
 
 
 class ExpectedFailure(Exception):
-    """The failure that shows that a worker's failures reach the dashboard."""
+    """The error that the test task raises on purpose, to show that failures reach the dashboard."""
 
 
-# The app's own base class could retry the task or report it elsewhere.
+# Use Celery's plain `Task`, because the app's own base class could retry the task or report it elsewhere.
 @shared_task(name=NAME, bind=True, base=Task, ignore_result=True, acks_late=False)  # type: ignore[untyped-decorator]
-def fail_until_recovered(task: Task, sent_at: str) -> None:  # noqa: ARG001 - it keeps two checks from being identical
+def fail_until_recovered(task: Task, sent_at: str) -> None:  # noqa: ARG001
+    """Raise `ExpectedFailure`, unless the message is a recovery, which has a token in its headers.
+
+    `sent_at` is unused. It only keeps the messages of two checks from being identical.
+    """
     if not (task.request.get(TOKEN_HEADER) or TOKEN_HEADER in (task.request.headers or {})):
         raise ExpectedFailure("This test task fails on purpose. Recover it, and it will succeed.")

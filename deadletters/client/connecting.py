@@ -1,4 +1,9 @@
-"""Turn on capture for the workers of a Celery app."""
+"""Make the workers of a Celery app capture their failed tasks.
+
+Connecting has two stages, so that processes which only send tasks are not affected. `connect()` stores an *opener* on
+the app: a function that builds the app's `Connection`. When a worker starts, a signal receiver calls the opener and
+installs the hooks.
+"""
 
 import os
 from collections.abc import Callable
@@ -14,12 +19,14 @@ from deadletters.client.storage.capture import Capture, Options
 from deadletters.client.storage.directories import SpoolLocation
 
 Connection = tuple[Capture, Dashboard]
+"""The `Capture` that writes a worker's failures to its spool, and the `Dashboard` to which they are sent."""
 
 _OPENER = "deadletters_opener"
-"""The attribute of a connected app that holds the function which returns its `Connection`."""
+"""The name of the attribute in which `connect()` stores the opener on a Celery app."""
 _PROBLEM = "deadletters_problem"
-"""The attribute of a worker that says why it captures nothing."""
+"""The name of the attribute, on a Celery worker, that holds the reason why the worker captures nothing."""
 _default_openers: list[Callable[[Celery], Connection | None]] = []
+"""Empty, or the single opener that was passed to `connect_by_default`."""
 
 
 def connect(
@@ -34,21 +41,28 @@ def connect(
 ) -> None:
     """Make the app's workers report their failed tasks to a dashboard, and publish the tasks that are recovered there.
 
-    It does nothing until a worker or beat starts, so a web process can call it too. A worker reads each argument that
-    is None from the environment. If it finds neither a URL nor a token, it logs a warning and captures nothing.
+    Nothing happens until a worker or Celery beat starts, so a web process can call this too. When a worker starts, it
+    reads each argument that is None from the environment. If it finds neither a URL nor a token, it logs a warning and
+    captures nothing.
 
     Args:
         app: The Celery app.
-        url: The address of the dashboard or of its API. Defaults to DEADLETTERS_URL.
+        url: The URL of the dashboard or of its API. Defaults to DEADLETTERS_URL.
         token: The source's token, from the Sources page. Defaults to DEADLETTERS_TOKEN.
-        build: The version of the application, such as a commit. Defaults to DEADLETTERS_BUILD.
-        spool_dir: A local directory that outlives the worker. Defaults to DEADLETTERS_SPOOL_DIR, or a temporary one.
-        ca_file: The authorities to trust, in PEM format. Defaults to DEADLETTERS_CA_FILE, or those of the system.
-        **options: Those of `deadletters.client.storage.capture.Options`, such as `exclude`.
+        build: The version of the application, such as a commit hash. Defaults to DEADLETTERS_BUILD.
+        spool_dir: The local directory in which failures wait until the dashboard has stored them. It should outlive the
+            worker. Defaults to DEADLETTERS_SPOOL_DIR, or else a temporary directory.
+        ca_file: A PEM file with the certificate authorities to trust. Defaults to DEADLETTERS_CA_FILE, or else the
+            system's authorities.
+        **options: The fields of `deadletters.client.storage.capture.Options`, such as `exclude`.
 
     Raises:
         TypeError: `app` is not a Celery app, or an option is unknown.
-        ValueError: An option is invalid.
+        ValueError: An option has an invalid value, or has been removed.
+
+    Example:
+        app = Celery("shop")
+        connect(app, exclude=["shop.ping"], logged_errors={"mail.*": "exceptions"})
     """
     if not isinstance(app, Celery):
         raise TypeError(f"connect() takes the Celery app, not {type(app).__name__}.")
@@ -74,14 +88,17 @@ def connect(
 
 
 def connect_by_default(opener: Callable[[Celery], Connection | None]) -> None:
-    """Set the function that connects the apps for which `connect()` has not been called."""
+    """Set the function that builds the `Connection` of every app for which `connect()` has not been called.
+
+    `opener` receives the Celery app when a worker starts. It returns None if the worker should capture nothing.
+    """
     _default_openers[:] = [opener]
     signals.beat_init.connect(_on_beat_init)
     signals.worker_init.connect(_on_worker_init)
 
 
 def open_connection(app: Celery) -> Connection | None:
-    """Return what the app's workers use to capture and report failures, or None if they capture nothing."""
+    """Build the app's `Capture` and `Dashboard`, or return None if the app is not configured to capture failures."""
     opener = getattr(app, _OPENER, None) or next(iter(_default_openers), None)
     return opener(app) if opener else None
 
@@ -100,13 +117,16 @@ def _on_worker_init(sender: Any, **_: Any) -> None:
             worker.install(sender, *connection)
         elif hasattr(sender.app, _OPENER):
             setattr(sender, _PROBLEM, "DEADLETTERS_URL and DEADLETTERS_TOKEN are not set")
-    except Exception as error:  # Celery would start the worker all the same.
+    except Exception as error:  # Celery would start the worker despite the error, so keep the reason for a warning.
         setattr(sender, _PROBLEM, f"the set-up has failed ({type(error).__name__}: {error})")
         signals.worker_ready.connect(_warn_unless_capturing)
 
 
 def _warn_unless_capturing(sender: Any, **_: Any) -> None:
-    """Wait for `worker_ready`, because the worker has no log file during `worker_init`."""
+    """Log why a worker captures no failures, if that is the case.
+
+    This receives `worker_ready`, because the worker has not opened its log file yet during `worker_init`.
+    """
     if not hasattr(sender, "capture"):
         default = "connect() was not called for this app before its worker started"
         log.warning("Failed tasks are not captured, because %s.", getattr(sender.controller, _PROBLEM, default))

@@ -1,6 +1,8 @@
-"""Match exceptions against the option `exclude` and a task's `throws`.
+"""Match exceptions against the classes in the client's option `exclude` and in a Celery task's `throws`.
 
-Classes are compared by their dotted names, because neither they nor their instances can always be pickled.
+An exception is raised in a pool process, but matched in the worker's main process. Classes are compared by their dotted
+names, because exceptions and their classes cannot always be pickled. An exception matches if the results of
+`list_error_classes` and `name_classes` have a name in common.
 """
 
 import sys
@@ -17,7 +19,11 @@ def is_error_class(value: object) -> TypeGuard[type[BaseException]]:
 
 
 def list_error_classes(error: BaseException | None) -> tuple[str, ...]:
-    """Name the class of an exception and its bases. A retry that ran out also stands for the error that caused it."""
+    """Return the dotted names of an exception's class and its base classes.
+
+    For Celery's `MaxRetriesExceededError`, also include the classes of the exception that the task was handling when it
+    ran out of retries.
+    """
     classes = type(error).__mro__
     if safe_isinstance(error, MaxRetriesExceededError):
         classes += type(error.__context__).__mro__
@@ -25,7 +31,11 @@ def list_error_classes(error: BaseException | None) -> tuple[str, ...]:
 
 
 def name_classes(value: object) -> frozenset[str]:
-    """Name an exception class, the class at a dotted path, or a list of them. Nothing is imported."""
+    """Return the dotted names of the exception classes that `value` specifies.
+
+    `value` is a class, a dotted path, or a list or tuple of these. A path is resolved to the name under which the class
+    is defined, if its module has been imported already. Any other string is returned unchanged.
+    """
     if isinstance(value, list | tuple):
         return frozenset(name for item in value for name in name_classes(item))
     if isinstance(value, str):  # A package can export a class that another module defines.

@@ -1,11 +1,13 @@
-"""Choose the files of the client's distribution, some of which are outside this directory.
+"""A Hatch build hook that chooses the files of `deadletters-client`, some of which are outside this directory.
 
-The full distribution contains the same modules. If both installed them at the same paths, uninstalling one would break
-the other. So the client's copy goes into `deadletters_client/`, which `deadletters_client.pth` adds to `sys.path`.
-That entry follows `site-packages`, so the full distribution wins if both are installed.
+There are two distributions: `deadletters-client`, and the full `deadletters`, which also contains the client's modules.
+If both installed these modules at the same paths, uninstalling either would break the other. So `deadletters-client`
+installs its copy in `deadletters_client/`, which `deadletters_client.pth` adds to `sys.path`. That entry comes after
+`site-packages`, so Python uses the full distribution if both are installed.
 
-The full distribution cannot require this one instead. Installing it from a clone would then ask an index for the
-client, and an upgrade would delete the client's new files, which belong to the full distribution of version 0.3.0.
+The full distribution cannot simply depend on `deadletters-client`, for two reasons. Installing it from a clone would
+make pip look for the client in a package index. And version 0.3.0 of the full distribution owns the client's paths, so
+pip would delete the newly installed client when it removes that version during an upgrade.
 """
 
 from collections.abc import Iterator
@@ -19,6 +21,8 @@ BUILD_SCRIPTS = {"build_version.py", "hatch_build.py"}
 
 
 class ClientFilesHook(BuildHookInterface[Any]):
+    """Adds the modules of `deadletters.client` and `deadletters.common` to the build, under `TARGET`."""
+
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         if version == "editable":  # `dev-mode-dirs` points at the checkout.
             return

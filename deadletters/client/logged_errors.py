@@ -1,4 +1,9 @@
-"""The option `logged_errors`, which says by task pattern which logged errors give a letter."""
+"""Validate and convert the option `logged_errors`, which gives letters to tasks that log an error and then return.
+
+The option maps patterns of task names to the errors that count, as in `{"mail.*": "all", "*": "exceptions"}`. The first
+pattern that matches a task decides. "all" counts every record of level ERROR or above, "exceptions" only the records
+that have an exception, and "none" no records.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -6,13 +11,14 @@ from typing import Any
 from deadletters.common.failures.reasons import SourceReason
 
 REASONS = {"all": SourceReason.ERROR_LOGGED, "exceptions": SourceReason.EXCEPTION_LOGGED, "none": None}
-"""The values of the option, with the reason of the letters that each gives."""
+"""The allowed values of the option, each with the reason that is stored on the resulting letters."""
 
 _REPLACEMENTS = {
     "fail_on_logged_exception": "If it was true, add '*': 'exceptions' as the last entry of logged_errors.",
     "fail_on_logged_error": "Map its patterns to 'all' in logged_errors, as in {'mail.*': 'all'}.",
     "ignore_logged_errors": "Map its patterns to 'none' at the start of logged_errors, as in {'mail.*': 'none'}.",
 }
+"""The options that `logged_errors` has replaced, with advice on converting each."""
 
 
 def reject_removed_options(options: Mapping[str, Any]) -> None:
@@ -23,7 +29,7 @@ def reject_removed_options(options: Mapping[str, Any]) -> None:
 
 
 def check(option: Any) -> None:
-    """Raise ValueError unless the option maps patterns to `REASONS`."""
+    """Raise ValueError unless `option` maps task patterns to keys of `REASONS`, with any "*" pattern last."""
     if not isinstance(option, Mapping) or not all(isinstance(text, str) for item in option.items() for text in item):
         raise ValueError("logged_errors must map task patterns to strings, as in {'mail.*': 'all'}.")
     for pattern, value in option.items():
@@ -34,7 +40,10 @@ def check(option: Any) -> None:
 
 
 def merge(*options: Mapping[str, str]) -> dict[str, str]:
-    """Return one option in which the earlier ones decide first, except that "*" comes last."""
+    """Combine several `logged_errors` mappings into one.
+
+    Patterns keep their order, except that "*" moves to the end. A repeated pattern keeps its first value.
+    """
     merged: dict[str, str] = {}
     for option in options:
         merged |= {pattern: value for pattern, value in option.items() if pattern not in merged}
@@ -42,7 +51,12 @@ def merge(*options: Mapping[str, str]) -> dict[str, str]:
 
 
 def convert_lists(ignored: Sequence[str], failing: Sequence[str]) -> dict[str, str]:
-    """Return the option that has the effect of a 0.3.0 client's `ignore_logged_errors` and `fail_on_logged_error`."""
+    """Convert the two lists of task patterns that a client of version 0.3.0 reports to a `logged_errors` mapping.
+
+    Args:
+        ignored: The old option `ignore_logged_errors`, which takes precedence.
+        failing: The old option `fail_on_logged_error`.
+    """
     if "*" in ignored:
         return {"*": "none"}
     return merge(dict.fromkeys(ignored, "none"), dict.fromkeys(failing, "all"))

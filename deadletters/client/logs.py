@@ -1,4 +1,7 @@
-"""The client's log, which reaches standard error however the application has set up logging."""
+"""The client's logger, `log`, whose lines reach standard error however the application has configured logging.
+
+The logger also masks credentials, and suppresses a line that keeps repeating.
+"""
 
 import logging
 import os
@@ -18,7 +21,7 @@ from deadletters.common.text import MASK, excerpt
 from deadletters.common.tokens import SOURCE_TOKEN_PATTERN, TOKEN_PATTERN
 
 MAX_REPEATS = 3
-"""How often the same text is logged within `REPEAT_SECONDS`."""
+"""The maximum number of times that the same text is logged within `REPEAT_SECONDS`."""
 REPEAT_SECONDS = 600
 MAX_LENGTH = 5_000
 MAX_FRAMES = 20
@@ -26,14 +29,20 @@ MAX_FRAMES = 20
 _CREDENTIALS = [
     SOURCE_TOKEN_PATTERN,
     TOKEN_PATTERN,
-    # Up to the last @, because a password may lack its percent-encoding.
+    # "user:secret" in "amqp://user:secret@host". It extends to the last @, because a password may contain an @.
     re.compile(r"(?<=://)(?:\S+(?=@)|(?P<kept>\S+))"),
+    # "secret" in "password=secret".
     re.compile(r"(?<=password=)\S+"),
-    # urllib takes a part of such a password for the port or the host, and quotes it.
+    # urllib can mistake a part of an unescaped password for the port or the host, and quote it in an error. Examples
+    # are "Port could not be cast to integer value as 'secret'" and "'secret' does not appear to be an IPv4 or IPv6
+    # address".
     re.compile(r"(?<=cast to integer value as ).+"),
     re.compile(r"""['"](?:.*(?= does not appear to be an IP| contains invalid characters under)|(?P<kept>.*))"""),
 ]
-"""The group `kept` skips a text that has no credentials, which would otherwise be searched many times."""
+"""The patterns whose matches are masked, except for a match of the group `kept`.
+
+That group consumes text without credentials, which the search would otherwise scan again from each later position.
+"""
 _FORMATTER = logging.Formatter("[%(asctime)s: %(levelname)s/%(name)s] %(message)s")
 
 
@@ -46,22 +55,28 @@ def mask_credentials(text: str) -> str:
 
 @dataclass
 class _Repeats:
+    """How often a text has occurred in the current period, and the monotonic time at which that period ends."""
+
     count: int = 0
     until: float = float("-inf")
 
 
 @lru_cache(maxsize=200)
 def _get_repeats(_text: str) -> _Repeats:
+    """Return the counter for a text. The cache is the storage: it returns the same object for the same text."""
     return _Repeats()
 
 
 def reset_repeats() -> None:
-    """Allow every text to be logged again."""
+    """Forget which texts have been logged, so that none is suppressed as a repeat."""
     _get_repeats.cache_clear()
 
 
 class ClientLog(logging.LoggerAdapter[logging.Logger]):
-    """Passes each line to the application's handlers, and to standard error unless one of them writes there."""
+    """A logger that masks credentials, limits repeats, and makes sure that each line reaches standard error.
+
+    Each line goes to the application's handlers. If none of them writes to standard error, it is also written there.
+    """
 
     def log(self, level: int, msg: object, *args: object, **kwargs: Any) -> None:
         text = str(msg) % args if args else str(msg)
@@ -78,7 +93,8 @@ class ClientLog(logging.LoggerAdapter[logging.Logger]):
         if repeats.count == MAX_REPEATS:
             text += f" (Repeats are not logged for up to {REPEAT_SECONDS // 60} minutes.)"
         if repeats.count <= MAX_REPEATS:
-            Context().run(self.write, level, text)  # In a task's context, the line would count as its logged error.
+            # Use an empty context, or `hooks.caught` would count the line as an error that the running task logged.
+            Context().run(self.write, level, text)
 
     def write(self, level: int, text: str) -> None:
         logger = self.logger
@@ -96,16 +112,18 @@ class ClientLog(logging.LoggerAdapter[logging.Logger]):
 
 
 def _reaches_standard_error(logger: logging.Logger, record: logging.LogRecord) -> bool:
+    """Return True if a handler of `logger`, or of a parent that it propagates to, writes `record` to standard error."""
     for handler in logger.handlers:
         if isinstance(handler, logging.StreamHandler) and record.levelno >= handler.level:
-            with suppress(Exception):  # Its stream is not a file, or its format needs another field.
+            # The stream may not be a file, or the format may need a field that the record lacks.
+            with suppress(Exception):
                 if os.path.sameopenfile(handler.stream.fileno(), 2) and handler.filter(record):
                     return bool(handler.format(record))
     return logger.propagate and logger.parent is not None and _reaches_standard_error(logger.parent, record)
 
 
 def _format_traceback(error: BaseException) -> str:
-    """Leave out the error's message, which may quote a task's arguments."""
+    """Format a traceback without the exception's message, which may quote a task's arguments."""
     lines = [
         f'\n  File "{frame.f_code.co_filename}", line {number}, in {frame.f_code.co_name}'
         for frame, number in walk_tb(error.__traceback__)
@@ -118,7 +136,10 @@ log = ClientLog(logging.getLogger("deadletters.client"))
 
 
 def log_hook_errors(hook: Callable[..., None]) -> Callable[..., None]:
-    """Decorate a hook whose caller would discard its exception, or pass it to a logger that may be disabled."""
+    """Decorate a hook, such as a signal receiver, so that its exceptions are logged before they propagate.
+
+    The hook's caller would otherwise discard the exception, or pass it to a logger that may be disabled.
+    """
 
     @wraps(hook)
     def call(*args: Any, **kwargs: Any) -> None:

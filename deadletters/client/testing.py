@@ -1,4 +1,4 @@
-"""Keep a dead letter as a test of its Celery task."""
+"""Turn an exported dead letter into a regression test for its Celery task. See `docs/how-to/testing.md`."""
 
 from pathlib import Path
 from uuid import UUID
@@ -23,21 +23,30 @@ def replay(
 ) -> object:
     """Call the Celery task of an exported dead letter, and return its result. Nothing is rolled back.
 
-    An error that the task raises, logs or passes to `report_failure()` is raised, with a note on the masked values.
+    If the task raises an error, logs one or passes one to `report_failure()`, this function raises that error. A note
+    on the exception lists any values that the export has masked.
 
     Args:
         app: The Celery app that has the task.
-        path: A JSON or JSON Lines export.
+        path: The path of a JSON or JSON Lines export.
         letter: The ID of the letter, if the file has several.
-        payload: A download of the unmasked payload, to use instead of the masked one.
-        allow_pickle: Unpickle that download, which can run any code.
+        payload: The path of the downloaded, unmasked payload, to use instead of the masked payload in the export.
+        allow_pickle: Allow unpickling the `payload` file, which can run any code.
         by_position: Pass the arguments as they were sent, even if the task's parameters have changed.
         accept_logged_errors: Return the result even if the task logs an error.
 
+    Returns:
+        The task's return value, or None if the task raised Celery's `Ignore`.
+
     Raises:
-        CannotReplay: A file is invalid, the call needs `allow_pickle` or `by_position`, or it returned with
-            masked arguments, which proves no fix.
+        CannotReplay: A file is invalid, or the call needs `allow_pickle` or `by_position`. Also raised if the task
+            returns although it received masked arguments, because that does not prove that the bug is fixed.
         NoHandler: The app does not have the task.
+        TypeError: `app` is not a Celery app.
+
+    Example:
+        def test_order_without_an_address():
+            replay(app, "tests/letter.json")
     """
     if not isinstance(app, Celery):
         raise TypeError(f"replay() takes the Celery app, not {type(app).__name__}.")

@@ -1,1 +1,12 @@
-"""Hook into a Celery worker and its pool, to observe how each task ends."""
+"""Hook into a Celery worker and its pool, to observe how each task ends.
+
+Start with `worker`, which runs in the worker's main process and writes the records. `attempts` runs next to the task,
+often in a pool process, and tells `worker` the outcome. `caught` notices errors that a task catches itself. `beat`,
+`chords` and `prefork` each deal with the Celery feature of that name.
+
+Terms:
+    Outcome: How one attempt ended: one of Celery's states and, for a failure, the error.
+    Delivery: One arrival of a message from the broker. After a crash, the broker may *redeliver* the message.
+    Trace function: Celery's wrapper that runs a task, stores its result and sends its signals (`celery.app.trace`).
+    Replacement: A task or workflow that takes over from a task which calls Celery's `Task.replace()`.
+"""

@@ -1,7 +1,16 @@
-"""Observe one attempt at a task from inside the process, thread or greenlet that runs it.
+"""Observe one attempt at a Celery task from inside the process, thread or greenlet that runs it.
 
-What Celery tells the worker's main process is not enough. It has no stack frames, it calls `retry(throw=False)` a
-success, it replaces the task's error by that of the result backend, and in some pools it is missing altogether.
+The result that Celery gives the worker's main process is not enough for a letter. It has no stack frames, it reports
+`retry(throw=False)` as a success, and an error of the result backend replaces the task's own error. Some pools report
+no result at all.
+
+The module has three parts:
+
+- `ObservedTrace` wraps Celery's trace function, which runs the task. It makes an `Attempt` current, and returns the
+  attempt's `Outcome` to the main process (see `hooks.worker`).
+- Receivers of Celery's task signals, such as `_record_outcome`, fill in the current `Attempt`.
+- The `_pass_on_*` receivers add headers to the retries that the task publishes. Another worker may run a retry, and can
+  learn about this attempt only from the headers, which `messaging.messages` defines.
 """
 
 import inspect
@@ -100,9 +109,18 @@ _current: ContextVar["Attempt | None"] = ContextVar("attempt", default=None)
 class Outcome:
     """How an attempt ended.
 
-    `state` is one of Celery's states. RETRY means that another message decides, which may also be a redelivery or a
-    replacement. Only FAILURE has a `failure`. `has_logged_error` means that the task returned after logging an error,
-    whether or not that is its failure. `has_returned` marks a failure that Celery has treated as a success.
+    Attributes:
+        state: One of Celery's states. RETRY means that a later message decides the task's fate: a retry, a redelivery,
+            or a task that replaces this one.
+        failure: The error, if `state` is FAILURE.
+        reason: The reason that the failure's letter gets.
+        warnings: The reasons why recovering that letter could do harm.
+        has_logged_error: The task logged an error and then returned, whether or not that counts as a failure.
+        has_returned: The task failed but returned normally, so Celery has treated it as a success.
+        error_classes: The dotted names of the class of the failure's exception, and of its base classes.
+        retry_at: When the retry of a recovered task is due.
+        retry_error: A summary of the error that caused that retry.
+        logged_warning: The first warning or error that a recovered or redelivered task logged before it returned.
     """
 
     state: str
@@ -112,12 +130,9 @@ class Outcome:
     has_logged_error: bool = False
     has_returned: bool = False
     error_classes: tuple[str, ...] = ()
-    """The result of `list_error_classes` for the exception of a failure."""
     retry_at: datetime | None = None
-    """When the retry of a recovered task is due. `retry_error` is the summary of its reason."""
     retry_error: str = field(default="", repr=False)
     logged_warning: str = ""
-    """The first warning or error that a recovered or redelivered task logged before it returned."""
 
     @classmethod
     def from_error(cls, error: BaseException, *warnings: LetterWarning) -> "Outcome":
@@ -127,13 +142,15 @@ class Outcome:
         return cls(states.FAILURE, attribution(error), reason, warnings, error_classes=list_error_classes(error))
 
     def has_logged_problem(self, recovery: Recovery | None) -> bool:
-        """Return True if the task's return must not close a letter.
+        """Return True if the task logged a warning or an error, so that its success must not close an earlier letter.
 
-        A redelivery that logs a warning may have found a dead worker's lock. A recovery's receipt shows its warning.
+        For example, a redelivered task may find the lock of a crashed worker, log a warning, and return without doing
+        its work. For a recovery this is always False, because the recovery's receipt shows the warning instead.
         """
         return recovery is None and (self.has_logged_error or bool(self.logged_warning))
 
     def dump(self) -> str:
+        """Return the state and the failure as JSON, which `load` reads."""
         failure = self.failure and [self.failure.text, self.failure.structure()]
         return json.dumps([self.state, failure, self.reason, self.warnings, self.error_classes])
 
@@ -147,21 +164,25 @@ class Outcome:
 
 @dataclass
 class Attempt:
-    """Collects Celery's signals about one task, for as long as `observe()` is active.
+    """The facts about one execution of a task. Signal receivers update them while `observe()` is active.
 
     Attributes:
+        recovery: The recovery that the message is part of, or None for an ordinary task.
         retries: The number of earlier attempts.
-        logged_reason: The result of `Options.get_logged_reason`.
-        excluded_errors: The names of the exception classes that make no letter.
-        slot: The task's entry in the journal.
-        follows_delivery: An earlier delivery of the task may have died.
-        is_periodic: Beat has sent the task.
-        published: The `retries` header of each message that was published with the task's name, by its ID.
-        retry_warnings: Those of `WARNING_HEADERS` that apply to this attempt or an earlier one.
-        hiding_reprs: The headers with which the sender has hidden the task's arguments.
+        logged_reason: Which logged errors are failures: all (`ERROR_LOGGED`), only those with an exception
+            (`EXCEPTION_LOGGED`), or none (None).
+        excluded_errors: The names of the exception classes that get no letter.
+        slot: The position of the task's entry in the journal, the file that is read after a worker has crashed.
+        follows_delivery: The broker has delivered the task before, perhaps to a worker that crashed.
+        is_periodic: Celery beat has sent the task.
+        outcome: How the attempt ended, or None until that is known.
+        published: The messages with the task's own name that the attempt has published, as {task ID: `retries`}.
+        retry_warnings: The keys of `WARNING_HEADERS` that apply to this attempt or an earlier one.
+        hiding_reprs: The `argsrepr` and `kwargsrepr` headers, if the sender has set them to hide the task's arguments.
+        earlier_error: The exception that was already being handled when the attempt began, and so is not the task's. If
+            Celery forks a pool process while it handles a lost connection, `sys.exception()` returns that error for the
+            whole life of the process.
         retry_at: When the retry that a recovered task has published is due.
-        earlier_error: The exception that was being handled when the attempt began. A pool process that Celery forks
-            while it handles a lost connection has one for all its life.
     """
 
     task_name: str
@@ -182,6 +203,7 @@ class Attempt:
 
     @contextmanager
     def observe(self) -> Iterator[None]:
+        """Make this the current attempt for the block, and collect the errors that the task logs or reports."""
         self.earlier_error = sys.exception()
         previous = _current.set(self)
         digests = self.recovery.error_digests if self.recovery else ""
@@ -196,6 +218,7 @@ class Attempt:
 
     @property
     def is_retried(self) -> bool:
+        """Whether the attempt has published its retry: a message with the same ID and a higher `retries` count."""
         retries = self.published.get(self.task_id)
         return isinstance(retries, int) and retries > self.retries
 
@@ -209,12 +232,15 @@ class TraceResult(NamedTuple):
 
 @dataclass
 class ObservedTrace:
-    """Runs Celery's trace function in a pool, and passes on whatever it returns or raises.
+    """Wraps Celery's trace function, which runs a task in the pool, to send the task's `Outcome` to the main process.
+
+    The outcome normally travels in a `TraceResult`. If an exception escapes from the trace function, there is no
+    result, so `_report_escape` sends the outcome in another way.
 
     Attributes:
-        on_escape: Receives an exception that the trace function raises, which the pools that run inside the main
-            process do not report. In another process it is None, and `take_outcome` returns the outcome.
-        directory: A private directory that both processes can use.
+        directory: A private directory that both the pool process and the main process can use.
+        on_escape: Receives an escaped exception and the outcome, in pools that run tasks inside the main process,
+            because they do not report such an exception. It is not pickled, so it is None in a pool process.
     """
 
     trace: Callable[..., Any]
@@ -226,7 +252,8 @@ class ObservedTrace:
         return type(self), (self.trace, self.attempt, self.directory)
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        journal.mark(self.attempt.slot, journal.STARTED)  # The main process may not live to hear of it.
+        # Update the journal from here, because the main process may crash before it learns that the task has started.
+        journal.mark(self.attempt.slot, journal.STARTED)
         try:
             with self.attempt.observe():
                 result = self.trace(*args, **kwargs)
@@ -247,7 +274,11 @@ class ObservedTrace:
         return TraceResult(result, outcome)
 
     def _report_escape(self, error: BaseException) -> None:
-        """Get the outcome to the main process, although the trace function has raised an exception."""
+        """Send the outcome to the main process after Celery's trace function has raised `error` instead of returning.
+
+        Inside the main process, call `on_escape`. In a pool process, attach the outcome to the exception or write it to
+        a file. `take_outcome` reads both.
+        """
         outcome = self.attempt.outcome
         if outcome is None:
             outcome = Outcome.from_error(error)
@@ -264,7 +295,10 @@ class ObservedTrace:
 
 
 def take_outcome(error: BaseException, directory: str, task_id: str, pid: int | None) -> Outcome | None:
-    """Return and remove the outcome that a pool process has left for an exception that escaped it."""
+    """Return and remove the outcome that a pool process saved when `error` escaped from Celery's trace function.
+
+    The outcome is in a file in `directory`, or in an attribute of `error`. Return None if there is none.
+    """
     if isinstance(error, WorkerLostError) or not isinstance(error, Exception):
         path = _get_outcome_path(directory, task_id, pid)
         with suppress(OSError, ValueError):
@@ -280,13 +314,18 @@ def _get_outcome_path(directory: str, task_id: str, pid: int | None) -> Path:
 
 
 def _get_attempt(task: Task, task_id: str) -> Attempt | None:
-    """Return the current attempt, unless the signal is about a task that it runs eagerly."""
+    """Return the current attempt if a signal is about the attempt's own task, and None for an eager subtask."""
     attempt = _current.get()
     return attempt if attempt and attempt.task_id == task_id and not task.request.is_eager else None
 
 
 @log_hook_errors
 def _prepare_task(task: Task, task_id: str, **_: Any) -> None:
+    """Prepare a task that is about to start.
+
+    Watch the errors that it logs, and keep it from retrying a `Terminal` error. If it is a recovered member of a chord,
+    also keep the chord from counting it twice.
+    """
     attempt = _get_attempt(task, task_id)
     if attempt and (errors := current_errors.get()):
         RecordFactory.install()
@@ -298,7 +337,11 @@ def _prepare_task(task: Task, task_id: str, **_: Any) -> None:
 
 
 def _retry_unless_terminal(retry: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    """Raise a `Terminal` that the task passes to `retry()` or is handling, as Celery does after the last retry."""
+    """Call the task's original `retry()`, unless the error is `Terminal`, in which case raise that error.
+
+    The error is an argument of `retry()`, or the exception that is being handled. Raising it matches Celery's behaviour
+    after the last retry.
+    """
     for error in (kwargs.get("exc"), *args, sys.exception()):
         if isinstance(error, BaseException) and is_terminal(error):
             raise error
@@ -307,6 +350,7 @@ def _retry_unless_terminal(retry: Callable[..., Any], /, *args: Any, **kwargs: A
 
 @log_hook_errors
 def _record_outcome(task: Task, task_id: str, state: str | None, retval: Any, **_: Any) -> None:
+    """Set `Attempt.outcome` when a task has ended, taking into account the errors that it logged or reported."""
     attempt = _get_attempt(task, task_id)
     if attempt is None:
         return
@@ -326,7 +370,10 @@ def _record_outcome(task: Task, task_id: str, state: str | None, retval: Any, **
 
 @log_hook_errors
 def _record_internal_error(sender: Task, task_id: str, exception: Exception, **_: Any) -> None:
-    """Record an error before or after all other signals, such as invalid arguments. Celery may call it a success."""
+    """Set the attempt's outcome to a failure if Celery itself raises an error, for example for invalid arguments.
+
+    Such an error comes before or after all the task's other signals, and Celery may still report a success.
+    """
     attempt = _get_attempt(sender, task_id)
     if attempt and attempt.outcome is None:
         attempt.outcome = Outcome.from_error(exception)
@@ -334,9 +381,10 @@ def _record_internal_error(sender: Task, task_id: str, exception: Exception, **_
 
 @log_hook_errors
 def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
-    """Add the token to a retry, and to the tasks with which a recovered task replaces itself.
+    """Add the recovery's token and other headers to a recovered task's retry, or to the tasks that replace it.
 
-    Celery copies `request.headers` to a retry, but instrumentation and the task itself can overwrite them.
+    Celery copies `request.headers` to a retry, but instrumentation and the task itself can overwrite them. Also mark
+    the retry of a redelivered task with `REDELIVERED_HEADER`.
     """
     attempt = _current.get()
     if attempt and attempt.follows_delivery and _get_fields(headers, body).get("id") == attempt.task_id:
@@ -357,7 +405,10 @@ def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
 
 @log_hook_errors
 def _pass_on_periodic_mark(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
-    """Mark the retry of a periodic task, which may have other headers and has none of its properties."""
+    """Add `PERIODIC_HEADER` to the retry of a periodic task.
+
+    The retry could not be recognised otherwise, because it may have other headers, and it loses the message properties.
+    """
     attempt = _current.get()
     if not attempt or not attempt.is_periodic:
         return
@@ -367,22 +418,30 @@ def _pass_on_periodic_mark(sender: str, headers: dict[str, Any], body: Any, **_:
 
 @log_hook_errors
 def _pass_on_warnings(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
-    """Tell a retry or a replacement what the attempts so far may have done, because only the last one gets a letter."""
+    """Add the warnings of the attempts so far to the headers of the task's retry or replacement.
+
+    Only the last attempt gets a letter, which must also warn about work that earlier attempts may have done.
+    """
     attempt, fields = _current.get(), _get_fields(headers, body)
     if attempt is None:
         return
-    is_retry = sender == attempt.task_name and fields.get("retries")  # It can have another ID.
+    is_retry = sender == attempt.task_name and fields.get("retries")  # A retry can have a new ID.
     if not is_retry and fields.get("id") != attempt.task_id:
         return
     if _has_reached_soft_limit(attempt):
         attempt.retry_warnings.add(INTERRUPTED_WARNING)
-    if journal.has_mark(attempt.slot, journal.SENT_ITSELF):  # The main process may be retrying a killed task.
+    # If the task was killed, the main process sends the retry, and only the journal knows what the task did.
+    if journal.has_mark(attempt.slot, journal.SENT_ITSELF):
         attempt.retry_warnings.add(RESENT_WARNING)
     headers.update({WARNING_HEADERS[warning]: fields.get("id") for warning in attempt.retry_warnings})
 
 
 def _has_reached_soft_limit(attempt: Attempt) -> bool:
-    """The task may have left its `except` block, and the journal may be unusable, so look at both."""
+    """Return True if the attempt has exceeded its soft time limit.
+
+    Check both the current exception and the journal. The task may have left its `except` block already, and the journal
+    may be unusable.
+    """
     error = sys.exception()
     if error is not None and any(isinstance(cause, SoftTimeLimitExceeded) for cause in walk(error)):
         return True
@@ -391,20 +450,22 @@ def _has_reached_soft_limit(attempt: Attempt) -> bool:
 
 @log_hook_errors
 def _find_reprs(task: Task, task_id: str, args: Any, kwargs: Any, **_: Any) -> None:
-    if attempt := _get_attempt(task, task_id):  # Now, because the task can change its arguments.
+    """Remember the `argsrepr` and `kwargsrepr` headers if the sender has set them to hide the task's arguments."""
+    if attempt := _get_attempt(task, task_id):  # This runs first, because the task can change its arguments.
         attempt.hiding_reprs = find_hiding_reprs(vars(task.request), args, kwargs)
 
 
 @log_hook_errors
 def _pass_on_reprs(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
-    """Keep hidden arguments hidden in a retry, for which Celery writes new reprs."""
+    """Keep a task's arguments hidden in its retry, for which Celery writes new `argsrepr` and `kwargsrepr` headers."""
     attempt = _current.get()
     if attempt and attempt.hiding_reprs and sender == attempt.task_name and headers.get("id") == attempt.task_id:
-        headers.update(attempt.hiding_reprs | find_hiding_reprs(headers, body[0], body[1]))
+        headers.update(attempt.hiding_reprs | find_hiding_reprs(headers, body[0], body[1]))  # The args and kwargs.
 
 
 @log_hook_errors
 def _record_publish(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
+    """Note whether a message that the running task has published is its retry, or sends the same task again."""
     attempt, fields = _current.get(), _get_fields(headers, body)
     if attempt is None:
         return
@@ -413,7 +474,7 @@ def _record_publish(sender: str, headers: dict[str, Any], body: Any, **_: Any) -
         if attempt.recovery and fields.get("id") == attempt.task_id:
             now = datetime.now(UTC)
             attempt.retry_at = max(parse_eta(fields.get("eta")) or now, now)
-    workflow = body if isinstance(body, dict) else body[2:]
+    workflow = body if isinstance(body, dict) else body[2:]  # Protocol 2 has the args and kwargs first.
     if attempt.is_retried:
         journal.mark(attempt.slot, journal.RETRIED)
     elif sender == attempt.task_name or any(step["task"] == attempt.task_name for step in _find_signatures(workflow)):
@@ -422,15 +483,20 @@ def _record_publish(sender: str, headers: dict[str, Any], body: Any, **_: Any) -
 
 
 def _get_fields(headers: dict[str, Any], body: Any) -> dict[str, Any]:
-    return body if isinstance(body, dict) else headers  # Protocol 1 or 2.
+    """Return the mapping with a task's `id`, `retries` and `eta`: the headers, or the body in Celery's protocol 1."""
+    return body if isinstance(body, dict) else headers
 
 
 def _contains_signature(body: Any, task_id: str | None) -> bool:
-    """Return True if a message body has a signature with this ID. The last task of a replacement inherits the ID."""
+    """Return True if a message body contains a Celery signature whose task ID is `task_id`.
+
+    This recognises a workflow that replaces a task, because the workflow's last task inherits the replaced task's ID.
+    """
     return any(signature["options"].get("task_id") == task_id for signature in _find_signatures(body))
 
 
 def _find_signatures(value: Any, depth: int = _MAX_DEPTH) -> Iterator[dict[str, Any]]:
+    """Yield the serialized Celery signatures in `value`, searching at most `depth` levels of dicts and lists."""
     if isinstance(value, dict):
         if "task" in value and isinstance(value.get("options"), dict):
             yield value
@@ -441,7 +507,7 @@ def _find_signatures(value: Any, depth: int = _MAX_DEPTH) -> Iterator[dict[str, 
 
 
 def _find_outcome(attempt: Attempt, task: Task, state: str | None, value: Any, error: BaseException | None) -> Outcome:
-    """Interpret the end of Celery's trace function.
+    """Return the outcome of an attempt, given the state in which Celery's trace function ended.
 
     Args:
         attempt: The attempt that has ended.
@@ -460,7 +526,8 @@ def _find_outcome(attempt: Attempt, task: Task, state: str | None, value: Any, e
         is_replaced = _was_raised_in(own_error, Task.replace)
         return Outcome(states.RETRY if is_replaced else states.IGNORED)
     if isinstance(own_error, Retry):
-        if own_error.sig is not None and own_error.sig.id in attempt.published:  # It has its own ID or count.
+        # The retry was published, but with an ID or a `retries` count that `is_retried` does not recognise.
+        if own_error.sig is not None and own_error.sig.id in attempt.published:
             return Outcome(states.RETRY)
         return Outcome.from_error(own_error, RETRY_NOT_SENT_WARNING)
     return _build_failed_outcome(attempt, task, state, own_error, error)
@@ -477,9 +544,13 @@ def _describe_retry(attempt: Attempt, value: Any) -> Outcome:
 def _build_failed_outcome(
     attempt: Attempt, task: Task, state: str | None, own_error: BaseException, error: BaseException | None
 ) -> Outcome:
-    """Return the outcome of a task that failed with `own_error`. `_find_outcome` describes the other arguments."""
+    """Return the outcome of a task that failed with `own_error`, with warnings if a recovery could repeat work.
+
+    `error` is an exception that Celery has not handled, such as one from `on_failure`. If it differs from `own_error`,
+    it is added to the failure's detail.
+    """
     warnings: list[LetterWarning] = []
-    # Celery reports these two like errors of the task if it cannot encode the result or publish the next task.
+    # If Celery cannot encode the result or publish the next task, it reports that as an error of the task itself.
     may_be_done = isinstance(own_error, EncodeError | OperationalError) and state is not None
     if may_be_done and not _was_raised_in(own_error, task.run, task.before_start):
         warnings.append(WORK_DONE_WARNING)
@@ -493,7 +564,7 @@ def _build_failed_outcome(
 
 
 def _find_caught_outcome(errors: CaughtErrors, state: str) -> Outcome:
-    """Interpret an attempt that logged or reported an error, and then returned or raised Ignore."""
+    """Return the outcome of a task that logged or reported an error, and then returned or raised `Ignore`."""
     has_returned = state == states.SUCCESS
     has_logged_error = errors.has_logged and has_returned
     if errors.chosen is None:
@@ -518,19 +589,24 @@ def _find_caught_outcome(errors: CaughtErrors, state: str) -> Outcome:
 
 
 def _find_first_error(error: BaseException) -> BaseException:
-    """Return the exception that the trace function was handling when `error` occurred, or else `error`."""
+    """Return the task's own exception if Celery raised `error` while handling it, and otherwise return `error`.
+
+    For example, the result backend can raise `error` while Celery is storing the task's failure.
+    """
     frame = error.__traceback__ and error.__traceback__.tb_frame
     first, context = error, error.__context__
     for _ in range(_MAX_DEPTH):
         if context is None:
             break
-        if context.__traceback__ and context.__traceback__.tb_frame is frame:  # A traceback begins at the handler.
+        # A traceback begins at the frame that caught the exception, which here must be Celery's trace function.
+        if context.__traceback__ and context.__traceback__.tb_frame is frame:
             first = context
         context = context.__context__
     return first
 
 
 def _was_raised_in(error: BaseException, *functions: Callable[..., Any]) -> bool:
+    """Return True if the traceback of `error` passes through any of `functions`."""
     codes = {getattr(inspect.unwrap(function), "__code__", None) for function in functions}
     return any(frame.f_code in codes for frame, _ in walk_tb(error.__traceback__))
 

@@ -1,4 +1,7 @@
-"""Mark the tasks that Celery beat sends, because one success of a periodic task makes up for its earlier failures."""
+"""Add a header to the tasks that Celery beat sends, so that they can be recognised as periodic.
+
+The dashboard treats periodic tasks differently, because one successful run makes up for the earlier failures.
+"""
 
 from contextvars import ContextVar
 from typing import Any
@@ -9,10 +12,15 @@ from celery.beat import ScheduleEntry, Service
 from deadletters.client.messaging.messages import PERIODIC_HEADER
 
 _due_entry: ContextVar[ScheduleEntry | None] = ContextVar("due_entry", default=None)
+"""The schedule entry whose task beat is sending at this moment, or None."""
 
 
 def install(service: Service) -> None:
-    """Observe the scheduler itself, because other code can send tasks from the same process or thread."""
+    """Make a beat service add `PERIODIC_HEADER` to the tasks that it sends.
+
+    This wraps the scheduler's `apply_async`. The publish signal alone is not enough, because other code can send tasks
+    from the same process or thread.
+    """
     apply_async = service.scheduler.apply_async
 
     def apply_entry(entry: ScheduleEntry, *args: Any, **kwargs: Any) -> Any:
@@ -30,5 +38,6 @@ def _mark_task(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> Non
     if (entry := _due_entry.get()) and sender == entry.task:
         fields = body if isinstance(body, dict) else headers  # Celery's message protocol 1 has the ID in the body.
         task_id = fields.get("id")
-        is_one_off = getattr(getattr(entry, "model", None), "one_off", False)  # django-celery-beat has no next run.
+        # A one-off entry of django-celery-beat has no next run, so "" marks its task as not periodic.
+        is_one_off = getattr(getattr(entry, "model", None), "one_off", False)
         headers[PERIODIC_HEADER] = "" if is_one_off else task_id

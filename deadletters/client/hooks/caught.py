@@ -1,4 +1,9 @@
-"""Notice the errors that a task catches, and then logs or passes to `report_failure()`."""
+"""Notice the errors that a Celery task catches, and then logs or passes to `report_failure()`.
+
+Celery treats such a task as a success. While a task runs, `current_errors` holds a `CaughtErrors`, which collects the
+task's log records and `report_failure()` calls. When the task has ended, `hooks.attempts` reads the result to decide
+whether the task gets a letter.
+"""
 
 import inspect
 import logging
@@ -34,7 +39,16 @@ current_errors: ContextVar["CaughtErrors | None"] = ContextVar("caught_errors", 
 
 @dataclass
 class CaughtError:
-    """A logging call or, without a `record`, a call to `report_failure()`."""
+    """One error that a task has logged or passed to `report_failure()`.
+
+    Attributes:
+        reason: The reason that a letter for this error gets.
+        error: The exception, or None if the task gave only a message.
+        stack: The call stack at the moment of logging or reporting.
+        record: The log record, or None for `report_failure()`.
+        text: The description that was passed to `report_failure()`, or "".
+        contexts: The subjects and details of the enclosing `attributed()` blocks.
+    """
 
     reason: SourceReason
     error: BaseException | None
@@ -45,19 +59,24 @@ class CaughtError:
 
     @property
     def rank(self) -> tuple[bool, bool]:
+        """The error's priority: reported errors outrank logged ones, and an exception outranks a plain message."""
         return self.record is None, self.error is not None
 
     def format_message(self) -> str:
         return self.text if self.record is None else _format_record(self.record)
 
     def get_exception(self) -> BaseException:
+        """Return the caught exception or, if there is none, a new exception with the message."""
         if self.error is not None:
             return self.error
         error_class = LoggedError if self.record else ReportedFailure
         return error_class(self.format_message())
 
     def get_callers(self) -> Stack:
-        """Return the frames that the exception's traceback lacks, because a traceback begins at the handler."""
+        """Return the outer frames that the exception's traceback lacks, starting at Celery's `trace_task`.
+
+        The traceback of a caught exception begins at the function that caught it, and omits that function's callers.
+        """
         trace = None if self.error is None else self.error.__traceback__
         stack = list(dropwhile(lambda entry: entry[0].f_code.co_name != "trace_task", self.stack)) or self.stack
         return list(takewhile(lambda entry: trace is None or entry[0] is not trace.tb_frame, stack))
@@ -65,15 +84,23 @@ class CaughtError:
 
 @dataclass
 class CaughtErrors:
-    """The errors of one attempt. The last one with the highest rank is usually the one at which the task gave up.
+    """Collects the errors that a task logs or reports during one attempt, and chooses one for the letter.
 
     Attributes:
-        logged_reason: See `Attempt`. A logged error that is no failure only sets `has_logged`.
-        earlier_error: See `Attempt`.
-        excluded_errors: See `Attempt`. They are passed over here, so that they cannot displace another error.
-        keeps_warning: Whether to keep the first record of level WARNING or above, in `warning`.
-        error_digests: In a recovery, the letter's error. Logging that error is a failure of any task.
-        task: The task, for as long as it runs.
+        logged_reason: Which logged errors are failures: all (`ERROR_LOGGED`), only those with an exception
+            (`EXCEPTION_LOGGED`), or none (None).
+        earlier_error: The exception that was already being handled when the attempt began. It is not the task's.
+        excluded_errors: The names of the exception classes that get no letter. Such errors are skipped at once, so that
+            they cannot displace another error as `chosen`.
+        keeps_warning: Whether to set `warning`.
+        error_digests: In a recovery, the hashes that identify the letter's error. If the task logs that error again, it
+            has failed whatever `logged_reason` says.
+        task: The task while it runs, and otherwise None.
+        warning: The task's first log record of level WARNING or above.
+        has_logged: Whether the task has logged any error, even one that does not count as a failure.
+        first: The first error that counts as a failure.
+        chosen: The error for the letter. It is the last error with the highest `rank`, because that is usually the
+            error at which the task gave up.
     """
 
     logged_reason: SourceReason | None
@@ -88,8 +115,10 @@ class CaughtErrors:
     chosen: CaughtError | None = None
 
     def add_record(self, record: logging.LogRecord) -> None:
+        """Examine a log record of level WARNING or above, and collect it if the task's own code has logged it."""
         if self.keeps_warning and self.warning is None and _is_own_code(self.task, _get_stack()):
             self.warning = record
+        # If logged errors cannot be failures, only `has_logged` matters, so there is no need to examine a second error.
         if record.levelno < logging.ERROR or (self.has_logged and not self.logged_reason and not self.error_digests):
             return
         stack = _get_stack()
@@ -105,6 +134,7 @@ class CaughtErrors:
             self.add_if_failure(error, stack, record)
 
     def add_if_failure(self, error: Any, stack: Stack, record: logging.LogRecord) -> None:
+        """Collect a logged error if `logged_reason` makes it a failure, or if a recovery repeats its letter's error."""
         if self.logged_reason and (error is not None or self.logged_reason is SourceReason.ERROR_LOGGED):
             self.add(CaughtError(self.logged_reason, error, stack, record))
         elif self.error_digests and self.chosen is None:
@@ -118,19 +148,21 @@ class CaughtErrors:
         return excerpt(_format_record(self.warning) or safe_str(self.warning.levelname), _MAX_MESSAGE_LENGTH)
 
     def get_handled_error(self) -> BaseException | None:
+        """Return the exception that the task is handling in an `except` block, or None."""
         return None if sys.exception() is self.earlier_error else sys.exception()
 
     def is_excluded(self, error: Any) -> bool:
         return bool(self.excluded_errors and self.excluded_errors.intersection(list_error_classes(error)))
 
     def add(self, caught: CaughtError) -> None:
-        if self.first is None or (caught.record and self.first.record is caught.record):  # We may have two factories.
+        # The same record arrives twice if two `RecordFactory` objects are installed, one wrapping the other.
+        if self.first is None or (caught.record and self.first.record is caught.record):
             self.first = caught
         if self.chosen is None or caught.rank >= self.chosen.rank:
             self.chosen = caught
 
     def describe(self, caught: CaughtError) -> Failure:
-        """Return the failure that the task would have had if it had raised the error."""
+        """Build the `Failure` for a caught error, with the traceback that it would have if the task had raised it."""
         detail = {"logger": safe_str(caught.record.name)} if caught.record else {}
         if caught.error is not None:
             detail["message"] = caught.format_message()
@@ -142,12 +174,22 @@ class CaughtErrors:
 
 
 def report_failure(error: BaseException | str | None = None) -> None:
-    """Give the running Celery task a dead letter, unless it goes on to retry or raise. Celery's result is unchanged.
+    """Give the running Celery task a dead letter, although the task catches its error and returns.
 
-    Outside a captured task, for example in a view or a test, this does nothing.
+    Celery's result is unchanged. If the task goes on to retry or to raise an exception, that outcome counts instead.
+    Outside a captured task, for example in a view or a test, this function does nothing.
 
     Args:
-        error: An exception, or a description. Inside `except`, the exception that is being handled is the default.
+        error: An exception, or a description of the failure. Unless you pass an exception, a call inside an `except`
+            block reports the exception that is being handled.
+
+    Example:
+        @app.task
+        def send_invoice(invoice_id):
+            try:
+                mail_invoice(invoice_id)
+            except OSError:
+                report_failure()
     """
     errors = current_errors.get()
     if errors is None or errors.task is None:
@@ -156,7 +198,7 @@ def report_failure(error: BaseException | str | None = None) -> None:
     text = "" if error is None or error is exception else safe_str(error)
     if not errors.is_excluded(exception):
         errors.add(CaughtError(SourceReason.FAILURE_REPORTED, exception, _get_stack(), text=text))
-    elif text:  # The description is of another failure, such as that of the clean-up.
+    elif text:  # The exception is excluded, but the text describes another failure, such as a failed clean-up.
         errors.add(CaughtError(SourceReason.FAILURE_REPORTED, None, _get_stack(), text=text))
 
 
@@ -181,7 +223,10 @@ def _get_module(frame: FrameType) -> str:
 
 
 def _get_stack() -> Stack:
-    """Return the stack down to the call of a logger or of `report_failure()`, without any record factories."""
+    """Return the frames that lead to the current logging or `report_failure()` call, outermost first.
+
+    The frames of the logging machinery and of this module are left out.
+    """
     stack = reversed(list(walk_stack(inspect.currentframe())))
     return list(
         takewhile(lambda entry: _get_module(entry[0]) not in ("logging", RecordFactory.__module__, __name__), stack)
@@ -189,9 +234,13 @@ def _get_stack() -> Stack:
 
 
 def _is_own_code(task: Task, stack: Stack) -> bool:
-    """Return False for what Celery, signal receivers and hooks such as `on_success` log around a task."""
+    """Return True if the logging call at the end of `stack` was made by the task's code, or by code that it calls.
+
+    Return False if Celery, a signal receiver or a hook such as `on_success` is logging before or after the task.
+    """
     modules = [_get_module(frame) for frame, _ in stack]
-    # The trace function logs the exception of a subtask that runs eagerly, and so has no letter of its own.
+    # Ignore what libraries log, except for Celery's trace module. That logs the errors of eager subtasks, which get no
+    # letters of their own.
     if modules[-1].startswith(_INFRASTRUCTURE) and modules[-1] != _TRACE_MODULE:
         return False
     if _TRACE_MODULE not in modules:  # Another thread has the task's context, as with asyncio.to_thread().

@@ -1,7 +1,8 @@
-"""Recover a member of a chord without damaging the chord.
+"""Recover a task that belongs to a Celery chord, without damaging the chord.
 
-Most result backends count the members that have ended, including those that failed. Counted twice, a recovered task
-would end its chord while other members are running, and neither the callback nor the error callback might run.
+A chord runs a callback once all its member tasks have ended. Most result backends detect that by counting the members
+that have ended, including those that failed. A recovered member would be counted a second time. The chord would then
+end while other members are still running, and possibly neither its callback nor its error callback would run.
 """
 
 from celery import Task, states
@@ -9,9 +10,12 @@ from celery.exceptions import NotRegistered
 
 
 def avoid_second_count(task: Task) -> None:
-    """Before a recovered task starts, make its chords wait for it again, or else take it out of them."""
+    """Keep a recovered task from being counted twice by its chord. Call this before the task starts.
+
+    If the result backend allows it, the chord waits for the task again. Otherwise the task is detached from the chord.
+    """
     request = task.request
-    # If the member is a chain, its last link has the chord.
+    # If the chord's member is a chain, the chord is in the options of the chain's last task.
     links = [link["options"] for link in request.chain or () if link.get("options", {}).get("chord")]
     if not (request.chord or links) or not _was_counted(task):
         return
@@ -23,15 +27,22 @@ def avoid_second_count(task: Task) -> None:
 
 
 def _was_counted(task: Task) -> bool:
-    """Celery tells a chord about a failure right after storing it, unless the task was unknown."""
-    if task.request.ignore_result or task.ignore_result:  # There is no record, so assume the usual case.
+    """Return True if the task's chord has already counted the earlier failure.
+
+    A stored result shows this, because Celery updates the chord right after storing a failure. A stored `NotRegistered`
+    does not count: for an unknown task, Celery stores that error without updating the chord.
+    """
+    if task.request.ignore_result or task.ignore_result:  # No result is stored, so assume the usual case.
         return True
     stored = task.backend.get_task_meta(task.request.id, cache=False)
     return stored["status"] in states.READY_STATES and not isinstance(stored["result"], NotRegistered)
 
 
 def _rejoin(task: Task, group_id: str | None) -> bool:
-    """Undo the count of the failure. Return False if the chord has ended, or its backend has kept the failure."""
+    """Make a chord wait for one more member, and return True if that was possible.
+
+    It is possible only with the database backend of django-celery-results, and only while the chord has not ended.
+    """
     if not any(cls.__module__ == "django_celery_results.backends.database" for cls in type(task.backend).__mro__):
         return False
     from django.db.models import F

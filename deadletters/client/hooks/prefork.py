@@ -6,7 +6,11 @@ from celery.concurrency.asynpool import AsynPool
 
 
 class JobKeepingPool(AsynPool):  # type: ignore[misc]
-    """Up to Celery 5.6.2, `flush` also forgets the running jobs, and so discards their results and their crashes."""
+    """Celery's prefork pool, changed to keep track of its running jobs when the broker connection is lost.
+
+    Celery calls `flush` after losing the connection. Up to Celery 5.6.2, `flush` also forgets the running jobs, so the
+    worker never learns that such a job has finished or that its process has crashed.
+    """
 
     def create_result_handler(self, **kwargs: Any) -> Any:
         handler = super().create_result_handler(**kwargs)
@@ -17,5 +21,6 @@ class JobKeepingPool(AsynPool):  # type: ignore[misc]
         jobs = dict(self.jobs_by_id)
         try:
             super().flush()
-        finally:  # A job that no process has accepted is not acknowledged, so the broker delivers it again.
+        finally:
+            # Restore only the running jobs. A job that has not started is unacknowledged, so the broker redelivers it.
             self.jobs_by_id.update({key: job for key, job in jobs.items() if job.accepted() and not job.ready()})

@@ -1,7 +1,16 @@
-"""Hooks in the main process of a Celery worker.
+"""Capture failed tasks in the main process of a Celery worker.
 
-This process has each message as it arrived, sees whether Celery acknowledges it, and outlives a killed pool process.
-It therefore writes every record. `attempts` tells it how each task ended.
+The main process has each message as it arrived, sees whether Celery acknowledges it, and outlives a killed pool
+process. It therefore writes every record to the spool, the local directory from which records are sent.
+
+`install` mixes three classes into Celery's own:
+
+- `CapturingConsumer` captures the messages that cannot run at all, and starts the thread that sends the records.
+- `CapturingRequest` follows one message through the worker, and records its outcome.
+- `ObservingPool` wraps each task, so that `hooks.attempts` can tell the request how the task ended.
+
+Before a task enters the pool, it is also written to the journal, a file from which another worker creates its letter if
+this whole worker crashes. See `storage.deliveries`.
 """
 
 import os
@@ -123,12 +132,13 @@ _TIME_LIMITS = {
     "time_limit": SourceReason.TIME_LIMIT_EXCEEDED,
     "soft_time_limit": SourceReason.SOFT_TIME_LIMIT_EXCEEDED,
 }
+"""The task attributes that set a time limit, in the order of Celery's `timelimit` header, with their reasons."""
 
 
 def install(worker: WorkController, capture: Capture, dashboard: Dashboard) -> None:
     """Turn on capture in a worker that is starting."""
     consumer_cls = _extend(worker.consumer_cls, CapturingConsumer)
-    # A process can run the workers of several apps.
+    # Give each worker its own subclass, because one process can run the workers of several apps.
     worker.consumer_cls = type(consumer_cls.__name__, (consumer_cls,), {"capture": capture, "dashboard": dashboard})
     pool_cls = get_implementation(worker.pool_cls)
     if not any(base is not BasePool and base.__module__.startswith("celery.") for base in pool_cls.__mro__):
@@ -138,7 +148,10 @@ def install(worker: WorkController, capture: Capture, dashboard: Dashboard) -> N
 
 @cache
 def _extend(configured: str | type, ours: type) -> type:
-    """Combine one of our classes with the class that the project has configured, so that both take effect."""
+    """Return a subclass of both `ours` and `configured`, which is the project's class or its import path.
+
+    If the project's class already inherits from `ours`, return it unchanged.
+    """
     base: type = symbol_by_name(configured)
     # Celery recognises some pools by the name of their module.
     return base if issubclass(base, ours) else type(base.__name__, (ours, base), {"__module__": base.__module__})
@@ -146,7 +159,7 @@ def _extend(configured: str | type, ours: type) -> type:
 
 @contextmanager
 def _log_errors() -> Iterator[None]:
-    """An exception in the main process would stop the worker."""
+    """Log and suppress any exception in the block, because an exception in the main process would stop the worker."""
     try:
         yield
     except Exception:
@@ -154,7 +167,7 @@ def _log_errors() -> Iterator[None]:
 
 
 class ObservingPool(BasePool):  # type: ignore[misc]
-    """Runs each captured task inside an `ObservedTrace`, and gives its outcome to the request."""
+    """A pool mixin that journals each captured task, and wraps it in an `ObservedTrace` to learn its outcome."""
 
     Pool: type
 
@@ -164,6 +177,7 @@ class ObservingPool(BasePool):  # type: ignore[misc]
         super().on_start()
 
     def apply_async(self, target: Callable[..., Any], args: Any = None, kwargs: Any = None, **options: Any) -> Any:
+        # Celery does not pass the request to the pool, but the callback is one of the request's bound methods.
         request = getattr(options.get("callback"), "__self__", None)
         if isinstance(request, CapturingRequest):
             try:
@@ -177,40 +191,57 @@ class ObservingPool(BasePool):  # type: ignore[misc]
 
 
 class CapturingRequest(Request):  # type: ignore[misc]
-    """Writes at most one record about a message: that its task has failed for good, or that it has succeeded.
+    """A Celery request that records the outcome of its message, such as a final failure, at most once.
 
-    Whether the broker delivers a message again depends on several settings and on Celery's version, so this class
-    observes what Celery does with the message. `end` keeps the outcome. `record` writes it, which for a failure must
-    wait until the message is acknowledged or rejected, or until Celery has finished without doing either.
+    Whether the broker delivers a message again depends on several settings and on Celery's version. Instead of
+    predicting that, this class observes what Celery does with the message, in two steps:
+
+    - `end` remembers the outcome.
+    - `record` writes the outcome to the spool. For a failure, that waits until Celery has acknowledged or rejected the
+      message, or has finished without doing either, because a requeued message has not failed for good.
+
+    Attributes:
+        consumers: The consumer of each Celery app in this process.
+        running: The requests that have started and have no outcome yet.
+        end_if_killed: Set when Celery terminates or cancels the task. It is called to set the outcome if the task's
+            process or greenlet then dies.
+        can_expire: False only while `revoked` has turned off Celery's check for expiry.
+        is_interrupted: The worker abandoned the task, because it shut down or lost its broker.
+        delivery: The task's entry in the journal, or None until the task enters the pool.
+        follows_delivery: The broker has delivered this task before, so it may have a letter already.
+        follows_crash: A worker or a pool process crashed during an earlier delivery of this task.
+        has_lost_process: The pool process that ran the task has exited.
+        has_lost_connection: The connection that delivered the message was lost before the message was acknowledged.
+        time_limits: The message's hard and soft time limit, in seconds.
+        parameters: For a recovery, the task's current parameter names, to which the arguments have been fitted.
+        refusal: The reason why this recovered task must not run, or "".
+        refusal_fields: Extra fields for the record of that refusal, which let an operator choose between recovering by
+            name and by position. See `messaging.binding`.
     """
 
     consumers: ClassVar[dict[Celery, "CapturingConsumer"]] = {}
     running: ClassVar[set["CapturingRequest"]] = set()
     outcome: Outcome | None = None
     end_if_killed: Callable[[], None] | None = None
-    """Ends the task if its process or greenlet dies after Celery has terminated or cancelled it."""
     can_expire = True
     is_interrupted = False
     is_recorded = False
     delivery: Delivery | None = None
     follows_delivery: bool
-    """Whether the broker has delivered this task before, so that it may have a letter."""
     follows_crash = False
     has_reached_soft_limit = False
     has_lost_process = False
     has_lost_connection = False
-    """Whether the connection that delivered the message was lost before the message was acknowledged."""
     is_requeued = False
     time_limits: list[float | None]
     parameters = ""
-    """See `Recovery.parameters`."""
     refusal = ""
-    """Why a recovered task must not run."""
     refusal_fields: dict[str, Any] | None = None
-    """The fields of that refusal that let an operator choose a call."""
 
     def __init__(self, message: Message, *args: Any, **kwargs: Any) -> None:
-        if skips_workflow(message):  # Here, because this process tells the workflow about a time limit or a crash.
+        # Remove the workflow here rather than in the pool, because the main process also notifies the workflow, after a
+        # time limit or a crash.
+        if skips_workflow(message):
             kwargs |= {"body": decode_call(message), "decoded": True}
         if PARAMETERS_HEADER in message.headers:
             kwargs |= self.bind_arguments(message, kwargs["task"], kwargs["headers"].get("id"))
@@ -220,9 +251,10 @@ class CapturingRequest(Request):  # type: ignore[misc]
         self.key: TaskKey = self.type, str(self.id), self.recovery.token if self.recovery else None
         self.follows_delivery = is_redelivered(message) or message.headers.get(REDELIVERED_HEADER) == self.id
         for name, value in message.headers.items():
-            # A task in this process could change the original.
+            # Copy mutable headers. A task that runs in this process could otherwise change the message for its letter.
             if value and isinstance(value, dict | list) and self.request_dict.get(name) is value:
                 self.request_dict[name] = deepcopy(value)
+        # Remove our own headers from the request that the task sees. `message.headers` still has them.
         for name in WARNING_HEADERS.values():
             self.request_dict.pop(name, None)
         if self.recovery and isinstance(routing := self.request_dict.pop(ROUTING_HEADER, None), dict):
@@ -238,7 +270,10 @@ class CapturingRequest(Request):  # type: ignore[misc]
             self.recovery = self.recovery._replace(parameters=self.parameters)
 
     def extend_time_limits(self) -> None:
-        """Give a recovered task more time than its sender did, because no fix can change that option."""
+        """Increase the time limits in the message of a recovered task that failed by exceeding a time limit.
+
+        The sender chose these limits, and they are stored in the message, so deploying a fix cannot change them.
+        """
         options = self.consumer.pool.options
         hard, soft = self.time_limits
         own_hard = self.task.time_limit or options.get("timeout")
@@ -250,7 +285,12 @@ class CapturingRequest(Request):  # type: ignore[misc]
         self.time_limits = self.request_dict["timelimit"] = [new_hard, new_soft]
 
     def bind_arguments(self, message: Message, task: Task, task_id: str | None) -> dict[str, Any]:
-        """Return the options of a request that fit a recovered call to the task, or set `refusal`."""
+        """Fit the arguments of a recovered task to the task's current signature.
+
+        Returns:
+            The keyword arguments that give `Request.__init__` the new body, or {} if the body stays as it is. If the
+            call does not fit, the result is {} too, and `refusal` is set.
+        """
         if not (stored := get_sent_parameters(message.headers, task_id)):
             return {}
         self.parameters = update_parameters(task, stored)
@@ -280,7 +320,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def create_attempt(self) -> Attempt:
         warnings = set(get_earlier_warnings(self.message.headers, self.id))
-        if self.follows_crash:  # A restart also redelivers tasks, which have not started.
+        if self.follows_crash:  # A redelivery alone is not enough: a restart also redelivers tasks that never started.
             warnings.add(INTERRUPTED_WARNING)
         excluded_errors = self.consumer.capture.get_excluded_errors(self.recovery)
         return Attempt(
@@ -297,7 +337,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
         )
 
     def describe(self) -> dict[str, Any]:
-        """Return what a letter needs if the task never reports an outcome."""
+        """Return the task's journal entry: the facts from which a letter is built if the worker crashes."""
         message = self.message
         return {
             "task": self.key,
@@ -321,7 +361,11 @@ class CapturingRequest(Request):  # type: ignore[misc]
         self.delivery = self.message.deadletters_delivery = self.consumer.deliveries.add(self, self.describe())
 
     def revoked(self) -> bool:
-        """Also keep a task out of the pool if it is refused, or has reached `max_worker_deaths`."""
+        """Return True if the task must not run. Celery calls this before it passes a task to the pool.
+
+        Besides revoked and expired tasks, this stops a recovery that has a `refusal`, and a task that has reached the
+        option `max_worker_deaths`.
+        """
         if self.refusal and self.recovery:
             if not self.acknowledged:
                 fields = self.refusal_fields or {}
@@ -329,7 +373,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
                 state.task_ready(self)
                 self.acknowledge()
             return True
-        # Celery calls a task expired even if it has also been revoked, so ask about revocation first.
+        # Celery reports a task that is both revoked and expired as expired, which would give it a letter. So first
+        # check for revocation alone.
         self.can_expire = False
         if self.expires and super().revoked():
             return True
@@ -340,11 +385,15 @@ class CapturingRequest(Request):  # type: ignore[misc]
         return self.can_expire and bool(super().maybe_expire())
 
     def apply_crash_cap(self) -> bool:
-        """Look for deliveries of this task that died. Return True if it has therefore been stored and removed."""
+        """Dead-letter this redelivered task if it has crashed `max_worker_deaths` times, and return True if so.
+
+        The task is then stored in the spool and removed from the broker. In any case, this sets `follows_crash`.
+        """
         deliveries = self.consumer.deliveries
         cap = self.consumer.capture.options.max_worker_deaths
         with _log_errors():
-            self.consumer.report_lost_tasks()  # RabbitMQ redelivers as soon as another worker of this host dies.
+            # RabbitMQ redelivers at once, so the crashed worker's journal on this host may not have been read yet.
+            self.consumer.report_lost_tasks()
             crashes = deliveries.crashes.read(self.key)
             self.follows_crash = bool(crashes)
             self.follows_delivery |= self.follows_crash
@@ -356,12 +405,14 @@ class CapturingRequest(Request):  # type: ignore[misc]
                 try:
                     raise TaskError(CRASH_LOOP.message)
                 except TaskError:
-                    super().on_failure(ExceptionInfo())  # Callers, chords and error callbacks would wait forever.
+                    # Tell Celery about the failure, or callers, chords and error callbacks would wait forever.
+                    super().on_failure(ExceptionInfo())
         return self.is_recorded
 
     def get_spool_directory(self) -> str:
+        """Return the directory where a pool process can leave its outcome: the spool, or `os.devnull` if unusable."""
         spool = self.consumer.capture.spool
-        # Another user may control an unusable spool. No file can be written or read under os.devnull.
+        # An unusable spool may belong to another user. No file can be written or read under os.devnull.
         return os.devnull if spool.write_error else str(spool.directory)
 
     def on_accepted(self, *args: Any, **kwargs: Any) -> None:
@@ -370,17 +421,27 @@ class CapturingRequest(Request):  # type: ignore[misc]
         super().on_accepted(*args, **kwargs)
 
     def on_result(self, result: Any) -> Any:
-        """Take the outcome out of a pool's result, and give Celery the rest."""
+        """Take the `Outcome` out of the result that the pool returns, and pass Celery's own result to `on_success`."""
         if isinstance(result, TraceResult):
             result, outcome = result
             self.end(outcome)
-        elif isinstance(result, tuple) and not result[0]:
+        elif isinstance(result, tuple) and not result[0]:  # Celery's result is (failed, return value, runtime).
             self.end(Outcome(states.SUCCESS))
         return self.on_success(result)
 
     def on_escape(self, time_limit: float | None, error: BaseException, outcome: Outcome) -> None:
-        """Handle an exception that the pool will discard, or with which it will stop the worker."""
-        if time_limit and type(error).__module__ == "gevent.timeout":  # The pool calls `on_timeout` for any of these.
+        """Set the outcome after an exception has escaped from Celery's trace function inside the main process.
+
+        Pools that run tasks in the main process never report such an exception. They discard it or stop the worker.
+
+        Args:
+            time_limit: The task's hard time limit in seconds, if it has one.
+            error: The exception.
+            outcome: The outcome that `ObservedTrace` has derived from the attempt.
+        """
+        # The gevent pool calls `on_timeout` for every `gevent.Timeout`, even one that the task has set itself. Keep the
+        # task's own error unless the timeout is the hard time limit.
+        if time_limit and type(error).__module__ == "gevent.timeout":
             if getattr(error, "seconds", None) != time_limit:
                 self.end(outcome)
         elif self.end_if_killed and type(error).__name__ == "GreenletExit":
@@ -394,7 +455,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
         return super().terminate(*args, **kwargs)
 
     def cancel(self, *args: Any, **kwargs: Any) -> Any:
-        self.end_if_killed = self.interrupt  # The result may be on its way, so the task has not ended yet.
+        self.end_if_killed = self.interrupt  # Do not end it yet, because the task's result may still arrive.
         return super().cancel(*args, **kwargs)
 
     def on_failure(self, exc_info: ExceptionInfo, *args: Any, **kwargs: Any) -> Any:
@@ -419,7 +480,10 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     @contextmanager
     def handling_failure(self, outcome: Outcome) -> Iterator[None]:
-        """Let Celery retry or requeue the task, and record the outcome otherwise, even if the result backend raises."""
+        """Wrap Celery's handling of a failure, and record `outcome` afterwards, even if the result backend raises.
+
+        If Celery retries or requeues the task inside the block, the outcome becomes RETRY instead.
+        """
         attempt = self.create_attempt()
         if UNKNOWN_OUTCOME_WARNING in outcome.warnings:
             attempt.retry_warnings.add(INTERRUPTED_WARNING)
@@ -434,11 +498,11 @@ class CapturingRequest(Request):  # type: ignore[misc]
             self.record(is_queued=not self.acknowledged)
 
     def acknowledge(self) -> None:
-        self.record()  # First, so that the message is always in the broker or in the spool.
+        self.record()  # Record first, so that the message is always in the broker or in the spool.
         super().acknowledge()
 
     def reject(self, requeue: bool = False) -> None:
-        if self.time_start is None:  # For example, its ETA is out of range.
+        if self.time_start is None:  # The task has not started, for example because its ETA is out of range.
             self.end(_describe_error(sys.exception() or Reject("The worker rejected the task before it started.")))
         if requeue and not self.acknowledged:
             self.outcome = Outcome(states.RETRY)
@@ -450,18 +514,23 @@ class CapturingRequest(Request):  # type: ignore[misc]
         super().reject(requeue=requeue)
 
     def send_event(self, type: str, **fields: Any) -> None:  # noqa: A002 - Celery's name
+        """Send a Celery event, and set the outcome if the event reports a retry, a revocation or an expiry."""
         if type == "task-retried":
             self.end(Outcome(states.RETRY))
         elif type == "task-revoked" and fields.get("expired") and (outcome := self.describe_expiry()):
             self.end(outcome)
             state.revoked.discard(self.id)  # Otherwise this worker would discard the recovered task for three hours.
         elif type == "task-revoked" and (self.end_if_killed or not fields.get("terminated")):
-            # Celery also reports this if the process dies after an earlier task was terminated in it.
+            # Without `end_if_killed`, "terminated" is not about this task. Celery also reports it if a pool process
+            # dies after an earlier task was terminated in that process.
             self.end(Outcome(states.REVOKED))
         super().send_event(type, **fields)
 
     def describe_expiry(self) -> Outcome | None:
-        """Return the failure of a task that has expired, or None for a run of beat's, which the next run replaces."""
+        """Return the failure of a task that expired before it started.
+
+        Return None for the first attempt of a periodic task, which needs no letter because its next run replaces it.
+        """
         if self.request_dict.get("retries"):
             failure = Failure(message="The task failed, and its retry expired.")
             return Outcome(states.FAILURE, failure, SourceReason.RETRY_EXPIRED)
@@ -473,21 +542,35 @@ class CapturingRequest(Request):  # type: ignore[misc]
         return Outcome(states.FAILURE, failure, SourceReason.EXPIRED)
 
     def interrupt(self) -> None:
-        """End a task that the worker abandons. It is lost if Celery acknowledges it, which gevent's pool also does."""
+        """End a task that the worker abandons because it is shutting down or has lost its broker.
+
+        The task gets a letter only if the broker will not deliver it again. That is the case once Celery has
+        acknowledged the message, which the gevent pool does even for a cancelled task.
+        """
         if self.outcome is None:
             self.is_interrupted = True
         failure = Failure(message="The worker cancelled the task, because it shut down or lost its broker.")
         self.end(Outcome(states.FAILURE, failure, SourceReason.TASK_INTERRUPTED, (UNKNOWN_OUTCOME_WARNING,)))
 
     def end(self, outcome: Outcome) -> None:
-        """Keep the first outcome. A failure is recorded later if Celery can still requeue the message."""
+        """Set the task's outcome, unless it already has one, and record the outcome if it is final.
+
+        The failure of an unacknowledged message is recorded later, because Celery can still requeue the message.
+        """
         self.outcome = self.outcome or outcome
         self.running.discard(self)
         if self.acknowledged or self.outcome.state != states.FAILURE:
             self.record()
 
     def record(self, *, is_queued: bool = False, is_rejected: bool = False) -> None:
-        """Write the outcome, if there is one, to the spool. `is_queued` means that the broker keeps the message."""
+        """Write the outcome to the spool, and remove the task from the journal.
+
+        This does nothing if there is no outcome yet, or if it has been recorded already.
+
+        Args:
+            is_queued: The broker still has the message, and may deliver it again.
+            is_rejected: Celery is rejecting the message.
+        """
         outcome, capture = self.outcome, self.consumer.capture
         if outcome is None or self.is_recorded:
             return
@@ -510,10 +593,10 @@ class CapturingRequest(Request):  # type: ignore[misc]
         self.end_delivery(outcome.state)
 
     def report_dropped_recovery(self, outcome: Outcome) -> Outcome:
-        """Return a failure for a recovery that was ignored or revoked. Return other outcomes unchanged.
+        """Convert the outcome of a recovered task that was ignored or revoked to a failure. Return others unchanged.
 
-        The letter would otherwise wait for a receipt that never comes. A revoked recovery that has not started is
-        refused instead.
+        The letter would otherwise wait for a receipt that never comes. If the task was revoked before it started, and
+        the dashboard accepts refusals, report a refusal instead and leave the outcome unchanged.
         """
         if not self.recovery:
             return outcome
@@ -550,7 +633,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
         )
 
     def spool_success(self, outcome: Outcome) -> None:
-        """Write a success only if a letter may be waiting for it: after a recovery, or after an earlier delivery."""
+        """Write a success to the spool, but only if the task may have a letter: after a recovery or a redelivery."""
         capture = self.consumer.capture
         if self.recovery and self.recovery.task_id == self.id:
             capture.add_receipt(task_name=self.type, token=self.recovery.token, logged_warning=outcome.logged_warning)
@@ -559,13 +642,14 @@ class CapturingRequest(Request):  # type: ignore[misc]
             capture.spool.add(describe_success(self.describe(), has_logged_problem=has_logged_problem))
 
     def report_retry(self, outcome: Outcome) -> None:
-        """Keep a recovery from looking lost while its retry waits."""
+        """Tell the dashboard when a recovered task's retry is due, so that the recovery does not time out meanwhile."""
         if self.recovery and outcome.retry_at:
             self.consumer.capture.add_retry(
                 task_name=self.type, token=self.recovery.token, due_at=outcome.retry_at, error=outcome.retry_error
             )
 
     def count(self, outcome: Outcome) -> None:
+        """Add the outcome to the counts for each task name, which the worker's heartbeats report."""
         counter = self.consumer.capture.counter
         if outcome.has_logged_error and CAUGHT_WARNING not in outcome.warnings:
             counter.add(self.type, "logged_error")
@@ -575,12 +659,17 @@ class CapturingRequest(Request):  # type: ignore[misc]
             counter.add(self.type, "failed")
 
     def mark_if_expected(self, failure: Failure, outcome: Outcome) -> Failure:
-        """Note that the task lists its error in `throws`. A warning would stop policies from recovering outages."""
+        """Return `failure`, with `EXPECTED_KEY` in its detail if the task lists the exception in Celery's `throws`.
+
+        This is a detail and not a letter warning, because a warning would stop policies from recovering the letter
+        automatically after an outage.
+        """
         codes = {warning.code for warning in outcome.warnings}
         is_caught = outcome.has_returned or CAUGHT_WARNING in outcome.warnings
         is_own_error = is_caught or codes.isdisjoint([WarningCode.DONE_BEFORE, WarningCode.MAY_HAVE_RUN])
         if is_own_error and name_classes(self.task.throws).intersection(outcome.error_classes):
-            return replace(failure, detail={EXPECTED_KEY: True, **failure.detail})  # First, in case it is truncated.
+            # The key comes first, because the end of a long detail is truncated.
+            return replace(failure, detail={EXPECTED_KEY: True, **failure.detail})
         return failure
 
     @property
@@ -588,6 +677,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
         return bool(self.outcome and self.outcome.has_returned)
 
     def end_delivery(self, state: str) -> None:
+        """Remove the task from the journal, and reset its count of crashes unless it was requeued or interrupted."""
         if self.delivery:
             has_logged_problem = bool(self.outcome and self.outcome.has_logged_problem(self.recovery))
             self.consumer.deliveries.end(self.delivery, state, has_logged_problem=has_logged_problem)
@@ -595,6 +685,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
             self.consumer.deliveries.crashes.reset(self.key)
 
     def find_workflow_warnings(self) -> Iterator[LetterWarning]:
+        """Yield a warning if the task belongs to a chord, and another if its error callbacks may have run."""
         if not (self.has_returned or skips_workflow(self.message)):
             canvas = get_workflow(self.message)
             chain = canvas.get("chain") if isinstance(canvas.get("chain"), list | tuple) else ()
@@ -604,21 +695,26 @@ class CapturingRequest(Request):  # type: ignore[misc]
                 yield ERRBACK_WARNING
 
     def find_warnings(self, *, is_queued: bool) -> Iterator[LetterWarning]:
+        """Yield the letter's warnings that only the main process can know, such as that the broker kept the message."""
         if self.has_reached_soft_limit and not (self.outcome and UNKNOWN_OUTCOME_WARNING in self.outcome.warnings):
             yield TIME_LIMIT_WARNING
-        if journal.has_mark(self.get_slot(), journal.SENT_ITSELF):  # A task that was killed cannot say so.
+        # The journal shows this even if the task was killed.
+        if journal.has_mark(self.get_slot(), journal.SENT_ITSELF):
             yield RESENT_WARNING
         yield from self.find_workflow_warnings()
-        # Other tasks are acknowledged before they start, and do not wait in the worker for long.
+        # A task without `acks_late` or an ETA is acknowledged before it starts, and waits in the worker only briefly.
+        # Its earlier delivery is therefore unlikely to have run.
         if is_redelivered(self.message) and (self.task.acks_late or self.eta):
             yield REDELIVERED_WARNING
         if is_queued or self.has_lost_connection:
             yield STILL_QUEUED_WARNING
 
     def find_sender_limits(self, reason: SourceReason) -> list[float | None]:
-        """Return the hard and soft time limit that the sender chose for this message.
+        """Return the hard and soft time limit that the sender chose for this message, for its recovery to use.
 
-        Celery also copies the task's limits into each message, where they would override those of a later release.
+        Celery also copies the task's own limits into each message. In a recovery, such a copy would override the limit
+        of a later release. A limit is therefore returned as None if it equals the task's own, or if `reason` says that
+        it was exceeded and the task now has a higher one.
         """
         limits = []
         for name, limit in zip(_TIME_LIMITS, self.time_limits, strict=False):
@@ -636,24 +732,32 @@ def _has_chord(link: Any) -> bool:
 
 
 def _describe_error(error: BaseException, trace: str = "") -> Outcome:
-    """Describe a failure that only the main process has seen."""
+    """Return the outcome for an error that only the main process has seen, such as the loss of a pool process.
+
+    `trace` is the traceback as text, if the pool has provided one.
+    """
     outcome = Outcome.from_error(error)
     if isinstance(error, Terminated | TimeLimitExceeded | WorkerLostError):
-        # The traceback would show the pool's supervisor.
+        # Omit the traceback, which would show the pool's supervisor instead of the task.
         return replace(outcome, failure=Failure(message=format_summary(error)), warnings=(UNKNOWN_OUTCOME_WARNING,))
     trace = remove_quoted_arguments(trace or "")
     return replace(outcome, failure=replace(outcome.failure, trace=trace)) if trace and outcome.failure else outcome
 
 
 def _keeps_rejected(message: Message) -> bool:
-    """SQS cannot reject a message. It delivers the message again after the visibility timeout."""
+    """Return True if the broker keeps a message that the worker rejects.
+
+    SQS has no rejection, and delivers the message again after the visibility timeout.
+    """
     return "sqs_message" in message.delivery_info
 
 
 def _mark_acknowledgement(callback: Callable[..., Any]) -> Callable[..., Any]:
-    """If a callback acknowledges a running task, make it tell the journal first.
+    """If `callback` acknowledges a running task's message, wrap it so that it marks the journal entry first.
 
-    Celery postpones the callback, in the solo pool until the task has ended. Until then, the broker has the message.
+    Any other callback is returned unchanged. The mark cannot be set in `Request.acknowledge`, because Celery only
+    schedules the callback there. The solo pool runs it after the task has ended, and until then the broker still has
+    the message.
     """
     message: Any = getattr(callback, "__self__", None)
     delivery = getattr(message, "deadletters_delivery", None)
@@ -668,7 +772,10 @@ def _mark_acknowledgement(callback: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _call_before_shutdown(callback: Callable[[], None]) -> None:
-    """Precede Celery's signal handlers. A soft shutdown sends `worker_shutting_down` only after it has waited."""
+    """Call `callback` as soon as a shutdown signal such as SIGTERM arrives, before Celery's own handler runs.
+
+    Celery's `worker_shutting_down` signal is too late, because a soft shutdown sends it only after waiting for tasks.
+    """
 
     def handle(previous: Callable[..., Any], *args: Any) -> None:
         callback()
@@ -681,7 +788,17 @@ def _call_before_shutdown(callback: Callable[[], None]) -> None:
 
 
 class CapturingConsumer(Consumer):  # type: ignore[misc]
-    """Captures the messages that never become a request, before Celery discards them, and runs the reporter."""
+    """A Celery consumer that captures unknown and invalid tasks before Celery discards them.
+
+    It also adds `CapturingRequest` to the app's tasks, and starts and stops the `Reporter`, the thread that sends
+    records to the dashboard.
+
+    Attributes:
+        deliveries: Keeps the journal of the tasks that are in the pool.
+        queues: The queues that the worker consumed when it was last connected.
+        earlier_queues: All the worker's queues at the time when it last stopped consuming one.
+        logged_reasons: Which logged errors count as failures, by task name. See `Options.get_logged_reason`.
+    """
 
     capture: Capture
     dashboard: Dashboard
@@ -696,7 +813,10 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         super().__init__(*args, **kwargs)
 
     def create_task_handler(self, *args: Any, **kwargs: Any) -> Any:
-        """Start reporting. With several queues, tasks can arrive before the worker is ready."""
+        """Open the journal and start the reporter, before Celery creates its handler for task messages.
+
+        The `worker_ready` signal would be too late: with several queues, tasks can arrive before the worker is ready.
+        """
         if self.reporter is None:  # Celery also calls this after reconnecting.
             self.capture.spool.check_directory()
             self.deliveries = Deliveries(self.capture, self.app, self.hostname)
@@ -718,6 +838,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         super().on_connection_error_after_connected(exc)
 
     def report_lost_tasks(self) -> None:
+        """Turn the journals of crashed workers into failure records, and wait briefly until these are sent."""
         self.deliveries.collect(self.capture.spool)
         if self.reporter:
             self.reporter.wait_until_lost_tasks_are_sent()
@@ -726,11 +847,15 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         return super().call_soon(_mark_acknowledgement(callback), *args, **kwargs)
 
     def call_soon_ack(self, callback: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """Older versions of Celery use `call_soon` instead."""
+        """Schedule the acknowledgement of a message. Older versions of Celery use `call_soon` for this instead."""
         return super().call_soon_ack(_mark_acknowledgement(callback), *args, **kwargs)
 
     def shutdown(self) -> None:
-        """Called after the pool has stopped. Unlike the `worker_shutdown` signal, it also follows a cold shutdown."""
+        """Record the tasks that are still running as interrupted, close the journal, and send the remaining records.
+
+        Celery calls this after the pool has stopped. Unlike the `worker_shutdown` signal, it also runs after a cold
+        shutdown.
+        """
         try:
             super().shutdown()
         finally:
@@ -744,6 +869,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
                 self.reporter.stop()
 
     def update_strategies(self) -> None:
+        """Add `CapturingRequest` to the request class of each captured task, before Celery builds its strategies."""
         CapturingRequest.consumers[self.app] = self
         self.logged_reasons = {name: self.capture.options.get_logged_reason(name) for name in self.app.tasks}
         for name, task in self.app.tasks.items():
@@ -754,7 +880,11 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         super().update_strategies()
 
     def is_excluded(self, task_name: str) -> bool:
-        """Return True for the tasks of our queues too. A project can have its own package with that name."""
+        """Return True if a task is not captured: the option `exclude` matches it, or it belongs to the built-in queues.
+
+        The tasks of the built-in queues are recognised by an attribute and not by their names, because a project can
+        have its own package named `queues`.
+        """
         return self.capture.is_excluded(task_name) or getattr(self.app.tasks.get(task_name), "is_queues_task", False)
 
     def get_queues(self) -> Sequence[Any]:
@@ -770,7 +900,10 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         return self.connection is None and self.blueprint.state == bootsteps.RUN
 
     def find_queue_names(self, message: Message) -> list[str]:
-        """Return the cached result of `find_queues`, which is too slow to call for every task."""
+        """Return the names of the queues from which a message may have come.
+
+        The result is cached by route, because `find_queues` is too slow to call for every task.
+        """
         info = message.delivery_info
         route = info.get("exchange"), info.get("routing_key"), info.get("sqs_queue")
         if (names := self.queue_names.get(route)) is None:
@@ -788,11 +921,15 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         super().cancel_task_queue(queue)
 
     def get_all_queues(self) -> list[Any]:
-        """Also return the queues that the worker has stopped consuming, because their tasks may still be running."""
+        """Return the worker's current queues, and those it has stopped consuming, whose tasks may still be running."""
         return list({queue.name: queue for queue in (*self.earlier_queues, *self.get_queues())}.values())
 
     def refuse(self, task_name: str, recovery: Recovery, code: str, text: str, **fields: Any) -> None:
-        """Report a recovery that this worker does not run. Its result and its workflow stay as they are."""
+        """Log and report that this worker will not run a recovered task.
+
+        The task's stored result and its workflow stay as they are. `code` identifies the kind of refusal, and `text`
+        tells the operator what to do.
+        """
         log.warning("Refused the recovery of %s[%s]: %s", task_name, recovery.task_id, text)
         with _log_errors():
             self.capture.add_refusal(task_name=task_name, token=recovery.token, code=code, text=text, **fields)
@@ -802,6 +939,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         name = str(exc.args[0])
         task_id = (decoded or message.headers).get("id")
         recovery = Recovery.from_headers(message.headers, task_id)
+        # If a worker knew this task when it last failed, refuse the recovery instead of reporting a new failure.
         was_registered = message.headers.get(REASON_HEADER) not in (None, SourceReason.UNREGISTERED_TASK)
         if recovery and (was_registered or get_sent_parameters(message.headers, task_id)):
             self.refuse(name, recovery, "unregistered_task", UNREGISTERED_REFUSAL.format(name))
@@ -825,7 +963,10 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
             super().on_decode_error(message, exc)
 
     def refuse_unreadable(self, message: Message, error: Exception) -> bool:
-        """Refuse and remove a recovery that an earlier release could read. Return False for any other message."""
+        """Refuse and acknowledge a recovered task that cannot be read now, but was readable when it last failed.
+
+        Return True if the message was refused, and False if the caller must handle it as an invalid message.
+        """
         headers = message.headers or {}
         recovery = Recovery.from_headers(headers, headers.get("id") or headers.get(RECOVERED_TASK_HEADER))
         if not recovery or headers.get(REASON_HEADER) in (None, SourceReason.INVALID_MESSAGE):
@@ -845,12 +986,22 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         reason: SourceReason = SourceReason.INVALID_MESSAGE,
         is_rejected: bool = True,
     ) -> None:
-        """Capture a message. `body` is the decoded body of a protocol 1 task, which contains its name and ID."""
+        """Write a failure to the spool for a message that cannot run, unless the option `exclude` matches it.
+
+        Args:
+            message: The message as it arrived.
+            error: The reason why it cannot run.
+            body: The decoded body, if there is one. In Celery's message protocol 1, it has the task's name and ID.
+            describe: Converts `error` to a `Failure`.
+            reason: The reason that the letter gets.
+            is_rejected: Celery is going to reject the message, instead of acknowledging it.
+        """
         with _log_errors():
             fields = body if isinstance(body, dict) else message.headers
             task_name, task_id = str(fields.get("task") or "unknown"), fields.get("id")
             excluded = self.capture.get_excluded_errors(Recovery.from_headers(message.headers, task_id))
-            # Only the exact class counts: excluding the KeyErrors of tasks must not also discard NotRegistered.
+            # Match only the error's own class. `NotRegistered` is a KeyError, but `exclude=[KeyError]` is meant for the
+            # errors of tasks, and must not discard it.
             is_excluded = type(error).__module__ != "builtins" and qualified_name(type(error)) in excluded
             if not is_excluded and not self.is_excluded(task_name):
                 self.capture.add_failure(

@@ -1,7 +1,19 @@
-"""Fit a stored call to the signature that its task has now. See `common.calls` for the stored names.
+"""Fit the arguments of a recovered task to the signature that the task has now.
 
-The names are those of the worker where the task failed. Its sender may already have had the new signature, so only an
-operator can tell whether an argument belongs to its stored name or to its position.
+A task's signature can change between its failure and its recovery. Suppose that `charge(order, amount)` has become
+`charge(amount, order)`. Sending the old positional arguments again would swap them. Each letter therefore stores the
+parameter names as a text such as "order, amount", whose format `common.calls` describes. There are two ways to recover
+such a call:
+
+- *By name*: each argument moves to the position that its stored name has now.
+- *By position*: the arguments stay as they were sent.
+
+The stored names come from the worker where the task failed, but the sender may already have used the new signature.
+Only an operator can know which way is right, so a worker moves arguments only if `by_name` is set.
+
+Start reading at `bind_call`. In this module, `stored` and `current` are the texts with the old and the new names, and
+`old` and `new` are the same names as lists. A *wrapper* is a decorator or a base class that receives the arguments
+before the task's function, and may add its own.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -14,21 +26,28 @@ from celery import Celery, Task
 from deadletters.common.calls import describe_parameters, get_linked_parameters, name_positions, read_signature
 
 _TRANSPARENT_PACKAGES = ("celery", "contextlib", "sentry_sdk")
-"""Their wrappers pass on exactly the arguments that they get."""
+"""The packages whose wrappers pass on exactly the arguments that they receive."""
 _PLAIN_TYPES = (type(None), bool, int, float, str)
 """A default of these types can fill a gap between positional arguments, because every serializer keeps it."""
 _ROW_TASKS = ("celery.map", "celery.starmap", "celery.chunks")
-"""These call another task once for each row of arguments."""
+"""Celery's built-in tasks that call another task once for each item, or *row*, in a list of arguments."""
 _MAX_WRAPPERS = 50
 _MAX_STEPS = 100_000
 
 
 class SignatureChanged(ValueError):
-    """A call does not fit its task with certainty. The message names parameters, but never their values."""
+    """A stored call does not fit the task's current signature, or it is uncertain whether it does.
+
+    The message names parameters, but never their values.
+    """
 
 
 class ArgumentsMoved(SignatureChanged):
-    """An argument's position now has another name, and the call fits by name, by position or both."""
+    """A positional argument would now reach a parameter with another name, so an operator must choose what to do.
+
+    Attributes:
+        fits_by_name: The call is valid if each argument moves to the parameter that has its stored name.
+    """
 
     fits_by_name = False
 
@@ -42,12 +61,24 @@ def bind_message(
     *,
     by_name: bool,
 ) -> tuple[list[Any], dict[str, Any]]:
-    """Apply `bind_call` and `bind_workflow`. Of an `ArgumentsMoved`, also find out whether `by_name` would end it."""
+    """Fit a task's arguments, and the later steps of its workflow, to the current signatures.
+
+    `workflow` is changed in place. `bind_call` describes the other arguments.
+
+    Returns:
+        The task's new `(args, kwargs)`.
+
+    Raises:
+        ArgumentsMoved: An operator must choose how to pass the arguments. `fits_by_name` is set on the exception if the
+            call would succeed with `by_name=True`.
+        SignatureChanged: The call does not fit.
+    """
     try:
         call = bind_call(task, parameters, args, kwargs, by_name=by_name)
         bind_workflow(task.app, parameters, workflow, by_name=by_name)
     except ArgumentsMoved as error:
         if not by_name:
+            # This raises its own error if the call does not fit by name either.
             bind_message(task, parameters, args, kwargs, workflow, by_name=True)
             error.fits_by_name = True
         raise
@@ -63,18 +94,19 @@ def bind_call(
     prepended: int = 0,
     by_name: bool = True,
 ) -> tuple[list[Any], dict[str, Any]]:
-    """Return arguments that give each value to the parameter that had it when the names were stored.
+    """Return `(args, kwargs)`, rearranged so that each value reaches the parameter that has its stored name.
 
     Args:
         task: The task as it is now.
-        parameters: The stored names. Without any, the call is returned unchanged.
+        parameters: The parameter names that were stored when the task failed, such as "order, amount". If this is
+            empty, the call is returned unchanged.
         args: The positional arguments. They stay positional where that is possible.
         kwargs: The keyword arguments.
-        prepended: The number of results that Celery has yet to put in front of `args`.
-        by_name: An argument may move. Otherwise that raises `ArgumentsMoved`.
+        prepended: The number of results of earlier tasks that Celery has yet to put in front of `args`.
+        by_name: Allow arguments to move. If this is False, a call that needs a move raises `ArgumentsMoved`.
 
     Raises:
-        SignatureChanged: The task must not be called.
+        SignatureChanged: The call does not fit, so the task must not be called.
     """
     if task.name in _ROW_TASKS:
         return list(args), _bind_rows(task, parameters, kwargs, by_name=by_name)
@@ -113,7 +145,7 @@ def bind_call(
 
 
 def _count_reachable(old: list[str], count: int, kwargs: Mapping[str, Any], *, is_wrapped: bool) -> int:
-    """Return how many leading parameters may receive one of `count` positional arguments."""
+    """Return how many of the task's first parameters could receive one of the `count` positional arguments."""
     if not is_wrapped or not count:
         return count
     # A wrapper may supply the first parameters itself, in which case the arguments belong to later names.
@@ -125,16 +157,22 @@ def _describe_change(stored: str, current: str) -> str:
 
 
 def _list_supplied(signature: Signature, old: list[str], new: list[str]) -> list[str]:
-    """Return the parameters that a wrapper may have supplied all along. Keyword-only names are not stored."""
+    """Return the parameters for which a decorator or a base class may supply the value, so that a call can omit them.
+
+    These are all parameters except newly added positional ones. Keyword-only parameters always count, because their
+    names are not stored, so it is unknown whether they are new.
+    """
     return [name for name in signature.parameters if name in old or name not in new]
 
 
 def _make_positional(
     signature: Signature, new: list[str], values: list[Any], moved: dict[str, Any], kwargs: Mapping[str, Any]
 ) -> None:
-    """Transfer arguments from `moved` to the end of `values`, as far as plain defaults can fill the gaps.
+    """Turn the keyword arguments in `moved` back into positional ones, by appending them to `values` in place.
 
-    A task that retries with its own `args` or `kwargs` would repeat or lose a value that has become a keyword.
+    A gap before such an argument is filled with the parameter's default, if that is one of `_PLAIN_TYPES`. Otherwise
+    the remaining arguments stay keywords. Positional arguments are safer: a task that passes its own `args` or `kwargs`
+    to `retry()` would repeat or lose a value that has become a keyword.
     """
     for name, parameter in list(signature.parameters.items())[len(values) :]:
         if moved.keys().isdisjoint(new):
@@ -148,7 +186,11 @@ def _make_positional(
 
 
 def bind_workflow(app: Celery, parameters: str, workflow: Mapping[str, Any], *, by_name: bool = True) -> None:
-    """Apply `bind_call`, in place, to the later steps of a workflow whose parameters have changed."""
+    """Rearrange, in place, the arguments of each later step in a workflow whose task has changed its parameters.
+
+    `parameters` holds the stored names of these tasks, as in "order_id; shop.login(user, password)". Raises
+    SignatureChanged if a step does not fit.
+    """
     changed = {
         name: stored
         for name, stored in get_linked_parameters(parameters).items()
@@ -168,7 +210,7 @@ def bind_workflow(app: Celery, parameters: str, workflow: Mapping[str, Any], *, 
                 pending += [options.get("link"), options.get("chord")]
                 if name in _ROW_TASKS:
                     step["kwargs"] = _bind_rows(app.tasks[name], parameters, kwargs, by_name=by_name)
-                elif step.get("subtask_type"):
+                elif step.get("subtask_type"):  # A nested chain, group or chord.
                     pending += [kwargs.get(key) for key in ("tasks", "header", "body")]
                 elif name in changed:
                     task = app.tasks[name]
@@ -179,7 +221,11 @@ def bind_workflow(app: Celery, parameters: str, workflow: Mapping[str, Any], *, 
 
 
 def update_parameters(task: Task, parameters: str) -> str:
-    """Return the names that a message has after `bind_call` and `bind_workflow`."""
+    """Return a new version of the stored parameter names, taken from the tasks' current signatures.
+
+    `parameters` has the names for `task` and for the other tasks in its workflow, as in "order_id; shop.login(user,
+    password)". A task that this app does not have keeps its stored names.
+    """
     tasks = task.app.tasks
     return describe_parameters(task.run) + "".join(
         f"; {name}({describe_parameters(tasks[name].run) if name in tasks else stored})"
@@ -188,7 +234,10 @@ def update_parameters(task: Task, parameters: str) -> str:
 
 
 def _bind_rows(caller: Task, parameters: str, kwargs: Mapping[str, Any], *, by_name: bool) -> dict[str, Any]:
-    """Apply `bind_call` to each row in the keyword arguments of one of `_ROW_TASKS`."""
+    """Return the `kwargs` of Celery's map, starmap or chunks task, with each row fitted to the task that it calls.
+
+    `kwargs["task"]` is the signature of the called task, and `kwargs["it"]` has the arguments of each call.
+    """
     name = kwargs.get("task", {}).get("task")
     stored = get_linked_parameters(parameters).get(name)
     task = caller.app.tasks.get(name)
@@ -203,9 +252,13 @@ def _bind_rows(caller: Task, parameters: str, kwargs: Mapping[str, Any], *, by_n
 
 
 def _describe_positions(task: Task, stored: str, kwargs: Mapping[str, Any]) -> str:
-    """Say where the stored parameters would go in a recovery by position, except those that are passed as keywords.
+    """Return text for an error message that says which parameter each argument would reach in a recovery by position.
 
-    This covers more than the call's own arguments: a decorator may precede them, and a run may have longer calls.
+    An example is " By position, the task would get order as amount, amount as order." The result is "" if the names
+    have not changed.
+
+    The text covers every stored name that is not in `kwargs`, even if this call has fewer arguments. A decorator may
+    insert arguments before the call's own, and other letters that are recovered with this one may have longer calls.
     """
     if stored == (current := describe_parameters(task.run)):
         return ""
@@ -218,7 +271,10 @@ def _describe_positions(task: Task, stored: str, kwargs: Mapping[str, Any]) -> s
 
 
 def _has_moved(stored: str, current: str, count: int) -> bool:
-    """Return True if any of the first `count` positions has lost its name."""
+    """Return True if any of the first `count` positions has another name in `current` than in `stored`.
+
+    A position whose stored name is unknown does not count, and neither does a renamed `*args`.
+    """
     pairs = zip(name_positions(stored, count), name_positions(current, count), strict=True)
     return any(old not in ("", new) and not (old.startswith("*") and new.startswith("*")) for old, new in pairs)
 
@@ -226,7 +282,13 @@ def _has_moved(stored: str, current: str, count: int) -> bool:
 def _arrange(
     old: list[str], new: list[str], signature: Signature, offset: int, count: int, *, is_wrapped: bool
 ) -> tuple[list[int], dict[str, int]]:
-    """Return the indexes of the arguments to pass by position and by keyword. `offset` other values precede them."""
+    """Decide how to pass each of `count` positional arguments, so that it reaches the parameter with its old name.
+
+    `offset` is the number of values that Celery puts in front of the arguments.
+
+    Returns:
+        The indexes of the arguments that stay positional, in their new order, and the other indexes by keyword.
+    """
     names = name_positions(", ".join(old), offset + count)
     new_names = name_positions(", ".join(new), offset + count)
     if not all(name.isidentifier() for name in names):
@@ -236,7 +298,8 @@ def _arrange(
     keywords = {name: index for index, name in enumerate(names[offset:])}
     positions = []
     for name in new[offset:]:
-        # If a wrapper shifts the arguments, keywords raise TypeError where positions would reach other parameters.
+        # With a wrapper, use only keywords. If it shifts the arguments, a keyword raises TypeError, whereas a
+        # positional argument would silently reach the wrong parameter.
         if is_wrapped or name not in keywords:
             break
         positions.append(keywords.pop(name))
@@ -246,7 +309,10 @@ def _arrange(
 
 
 def _check_kwargs(signature: Signature, kwargs: Mapping[str, Any], old: list[str], moved: Collection[str]) -> None:
-    """Check the call's own keywords. `moved` names the positional arguments that have become keywords."""
+    """Raise SignatureChanged if a keyword argument has lost its parameter, or would be passed twice.
+
+    `moved` names the positional arguments that have become keywords.
+    """
     for name in kwargs:
         if name in old:
             _check_keyword(signature, name)
@@ -255,7 +321,10 @@ def _check_kwargs(signature: Signature, kwargs: Mapping[str, Any], old: list[str
 
 
 def _check_keyword(signature: Signature, name: str) -> None:
-    """Require a parameter for a keyword. **kwargs would swallow the value of a renamed parameter."""
+    """Raise SignatureChanged unless the signature has a parameter `name` that can be passed as a keyword.
+
+    `**kwargs` is not enough, because it would silently swallow the value of a renamed parameter.
+    """
     if name not in signature.parameters:
         raise SignatureChanged(f'It has no parameter "{name}".')
     if signature.parameters[name].kind not in (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY):
@@ -263,7 +332,11 @@ def _check_keyword(signature: Signature, name: str) -> None:
 
 
 def _check_fit(signature: Signature, count: int, keywords: Collection[str], supplied: Collection[str] | None) -> None:
-    """Refuse a call that would raise TypeError. If the task has wrappers, `supplied` names what they may add."""
+    """Raise SignatureChanged if a call with `count` positional arguments and these `keywords` would raise TypeError.
+
+    `supplied` is None for a plain task. For a task with a decorator or a base class that may change the arguments, it
+    names the parameters that the call can omit, and only missing values are checked.
+    """
     for index, (name, parameter) in enumerate(signature.parameters.items()):
         is_variable = parameter.kind in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
         is_given = name in keywords or (index < count and parameter.kind is not Parameter.KEYWORD_ONLY)
@@ -292,7 +365,7 @@ def _is_wrapped(task: Task) -> bool:
     for cls in type(task).__mro__:
         if "__call__" in vars(cls):
             wrappers += _list_layers(vars(cls)["__call__"])
-    # `wraps` overwrites `__module__`.
+    # Find each wrapper's package through its globals, because `functools.wraps` overwrites `__module__`.
     packages = {getattr(wrapper, "__globals__", {}).get("__name__", "").partition(".")[0] for wrapper in wrappers}
     return type(task).before_start is not Task.before_start or not packages.issubset(_TRANSPARENT_PACKAGES)
 

@@ -15,7 +15,10 @@ _PREFIX_OPTIONS = ("region", "master_name", "global_keyprefix", "queue_name_pref
 
 @cache
 def describe_broker(app: Celery) -> str:
-    """Return the address of the broker that a worker reads from, without credentials."""
+    """Return the address of the broker that the app's workers read from, such as "redis://localhost:6379/0".
+
+    The address has no credentials.
+    """
     return _list_addresses(app.connection_for_read())[0]
 
 
@@ -26,7 +29,7 @@ def get_broker_addresses(app: Celery) -> list[str]:
 
 @cache
 def get_visibility_timeout(app: Celery) -> int:
-    """Return the seconds after which the broker delivers a message again that a killed worker had taken."""
+    """Return the seconds after which Redis or SQS redelivers an unacknowledged message, or 0 for other brokers."""
     connection = app.connection_for_read()
     default = DEFAULT_VISIBILITY_TIMEOUTS.get(connection.transport.driver_type)
     if default is None:
@@ -38,7 +41,10 @@ def get_visibility_timeout(app: Celery) -> int:
 
 
 def connect_for_recovery(app: Celery, timeout: float) -> Connection:
-    """Return an unopened connection with the app's TLS settings, key prefix and priority steps."""
+    """Return an unopened connection for publishing to the app's broker, with a `timeout` in seconds.
+
+    The connection has the app's own transport settings, such as TLS, the key prefix and the priority steps.
+    """
     timeouts = get_broker_timeouts(timeout)
     options = timeouts["amqp"] | timeouts["redis"]
     connection: Connection = app.connection_for_write(connect_timeout=timeout, transport_options=options)
@@ -46,6 +52,7 @@ def connect_for_recovery(app: Celery, timeout: float) -> Connection:
 
 
 def _list_addresses(connection: Connection) -> list[str]:
+    """Return the address of each of a connection's failover URLs, normalised so that addresses can be compared."""
     options = connection.transport_options or {}
     suffix = "".join(f" {name}={options[name]}" for name in _PREFIX_OPTIONS if options.get(name))
     addresses = []

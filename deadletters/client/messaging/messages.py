@@ -1,4 +1,11 @@
-"""The headers and routing of Celery's task messages. See "Message Protocol" in Celery's documentation."""
+"""Read and write the headers of Celery's task messages, and work out which queue a message came from.
+
+A recovery, which sends a letter's task again, adds a token and several headers that are defined here. A task can copy
+its headers to other tasks that it sends. Many headers therefore hold the ID of the task that they are meant for, and
+are ignored on any other task.
+
+"Message Protocol" in Celery's documentation describes Celery's own headers, and its protocols 1 and 2.
+"""
 
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -15,73 +22,91 @@ from deadletters.common.tokens import TOKEN_HEADER
 EXPECTED_KEY = "listed_in_throws"
 """The key of a failure's detail that is true if the task lists the exception in `throws`."""
 SIGNATURE_CHANGED = "signature_changed"
-"""The code of the only refusal that a recovery by name or by position overrides."""
+"""The code with which a worker refuses a recovery whose arguments do not fit the task's current signature.
+
+It is the only refusal that an operator can override, by recovering by name or by position. See `binding`.
+"""
 MOVES_CHECK = "moved_arguments"
-"""Among a worker's checks, says that it moves no argument unless an operator has chosen that."""
+"""In a heartbeat's `checks`, says that the worker moves arguments only after an operator has agreed. See `binding`."""
 SERIALIZER_CHECK = "serializer"
-"""Among a worker's checks, says that it refuses to publish a pickle."""
+"""In a heartbeat's `checks`, says that the worker refuses to publish a recovery whose body is a pickle."""
 CELERY_FORMAT = "celery"
-"""The `message_format` of a task."""
+"""The `message_format` of a letter that holds a Celery task."""
 JSON_TYPE, MSGPACK_TYPE = READABLE_TYPES = ("application/json", "application/x-msgpack")
 """The content types that the dashboard decodes itself."""
 UNKNOWN_TASK = "*"
-"""Stands for linked tasks whose names cannot be read. Only a policy for every task matches it."""
+"""A placeholder for the unreadable names of tasks in a workflow. Only a policy that covers every task matches it."""
 RECOVERED_TASK_HEADER = "deadletters-task-id"
-"""The ID of the task that a token belongs to. A task can copy its headers, including the token, to other tasks."""
+"""The ID of the recovered task, to which the message's recovery token belongs."""
 REPLACEMENT_HEADER = "deadletters-replacement-id"
-"""The ID of a task that carries the token because a recovered task has replaced itself, with it or its workflow."""
+"""The ID of a task that has inherited the recovery token, because the recovered task called `Task.replace()`."""
 REDELIVERED_HEADER = "deadletters-redelivered-id"
-"""The ID of a task that was redelivered before this retry. Its success may have a letter to close."""
+"""On a retry, the task's ID if an earlier attempt was a redelivery. The retry's success may then close a letter."""
 WARNING_HEADERS = {INTERRUPTED_WARNING: "deadletters-interrupted-id", RESENT_WARNING: "deadletters-resent-id"}
 """The warnings that an attempt passes on to its retry, which another worker may run. Each header has the retry's ID."""
 PERIODIC_HEADER = "deadletters-periodic-id"
-"""The ID of a task that beat has sent."""
+"""The ID of a task that Celery beat has sent, or "" if its schedule entry runs only once."""
 ROUTING_HEADER = "deadletters-routing"
 """The original exchange and routing key of a recovered task, which the worker puts back into its `delivery_info`."""
 WORKFLOW_SENT_HEADER = "deadletters-workflow-sent"
-"""The ID of a task whose workflow Celery has already continued. Its letter keeps this header for every recovery."""
+"""The ID of a task whose workflow Celery has already continued, so that every recovery skips it. See `workflows`."""
 PARAMETERS_HEADER = "deadletters-parameters"
 """The parameter names for which the arguments of a recovered task were written. See `common.calls`."""
 BY_NAME_HEADER = "deadletters-by-name"
-"""Present if an operator has confirmed those names, so that arguments may move to keep them."""
+"""Present if an operator has chosen to recover by name, which allows arguments to move to other positions."""
 REASON_HEADER = "deadletters-reason"
-"""The `SourceReason` of a recovered task's last failure. A dashboard that sends it also accepts refusals."""
+"""The `SourceReason` of a recovered task's last failure.
+
+Its presence also shows that the dashboard accepts "refusal" records, which report a recovery that did not run.
+"""
 ERROR_HEADER = "deadletters-error-digests"
-"""Identifies the error of a recovered task's letter. See `common.error_digests`."""
+"""Hashes of the letter's error, to notice a recovery that logs the same error. See `common.error_digests`."""
 ORIGINAL_PROPERTY = "deadletters"
-"""The key, among a letter's properties, of the facts about its message that are neither headers nor properties."""
+"""The key in a letter's `properties` that holds further facts about the message, such as its broker and routing."""
 
 ARGUMENT_HEADERS = {"argsrepr": "(...)", "kwargsrepr": "{...}"}
-"""Celery logs these headers. They repeat the arguments as truncated text, in which secrets cannot be masked reliably,
-so a letter keeps only those with which the sender has hidden the arguments. A recovery has these values otherwise."""
+"""The headers in which Celery repeats a task's arguments for its logs, each with a placeholder value.
+
+They hold truncated text, in which secrets cannot be masked reliably. A letter therefore keeps such a header only if the
+sender has set it to hide the arguments. Otherwise, a recovery is sent with the placeholder.
+"""
 
 TIME_LIMIT_FACTOR = 10
+"""How many times longer a recovered task may run after exceeding the time limit that its sender chose."""
 
 # With quorum queues, Celery delays a task in a series of exchanges, and puts the delay in front of the routing key.
+# The delay is 28 binary digits, each followed by a dot, as in "0.0.(...).1.0.orders".
 _DELAY_EXCHANGE = "celery_delayed_"
 _DELAY_PREFIX = re.compile(r"^(([01]\.){28})+")
 
 
 def is_task(headers: Mapping[str, Any]) -> bool:
-    """Return True for the headers of a task of protocol 2. Protocol 1 has these fields in the body."""
+    """Return True if the headers have a task's name and ID, as they do in Celery's message protocol 2."""
     return isinstance(headers.get("task"), str) and isinstance(headers.get("id"), str)
 
 
 def restart_task(
     headers: Mapping[str, Any], *, task_id: str | None = None, time_limits: Sequence[float | None] | None = None
 ) -> dict[str, Any]:
-    """Return the headers with which a task runs at once and has all its retries.
+    """Return a copy of a task's headers for a recovery, which runs at once, never expires, and has all its retries.
 
-    `task_id` is needed for protocol 1. Without `time_limits`, those of the task's code apply.
+    Args:
+        headers: The headers of the failed task.
+        task_id: The task's ID. It is needed for Celery's protocol 1, whose headers lack the ID.
+        time_limits: The hard and soft time limit, in seconds. By default, the task's own limits apply.
     """
-    eta = headers["eta"] if _is_past(headers.get("eta")) else None  # A task can read it as its scheduled time.
+    # Keep a past ETA, because a task can read it as its scheduled time.
+    eta = headers["eta"] if _is_past(headers.get("eta")) else None
     fresh_start = {"retries": 0, "eta": eta, "expires": None, "timelimit": time_limits or [None, None]}
     reprs = {name: text for name, text in ARGUMENT_HEADERS.items() if headers.get(name) is None}
     return {**headers, **fresh_start, **reprs, RECOVERED_TASK_HEADER: task_id or headers.get("id")}
 
 
 def remove_reprs(headers: Mapping[str, Any], kept: Collection[str]) -> dict[str, Any]:
-    """Return the headers without `ARGUMENT_HEADERS`, except those in `kept` that are not from `restart_task`."""
+    """Return the headers without `argsrepr` and `kwargsrepr`, which may contain secrets.
+
+    A header that is named in `kept` stays, unless its value is only the placeholder that `restart_task` has added.
+    """
     placeholders = ARGUMENT_HEADERS if RECOVERED_TASK_HEADER in headers else {}
     return {
         name: value
@@ -91,7 +116,12 @@ def remove_reprs(headers: Mapping[str, Any], kept: Collection[str]) -> dict[str,
 
 
 def extend_time_limit(sent: Any, own: float | None) -> float | None:
-    """Return the limit for a task that has exceeded the sender's. It may hang, so the limit is never just removed."""
+    """Return a longer time limit, in seconds, for the recovery of a task that has exceeded its limit.
+
+    `sent` is the limit in the message, and `own` is the limit of the task or the worker. The result is `own` if that is
+    higher, and otherwise `sent` times `TIME_LIMIT_FACTOR`. The limit is never simply removed, because the task may
+    hang. If the message has no limit, the result is None.
+    """
     if not isinstance(sent, int | float):
         return None
     return own if own and own > sent else sent * TIME_LIMIT_FACTOR
@@ -111,19 +141,31 @@ def _is_past(eta: Any) -> bool:
 
 
 class Recovery(NamedTuple):
-    """The recovery that a message is part of. `task_id` is that of the recovered task."""
+    """The facts about a recovery that a task's message carries in its headers.
+
+    Attributes:
+        token: Identifies the recovery, so that the dashboard can link the task's outcome to its letter.
+        task_id: The ID of the recovered task.
+        is_replacement: The message is not the recovered task itself, but took over from it through `Task.replace()`.
+        parameters: The parameter names to which this worker has fitted the arguments. A retry carries them along,
+            because it may reach a worker with another release.
+        by_name: An operator has allowed arguments to move to the positions that their names have now.
+        error_digests: Hashes that identify the letter's error.
+    """
 
     token: str
     task_id: str | None
     is_replacement: bool = False
     parameters: str = ""
-    """The names to which this worker has bound the call. A retry needs them, because it may reach another release."""
     by_name: bool = False
     error_digests: str = ""
 
     @classmethod
     def from_headers(cls, headers: Mapping[str, Any], task_id: str | None) -> "Recovery | None":
-        """Return None if a task has no token, or has only copied it from another task."""
+        """Read the recovery from the headers of the task `task_id`.
+
+        Return None if the headers have no recovery token, or if the token was only copied from another task.
+        """
         token = headers.get(TOKEN_HEADER)
         recovered_id = headers.get(RECOVERED_TASK_HEADER) or task_id  # Missing if the task had no readable ID.
         is_replacement = task_id is not None and headers.get(REPLACEMENT_HEADER) == task_id
@@ -134,33 +176,38 @@ class Recovery(NamedTuple):
 
 
 def get_own_token(headers: Mapping[str, Any], task_id: str | None) -> str | None:
-    """Return the token of a message, unless it is a task that has copied the token from another task."""
+    """Return the recovery token in a message's headers, or None if there is none or it was copied from another task."""
     recovery = Recovery.from_headers(headers, task_id)
     return recovery.token if recovery else None
 
 
 def get_sent_parameters(headers: Mapping[str, Any], task_id: str | None) -> str:
-    """Return the parameter names of a recovered task, or "" for another task to which it has copied them."""
+    """Return the parameter names in a recovery's headers, or "" if `task_id` is not the recovered task itself."""
     parameters = headers.get(PARAMETERS_HEADER)
     recovery = Recovery.from_headers(headers, task_id) if isinstance(parameters, str) else None
     return str(parameters) if recovery and not recovery.is_replacement else ""
 
 
 def get_earlier_warnings(headers: Mapping[str, Any], task_id: str | None) -> list[LetterWarning]:
-    """Return the warnings of a task's earlier attempts, but not those that it has copied from another task."""
+    """Return the warnings that earlier attempts of the task `task_id` have passed on in its headers."""
     return [warning for warning, name in WARNING_HEADERS.items() if task_id and headers.get(name) == task_id]
 
 
 def is_sent_by_beat(headers: Mapping[str, Any], properties: Mapping[str, Any], task_id: str | None) -> bool:
-    """Return True for a task that beat has sent, or its retry, but not for a task that has a copy of its headers."""
+    """Return True if Celery beat has sent this task, or if it is the retry of such a task.
+
+    A task that has only inherited the headers of a periodic task does not count.
+    """
     if not task_id or headers.get("replaced_task_nesting"):
         return False
     if PERIODIC_HEADER in headers:
         return bool(headers[PERIODIC_HEADER] == task_id)
-    # Recent versions of Celery write the first. django-celery-beat writes the second, formerly as a property.
+    # Without our header, look for other marks. Recent versions of Celery set `celery_beat_task`. django-celery-beat
+    # sets `periodic_task_name`, which its older versions send as a property.
     if not (headers.get("celery_beat_task") or headers.get("periodic_task_name") or "periodic_task_name" in properties):
         return False
-    # These marks name no task. A retry is its own parent, and protocol 1 does not say who has sent a task.
+    # These marks have no task ID, so they may be copies. Accept them only if no other task is the root or the parent. A
+    # retry is its own parent. Protocol 1 has neither header, so its marks are never accepted.
     return is_task(headers) and all(headers.get(name) in (None, task_id) for name in ("root_id", "parent_id"))
 
 
@@ -171,7 +218,10 @@ def is_redelivered(message: Message) -> bool:
 
 
 def may_be_redelivered(message: Message) -> bool:
-    """Also return True if that is unknown. Older versions of kombu do not always ask SQS for the count."""
+    """Return True if the broker has delivered this message before, or if that is unknown.
+
+    It can be unknown on SQS, because older versions of kombu do not always request the receive count.
+    """
     sqs_message = message.delivery_info.get("sqs_message")
     if sqs_message:
         return bool(sqs_message.get("Attributes", {}).get("ApproximateReceiveCount") != "1")
@@ -187,9 +237,10 @@ def get_routing(message: Message) -> dict[str, str]:
 
 
 def find_queues(message: Message, queues: Sequence[Queue], *, is_amqp: bool) -> list[str]:
-    """Return the names of those of a worker's queues from which a message may have come.
+    """Return the names of the queues, among a worker's `queues`, from which a message may have come.
 
-    Brokers report only the routing. A broadcast on Redis passes through no queue at all.
+    Brokers report only a message's exchange and routing key, so there can be several candidates. If no queue matches,
+    all are returned. The result is empty for a broadcast on Redis, which passes through no queue.
     """
     routing = get_routing(message)
     exchange, key = routing.get("exchange"), routing["routing_key"]
@@ -206,12 +257,12 @@ def find_queues(message: Message, queues: Sequence[Queue], *, is_amqp: bool) -> 
 
 
 def route(queues: Iterable[Queue], exchange: str | None, key: str) -> list[Queue]:
-    """Return those of the queues to which an exchange sends a routing key."""
+    """Return the queues, among `queues`, to which `exchange` would deliver a message with the routing key `key`."""
     return [queue for queue, binding in list_bindings(queues, exchange) if _matches(binding, key)]
 
 
 def list_bindings(queues: Iterable[Queue], exchange: str | None) -> list[tuple[Queue, Any]]:
-    """Return each queue that is bound to an exchange, or to any if that is None, with its binding."""
+    """Return a (queue, binding) pair for each binding of `queues` to `exchange`, or to any exchange if that is None."""
     return [
         (queue, binding)
         for queue in queues
@@ -221,11 +272,17 @@ def list_bindings(queues: Iterable[Queue], exchange: str | None) -> list[tuple[Q
 
 
 def _matches(binding: Any, key: str) -> bool:
+    """Return True if a binding accepts the routing key `key`, by the rules of AMQP.
+
+    In the pattern of a topic binding, "*" matches one word and "#" any number of words, so "orders.#" matches
+    "orders.eu.paid". Exchanges that are neither direct nor topic are assumed to accept every key.
+    """
     if binding.exchange.type == "direct":
         return bool(binding.routing_key == key)
     if binding.exchange.type != "topic":
         return True
-    # A regular expression would backtrack at each "#". `counts` has how many words can be matched so far.
+    # A regular expression would backtrack at each "#". Instead, `counts` holds every number of leading words that the
+    # parts of the pattern so far can match.
     words = key.split(".")
     counts = {0}
     for part in binding.routing_key.split("."):

@@ -12,7 +12,10 @@ MAX_ROUTES = 2_000
 
 @cache
 def list_routes(app: Celery) -> dict[str, str]:
-    """Return queues by task name. A task is left out if its router needs arguments, or reaches several queues."""
+    """Return the name of the queue to which the app routes each task, by task name.
+
+    A task is left out if its router needs the task's arguments, or if its route does not lead to exactly one queue.
+    """
     routes = {}
     names = sorted(name for name in app.tasks if not name.startswith(("celery.", "deadletters.")))
     for name in names[:MAX_ROUTES]:
@@ -22,6 +25,7 @@ def list_routes(app: Celery) -> dict[str, str]:
 
 
 def _find_queue(app: Celery, task: Task) -> str:
+    """Return the name of a task's queue. Raises ValueError if its exchange leads to no queue, or to several."""
     # Router.route() would add a missing queue to the app, and the worker could then start to consume it.
     task_route = app.amqp.router.lookup_route(task.name, (), {}, {}, task) or {}
     options = {"queue": task_route} if isinstance(task_route, str) else task_route

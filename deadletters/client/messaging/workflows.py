@@ -1,6 +1,9 @@
-"""Recover a task without the workflow that Celery continued when the task first returned.
+"""Read a task's workflow (its chain, chord and callbacks), and skip that workflow in a recovery if it has already run.
 
-Only the worker can decode every body, so the message keeps its workflow and has a header that says to skip it.
+A task can get a letter although it returned, for example after calling `report_failure()`. Celery has then started the
+workflow's next steps, and a recovery must not start them again. The dashboard cannot remove them from the body, because
+only the worker can decode every serializer. So the message has `WORKFLOW_SENT_HEADER`, and the worker removes the
+workflow when the recovery arrives.
 """
 
 from typing import Any
@@ -14,7 +17,7 @@ from deadletters.client.messaging.messages import WORKFLOW_SENT_HEADER, Recovery
 def get_workflow(message: Message) -> dict[str, Any]:
     """Return the part of a task's body that has its chain, chord and callbacks, in either protocol."""
     payload = message.payload  # Celery decoded and cached this on arrival.
-    workflow = payload if isinstance(payload, dict) else payload[2]
+    workflow = payload if isinstance(payload, dict) else payload[2]  # Protocol 2 is (args, kwargs, workflow).
     return workflow if isinstance(workflow, dict) else {}
 
 
@@ -23,7 +26,10 @@ def has_later_steps(message: Message) -> bool:
 
 
 def skips_workflow(message: Message) -> bool:
-    """Return True for a recovered task with the header, but not for another task to which it has copied the header."""
+    """Return True if the message is a recovered task whose workflow has already run, and so must be skipped.
+
+    A task that has only inherited `WORKFLOW_SENT_HEADER` from another task does not count.
+    """
     if WORKFLOW_SENT_HEADER not in message.headers:
         return False
     task_id = message.headers.get("id") or get_workflow(message).get("id")
@@ -32,9 +38,10 @@ def skips_workflow(message: Message) -> bool:
 
 
 def decode_call(message: Message) -> tuple[Any, Any, dict[str, Any]]:
-    """Return a new protocol 2 body.
+    """Decode a task's body into a new `(args, kwargs, workflow)` tuple, the format of Celery's protocol 2.
 
-    If the task skips its workflow, that includes the error callbacks, which could undo the steps that have succeeded.
+    If `skips_workflow` is true, the workflow is empty. Even the error callbacks are removed, because they could undo
+    the later steps that have already succeeded.
     """
     payload = loads(message.body, message.content_type, message.content_encoding, accept=message.accept)
     if isinstance(payload, dict):

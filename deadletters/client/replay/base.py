@@ -1,4 +1,4 @@
-"""The call that a replay makes, whether to a task, a handler or a projection."""
+"""Run the call that reproduces an exported dead letter, whether it calls a Celery task, a handler or a projection."""
 
 import time
 from collections.abc import Callable
@@ -12,13 +12,15 @@ from deadletters.common.exceptions import CannotReplay
 
 @dataclass(frozen=True, kw_only=True)
 class Replay:
-    """A call that is ready to run.
+    """The call of an exported letter's code, ready to run.
 
     Attributes:
         name: The message type or task name.
+        export: The exported letter.
         function: Makes the call. It receives the deadline on the monotonic clock, or None.
-        is_atomic: In production, the call runs in a transaction.
-        time_limit: In seconds. `timeout_error` is the exception for exceeding it.
+        is_atomic: Whether the call runs in a transaction in production.
+        time_limit: The call's time limit in seconds, or None.
+        timeout_error: Builds the exception for a call that has exceeded `time_limit`, given that limit.
     """
 
     name: str
@@ -29,7 +31,11 @@ class Replay:
     timeout_error: Callable[[float], Exception]
 
     def run(self, *, has_time_limit: bool = False) -> object:
-        """Make the call once and return its result. Its exceptions propagate. Sync code is never interrupted."""
+        """Make the call once and return its result. Its exceptions propagate.
+
+        With `has_time_limit`, raise `timeout_error` if the call takes longer than `time_limit`. Synchronous code is
+        never interrupted, so the error is raised only after such code has returned.
+        """
         if not (has_time_limit and self.time_limit):
             return copy_context().run(self.function, None)
         deadline = time.monotonic() + self.time_limit
@@ -44,7 +50,13 @@ class Replay:
         return result
 
     def run_in_test(self) -> object:
-        """Like `run`, but an exception lists the masked values, and a return with masked input raises CannotReplay."""
+        """Make the call from a test, without a time limit, and return its result.
+
+        If the call raises an exception, notes on the exception say how the export differs from the original message.
+
+        Raises:
+            CannotReplay: The call returned although it received masked values, so it may have skipped its work.
+        """
         try:
             result = self.run()
         except Exception as error:

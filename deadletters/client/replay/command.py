@@ -1,4 +1,8 @@
-"""The client's `replay` command. `manage.py dead_letters replay` shares its options and verdicts."""
+"""The client's `replay` command, which runs an exported letter's task and compares the result with the letter's error.
+
+The result of that comparison is the *verdict*, a key of `EXIT_CODES`. `manage.py dead_letters replay` uses the same
+options and verdicts.
+"""
 
 import json
 import pdb
@@ -34,9 +38,9 @@ HELP = f"run the Celery task of an exported letter here, without a rollback; {EX
 
 _COMPARED_WORDS = 100
 _COMPARED_WORDS_OF_SUMMARY = 20
-"""A list export has only the start of the error's first line."""
+"""Fewer words are compared without a traceback. The export of a list has only the start of each error's first line."""
 _VARIABLE_TEXT = re.compile(r"^.*[/\\].*|\b(?=[\w-]*\d)[\w-]{10,}|\b(?:0x)?[a-f]*\d[\da-f]*\b|\d+")
-"""Paths, IDs and numbers, which can differ between two runs."""
+"""Matches text that can differ between runs: a path ("/srv/app.py"), an ID ("ord_8f3k2m9x1") or a number."""
 
 
 def add_arguments(parser: ArgumentParser) -> None:
@@ -74,12 +78,21 @@ def run_replay(
     *,
     mask: Callable[[str], str] = str,
 ) -> tuple[dict[str, Any], str]:
-    """Make the call, `write` its traceback, and return the verdict as data and as text.
+    """Run a replay, and compare its result with the letter's error.
 
-    If masked values may explain the outcome, also write the command that replays the unmasked payload.
+    Args:
+        replay: The prepared call.
+        write: Prints a text for the user, such as the traceback.
+        command: The start of the command line that the user ran. If masked values may explain the result, it is used to
+            suggest a command that replays the unmasked payload.
+        options: The parsed options of `add_arguments`.
+        mask: Masks the secrets in an error text. By default, the text is unchanged.
+
+    Returns:
+        A dict with the keys "verdict", "error", "masked" and "warnings", and a text that explains the verdict.
 
     Raises:
-        CannotReplay: The user cancelled, or the call refused to go on.
+        CannotReplay: The user cancelled the replay, or the call itself raised this exception.
     """
     export = replay.export
     error = None
@@ -127,15 +140,19 @@ def _decide_verdict(export: Export, error: str | None) -> tuple[str, str]:
 
 
 def is_same_failure(error: str, original: str) -> bool:
-    """Compare the exception's class, code and message, and the application function that raised it.
+    """Return True if a replay's `error` text shows the same failure as the letter's `original` error text.
 
-    Fingerprints cannot be used. They include directory names and the worker's frames, which differ in a checkout, and
-    they ignore the message, which is often the only sign of progress within a function.
+    This compares the exception's class, code and message, and the application function that raised it.
+
+    The fingerprints by which the dashboard groups letters cannot be used. They include directory names and the worker's
+    frames, which differ in a checkout. They also ignore the message, which is often the only sign that the code got
+    further within a function.
     """
     new, old = (parse_error_text(clean_error_text(text))[0] for text in (error, original))
     if all(exception.type.endswith("TimeLimitExceeded") for exception in (new, old)):
         return True  # A worker interrupts the code at any line, and a replay lets it finish.
-    if old.frames and starts_with_summary(original):  # The parser keeps only the first line of a message.
+    # `parse_error_text` keeps only the first line of a message, so read the whole message from the text if possible.
+    if old.frames and starts_with_summary(original):
         summaries = (remove_quoted_arguments(Failure.from_stored(text, None).message) for text in (error, original))
         messages = [summary.split()[:_COMPARED_WORDS] for summary in summaries]
     else:
@@ -149,4 +166,5 @@ def is_same_failure(error: str, original: str) -> bool:
 
 
 def _is_same_word(new: str, old: str) -> bool:
+    """Return True if two words of error messages differ only in paths, IDs or numbers, or if either is masked."""
     return MASK in new + old or _VARIABLE_TEXT.sub("0", new[:200]) == _VARIABLE_TEXT.sub("0", old[:200])

@@ -1,4 +1,8 @@
-"""Read the export of a dead letter, and the download of its payload."""
+"""Read the files that a replay needs: the export of a dead letter and, optionally, its unmasked payload.
+
+The dashboard masks the secrets in an export, so replayed code may not receive the original values. `Export` finds these
+differences, so that a replay can tell the user about them.
+"""
 
 import json
 import sys
@@ -38,9 +42,9 @@ class Export:
     """An exported letter.
 
     Attributes:
-        letter: Its fields.
-        text: The JSON of those fields, in which numbers are exact.
-        body: The unmasked payload, if it was downloaded too.
+        letter: The letter's fields, parsed from JSON.
+        text: The original JSON of those fields, in which numbers have not been rounded to floats.
+        body: The unmasked payload, or None if the user has not provided that download.
     """
 
     letter: Mapping[str, Any]
@@ -66,21 +70,26 @@ class Export:
 
     @property
     def has_task(self) -> bool:
+        """Whether the letter holds a Celery task, rather than a message for a handler or a projection."""
         return self.letter["source"] not in ("inbox", "perspectives") and is_task(self.headers, self.letter["payload"])
 
     def find_masked(self) -> list[str]:
-        """Return JSON Pointers to the values that the code receives masked or not at all."""
+        """Return JSON Pointers, such as "/payload/0/1", to the values that the export has masked or omitted."""
         payload = self.letter["payload"] if self.body is None else None
         return [*_find_masked(payload, "/payload"), *_find_masked(self.headers, "/metadata/headers")]
 
     def has_masked_input(self) -> bool:
-        """Return True if the code receives a mask in its payload or arguments, so that a return proves no fix."""
+        """Return True if the replayed code receives a masked value in its payload or arguments.
+
+        If such code returns without an error, that does not prove that the bug is fixed.
+        """
         payload = self.letter["payload"]
         if self.has_task and (arguments := read_arguments(payload, "")) is not None:
             payload = {argument.pointer: argument.value for argument in arguments}  # The workflow is not replayed.
         return self.body is None and any(_find_masked(payload, "/payload"))
 
     def find_warnings(self) -> Iterator[str]:
+        """Yield a sentence for each part of the original message that the export lacks or has converted."""
         if "metadata" not in self.letter:
             yield "A list export has no headers, parameter names, stream name or event version. Export a single letter."
         elif self.letter["metadata"] is None:
@@ -100,7 +109,17 @@ class Export:
 
 
 def read_export(path: str | Path, dead_letter_id: str | UUID | None, payload_path: str | Path | None) -> Export:
-    """Read a letter from a JSON or JSON Lines export. Raises CannotReplay if it is invalid or has nothing to run."""
+    """Read one letter from a JSON or JSON Lines export.
+
+    Args:
+        path: The path of the export.
+        dead_letter_id: The ID of the letter, or None if the file has only one.
+        payload_path: The path of the downloaded, unmasked payload, or None.
+
+    Raises:
+        CannotReplay: A file is unreadable or invalid, the letter has no payload, or it comes from the outbox, which
+            runs no handler.
+    """
     letter, text = _read_letter(Path(path), dead_letter_id)
     if letter["source"] == "outbox":
         raise CannotReplay("An outbox letter failed while it was being published, so it has no handler to replay.")
@@ -113,12 +132,12 @@ def read_export(path: str | Path, dead_letter_id: str | UUID | None, payload_pat
 
 
 def may_be_pickle(content_type: object) -> bool:
-    """Return True unless a serializer is known to be safe. A custom one may be built on pickle."""
+    """Return True unless the content type is known to be safe to decode. A custom serializer may be built on pickle."""
     return (content_type or JSON) not in (JSON, "application/x-msgpack", "application/x-yaml")
 
 
 def is_task(headers: Mapping[str, Any], payload: Any) -> bool:
-    """Return True if an imported message is a Celery task of protocol 1 or 2."""
+    """Return True if a message's payload or headers have the shape of a Celery task, in message protocol 1 or 2."""
     match payload:
         case {"task": str(), "id": str()} | [list(), dict(), {"callbacks": _}]:
             return True
@@ -145,6 +164,7 @@ class _Record(NamedTuple):
 
 def _read_letter(path: Path, dead_letter_id: str | UUID | None) -> _Record:
     """Return the letter with this ID in a JSON or JSON Lines export, or else its only letter."""
+    # Skip the objects {"export": ...} and {"end": ...}, which frame the letters in a JSON Lines export.
     records = [record for record in _read_records(path) if record.fields.keys() not in ({"export"}, {"end"})]
     if dead_letter_id:
         records = [record for record in records if record.fields.get("dead_letter_id") == str(dead_letter_id)]
@@ -194,16 +214,18 @@ def _invalid_export(path: Path, reason: str) -> CannotReplay:
 
 
 def _parse_int(digits: str) -> int | Decimal:
-    """A handler's payload can have a longer number than `int()` accepts."""
+    """Parse a JSON integer. Return a Decimal if it has more digits than `int()` accepts, as a payload's number can."""
     return int(digits) if len(digits) <= sys.int_info.default_max_str_digits else Decimal(digits)
 
 
 def get_object(parent: Any, name: str) -> dict[str, Any]:
+    """Return `parent[name]` if both `parent` and that value are dicts, and otherwise {}."""
     value = parent.get(name) if isinstance(parent, dict) else None
     return value if isinstance(value, dict) else {}
 
 
 def _find_masked(value: Any, pointer: str) -> Iterator[str]:
+    """Yield the JSON Pointer of each masked or omitted part of `value`, whose own pointer is `pointer`."""
     if (isinstance(value, str) and MASK in value) or (isinstance(value, dict) and OMITTED in value):
         yield pointer
     elif isinstance(value, dict | list) and pointer.count("/") <= MAX_DEPTH:

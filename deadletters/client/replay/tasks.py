@@ -1,6 +1,6 @@
-"""Run the Celery task of an export eagerly, without the rest of its workflow.
+"""Replay the Celery task of an exported letter: run it in this process, without its chain, chord or callbacks.
 
-Only a worker turns on capture, so a replay reports and journals nothing.
+Only a worker captures failures, so a replay that fails creates no new letter.
 """
 
 import json
@@ -27,7 +27,10 @@ from deadletters.common.log_records import RecordFactory
 
 
 class _TaskMessage(NamedTuple):
-    """A decoded message. `fields` has the task's name, ID and retries, wherever its protocol keeps them."""
+    """A decoded Celery message.
+
+    `fields` has the task's name, ID and retries. They come from the headers or, in Celery's protocol 1, from the body.
+    """
 
     args: list[Any]
     kwargs: dict[str, Any]
@@ -38,10 +41,17 @@ class _TaskMessage(NamedTuple):
 def prepare_task(
     app: Celery, export: Export, *, allow_pickle: bool, by_position: bool, accept_logged_errors: bool
 ) -> Replay:
-    """Find the task of an export and bind its arguments. `client.testing.replay` describes the options and errors."""
+    """Return a `Replay` that calls the export's Celery task with the decoded arguments.
+
+    `deadletters.client.testing.replay` describes the options.
+
+    Raises:
+        CannotReplay: The letter is not a Celery task, or its arguments cannot be decoded or do not fit the task.
+        NoHandler: The app does not have the task.
+    """
     if not export.has_task:
         raise CannotReplay('The letter is not a Celery task. To replay a handler, use "manage.py dead_letters replay".')
-    app.loader.import_default_modules()  # They can also register serializers and types.
+    app.loader.import_default_modules()  # These modules register the tasks, and perhaps serializers and types.
     letter = export.letter
     message = _read_message(export, allow_pickle=allow_pickle)
     name = str(message.fields.get("task") or letter["type"])
@@ -64,7 +74,7 @@ def prepare_task(
         logged_reason = None if accept_logged_errors else SourceReason.ERROR_LOGGED
         errors = CaughtErrors(logged_reason, earlier_error=sys.exception(), task=task)
         RecordFactory.install()
-        current_errors.set(errors)  # `Replay.run` has copied the context.
+        current_errors.set(errors)  # This needs no reset, because `Replay.run` uses a copy of the context.
         result = _apply_task(task, args, kwargs, options)
         if errors.chosen:
             _raise_caught(errors.chosen)
@@ -95,7 +105,10 @@ def _read_message(export: Export, *, allow_pickle: bool) -> _TaskMessage:
 
 
 def _decode(export: Export, *, allow_pickle: bool) -> tuple[Any, dict[str, Any]]:
-    """Return a task's payload and headers. Without the unmasked payload, only the export's JSON is decoded."""
+    """Return a task's decoded payload and headers.
+
+    The payload comes from the unmasked download if there is one, and otherwise from the export's JSON.
+    """
     body = export.body
     content_type = export.content_type
     properties = get_object(export.metadata, "properties")
@@ -116,7 +129,10 @@ def _decode(export: Export, *, allow_pickle: bool) -> tuple[Any, dict[str, Any]]
 
 
 def _apply_task(task: Task, args: Any, kwargs: Any, options: Mapping[str, Any]) -> object:
-    """Run a task eagerly, so that `retry()` publishes nothing. A retry counts as the error that caused it."""
+    """Run a task eagerly, so that `retry()` publishes nothing, and return its result or raise its error.
+
+    If the task asks for a retry, raise the error that caused the retry.
+    """
     try:
         result = task.apply(args, kwargs, throw=True, ignore_result=True, **options)
     except Retry as retry:

@@ -1,4 +1,4 @@
-"""Make requests to a dashboard's API, and explain the errors."""
+"""Make HTTP requests to a dashboard's API, and convert failures to errors that tell the user what to check."""
 
 import json
 import re
@@ -22,11 +22,12 @@ from deadletters.common.text import excerpt
 
 API_PATH = "/api/v1/"
 TIMEOUT_SECONDS = 20
-"""For connecting, for sending a small request and for each read of the response."""
+"""The timeout for connecting, for sending a small request, and for each read of the response."""
 MIN_BYTES_PER_SECOND = 100_000
+"""The slowest transfer that is tolerated. The timeout of a large request or response is extended at this rate."""
 MAX_RESPONSE_BYTES = 512 * 2**20
 MAX_WAIT_SECONDS = 15
-"""The longest wait that the dashboard can ask for. After more, the worker would not count as live."""
+"""The longest wait that the dashboard can ask for. After a longer wait, the worker would not count as live."""
 
 
 class RequestFailed(DashboardError):
@@ -42,11 +43,14 @@ class ConnectionLost(RequestFailed):
 
 
 class TokenRefused(DashboardError):
-    """The token is malformed, unknown or has ended."""
+    """The source's token is malformed, unknown, expired or revoked."""
 
 
 class API:
-    """Makes requests with a source's token, on one connection. It verifies certificates and follows no redirects."""
+    """An HTTP client for the dashboard's worker API, which authenticates with a source's token.
+
+    It reuses one connection, verifies certificates, and follows no redirects.
+    """
 
     def __init__(self, url: str, token: str, ca_file: str | None) -> None:
         self.url = url.rstrip("/").removesuffix(API_PATH.rstrip("/")) + API_PATH
@@ -54,10 +58,14 @@ class API:
 
     @cached_property
     def connection(self) -> HTTPConnection:
-        """The connection, which opens when it is used. Settings are checked here, so that none can stop the worker."""
+        """The HTTP connection, which opens when it is first used. Raises DashboardError if a setting is invalid.
+
+        The settings are checked here rather than in `__init__`, so that an invalid one cannot stop the worker.
+        """
+        # A URL such as "https://letters.example/api/v1/", without credentials, a query or a fragment.
         if not re.fullmatch(r"https?://[^/@?#\s]+/[^?#\s]*", self.url) or not self.url.isascii():
             problem = "DEADLETTERS_URL must be the dashboard's address, such as https://letters.example."
-        elif not re.fullmatch(r"[!-~]+", self.token):
+        elif not re.fullmatch(r"[!-~]+", self.token):  # Printable ASCII, without spaces.
             problem = "DEADLETTERS_TOKEN must be the token that the dashboard's Sources page has shown."
             raise TokenRefused(problem, is_permanent=True)
         else:
@@ -87,7 +95,16 @@ class API:
         return connection
 
     def post(self, path: str, data: dict[str, Any], expected: str) -> dict[str, Any]:
-        """Return the JSON object in the response, which must have the key `expected`. Raises DashboardError."""
+        """Post `data` as JSON to a worker endpoint, and return the JSON object in the response.
+
+        Args:
+            path: The name of the endpoint, such as "heartbeats".
+            data: The body of the request.
+            expected: A key that the response must have, which shows that a Deadletters dashboard has answered.
+
+        Raises:
+            DashboardError: The request has failed, or the response is not the expected JSON.
+        """
         try:
             response, content = self._request(f"{urlsplit(self.url).path}worker/{path}/", json.dumps(data).encode())
         except ssl.SSLCertVerificationError as error:
@@ -108,6 +125,7 @@ class API:
         raise RequestFailed(f"{self.url} does not answer like a Deadletters dashboard. Check DEADLETTERS_URL.")
 
     def _request(self, path: str, body: bytes) -> tuple[HTTPResponse, bytes]:
+        """Post `body`, and return the response and its content. If a reused connection was closed, retry once."""
         connection = self.connection
         is_reused = connection.sock is not None
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
@@ -127,6 +145,7 @@ class API:
             raise
 
     def _explain(self, response: HTTPResponse) -> DashboardError:
+        """Return the exception for a response whose status is not 200, with advice in its message."""
         match response.status:
             case HTTPStatus.TOO_MANY_REQUESTS:
                 return DashboardBusy("The dashboard is busy.", retry_after=_read_retry_after(response))
@@ -150,7 +169,10 @@ class API:
 
 
 def _read_retry_after(response: HTTPResponse) -> float:
-    """Return the seconds that `Retry-After` asks for, or 0. A date is on the server's clock, which may differ."""
+    """Return the seconds that the `Retry-After` header asks for, or 0.
+
+    If the header is a date, it is compared with the response's `Date`, because the server's clock may differ from ours.
+    """
     value = response.headers.get("Retry-After", "")
     if date := _read_date(value):
         now = _read_date(response.headers.get("Date", "")) or datetime.now(UTC)
@@ -166,7 +188,10 @@ def _read_date(value: str) -> datetime | None:
 
 
 def _read(response: HTTPResponse) -> bytes:
-    """Read a body. The socket's timeout applies to each read, so it would not limit a body that arrives slowly."""
+    """Read a response's body. Raises TimeoutError if the body is too large or arrives too slowly.
+
+    The socket's timeout is not enough, because it applies to each read and not to the whole body.
+    """
     started, content = time.monotonic(), bytearray()
     while chunk := response.read1(2**16):
         content += chunk

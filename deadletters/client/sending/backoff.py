@@ -1,19 +1,29 @@
-"""When a worker repeats a request that has failed. See "A well-behaved client" in `docs/reference/protocol.md`."""
+"""Decide when a worker repeats a failed request. See "A well-behaved client" in `docs/reference/protocol.md`."""
 
 import random
 import time
 
 MAX_SECONDS = 15
-"""A worker is back this soon after the dashboard, and tries several times before it stops counting as live."""
+"""The longest back-off.
+
+It is short enough for a worker to reconnect soon after an outage, and to retry several times before the dashboard stops
+counting it as live.
+"""
 MAX_SHUTDOWN_SECONDS = 2
 MAX_RETRY_AFTER_SECONDS = 60
-"""A proxy's maintenance page may ask for hours, however soon the dashboard is back."""
+"""The longest `Retry-After` that is obeyed. A proxy's maintenance page may ask for hours, even in a short outage."""
 MAX_SHUTDOWN_RETRY_AFTER_SECONDS = 3
-"""Docker kills a container ten seconds after asking it to stop, and the spool may go with it."""
+"""The same limit during a shutdown. Docker kills a stopping container after ten seconds, and its spool may be lost."""
 
 
 class Backoff:
-    """The wait of one kind of request. It doubles with each failure, and is random so that workers drift apart."""
+    """Exponential back-off for one kind of request, with random jitter so that workers do not retry together.
+
+    Attributes:
+        interval: The current back-off in seconds. It is 0 after a success, and doubles from 1 with each failure.
+        next_attempt: The monotonic time at which the request may be repeated.
+        next_attempt_at_shutdown: An earlier time, which replaces `next_attempt` if the worker begins to shut down.
+    """
 
     def __init__(self, max_seconds: float = MAX_SECONDS, max_retry_after: float = MAX_RETRY_AFTER_SECONDS) -> None:
         self.max_seconds, self.max_retry_after = max_seconds, max_retry_after
@@ -32,7 +42,7 @@ class Backoff:
         self.next_attempt = now + max(retry_after, self.interval / 2) + jitter
 
     def begin_shutdown(self) -> None:
-        """Shorten the current wait and the later ones. Further calls change nothing."""
+        """Shorten the current wait and all later waits, because the worker is stopping. Safe to call repeatedly."""
         if self.max_seconds > MAX_SHUTDOWN_SECONDS:
             self.max_seconds, self.max_retry_after = MAX_SHUTDOWN_SECONDS, MAX_SHUTDOWN_RETRY_AFTER_SECONDS
             self.next_attempt = self.next_attempt_at_shutdown

@@ -1,4 +1,9 @@
-"""Publish a recovered task with the settings of a Celery app."""
+"""Publish a recovered task to the broker of a Celery app.
+
+The `check_*` functions refuse a task that must not be published. `get_route` or `find_own_routes` chooses where it
+goes, and `publish` rebuilds the original message and sends it. A *destination* is the name of a queue or, for a
+broadcast on Redis, of a fanout exchange.
+"""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -23,7 +28,10 @@ from deadletters.common.redelivery import Redelivery, remove_failure_headers
 from deadletters.common.tokens import TOKEN_HEADER
 
 BURST_SECONDS = 0.002
-"""In a burst, the previous confirmation shows that the connection works, which halves the round trips."""
+"""For this long after the broker has confirmed a message, the next is sent without testing the connection first.
+
+That halves the round trips when many recoveries are published in a row.
+"""
 PICKLE_ADVICE = (
     "A pickle or a custom serializer can run any code. If you trust the dashboard and every holder of the source's "
     "token, pass allow_pickle=True to connect()."
@@ -48,7 +56,7 @@ def check_broker(message: Redelivery, addresses: Sequence[str]) -> None:
 
 
 def can_run_code(content_type: str) -> bool:
-    """Return True if decoding such a body could run code. An unknown serializer may be built on pickle."""
+    """Return True if decoding this content type could run code. An unknown serializer may be built on pickle."""
     return content_type not in (*READABLE_TYPES, "application/x-yaml", "text/plain")
 
 
@@ -60,8 +68,12 @@ def check_serializer(message: Redelivery) -> None:
 
 
 def get_route(message: Redelivery, app: Celery) -> Route:
-    """Return the route to the task's queue. Only if that is unknown does it use the original exchange."""
-    # The original exchange could also route a copy to queues where the task has succeeded.
+    """Return the exchange and routing key with which to publish a recovered task.
+
+    Normally, the task goes straight to its queue through the default exchange, because the original exchange could also
+    send a copy to queues where the task has succeeded. A letter has an "exchange" property only if its queue is
+    unknown, and only then is that exchange used.
+    """
     exchange = message.properties.get("exchange", "")
     bindings = list_bindings(app.amqp.queues.values(), exchange) if exchange else []
     key = message.properties.get("routing_key", message.destination)
@@ -72,14 +84,20 @@ def get_route(message: Redelivery, app: Celery) -> Route:
 
 
 def list_own_destinations(queues: Sequence[Queue], *, is_amqp: bool) -> dict[str, Route]:
-    """Return the routes that reach a worker's own queues, by destination. On Redis, a broadcast has no queue."""
+    """Return the route to each of a worker's `queues`, by queue name.
+
+    On brokers other than AMQP, such as Redis, a broadcast has no queue. The result then also has a route for each
+    fanout exchange, under the exchange's name.
+    """
     exchanges = [binding.exchange for _, binding in list_bindings(queues, None)]
     broadcasts = {exchange.name: (exchange, "") for exchange in exchanges if exchange.type == "fanout" and not is_amqp}
     return {queue.name: (Exchange(""), queue.name) for queue in queues} | broadcasts
 
 
 def find_own_routes(message: Redelivery, queues: Sequence[Queue], *, is_amqp: bool) -> list[Route]:
-    """Return routes that reach no queues but a worker's own, whatever the dashboard has sent.
+    """Return the routes on which this worker publishes a recovery that it has claimed from the dashboard.
+
+    The routes lead only to the worker's own `queues`, whatever exchange or routing key the dashboard has sent.
 
     Raises:
         Unpublishable: The worker does not consume the task's queue.
@@ -96,7 +114,7 @@ def find_own_routes(message: Redelivery, queues: Sequence[Queue], *, is_amqp: bo
 
 
 def publish(message: Redelivery, routes: Sequence[Route], publisher: Publisher) -> None:
-    """Send the original message on each route. `_restore_message` makes every change to it.
+    """Rebuild a recovered task's message with `_restore_message`, and publish it on each of `routes`.
 
     Raises:
         NotReady: The broker is unavailable, and certainly does not have the message.
@@ -127,7 +145,11 @@ def publish(message: Redelivery, routes: Sequence[Route], publisher: Publisher) 
 def _restore_message(
     message: Redelivery, routes: Sequence[Route], publisher: Publisher
 ) -> tuple[bytes, dict[str, Any], dict[str, Any]]:
-    """Return the body, headers and properties to publish."""
+    """Return the `(body, headers, properties)` with which a failed task is published again.
+
+    They are the original message's, with the recovery token added and the retries reset. Headers and properties that
+    could delay, expire, copy or deduplicate the message are removed.
+    """
     dropped = (*_DROPPED_PROPERTIES, "exchange", "routing_key")
     properties = {name: value for name, value in message.properties.items() if name not in dropped}
     original = properties.pop(ORIGINAL_PROPERTY, {})
@@ -145,7 +167,8 @@ def _restore_message(
     headers[TOKEN_HEADER] = message.token
     body = message.body
     if compression := original.get("compression"):
-        with suppress(KeyError):  # Its library has been removed. Every worker reads an uncompressed body.
+        # KeyError means that the compression library is not installed. Every worker can read an uncompressed body.
+        with suppress(KeyError):
             body, headers["compression"] = compress(body, compression)
     first_exchange, _ = routes[0]
     if not first_exchange.name and original.get("routing", {}).get("exchange"):
@@ -154,7 +177,9 @@ def _restore_message(
 
 
 def _get_task_id(message: Redelivery) -> str | None:
-    # Protocol 1 has the ID in the body. A message without a task ID has the name of its spool file as its identity.
+    """Return the Celery task ID of a message, or None if it has none."""
+    # Protocol 1 has the ID in the body. Check that `identity` occurs there, because a message without a task ID has the
+    # name of its spool file as its `identity`.
     if message.identity and message.identity.encode() in message.body:
         return message.identity
     return message.headers.get("id")

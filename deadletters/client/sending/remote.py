@@ -1,4 +1,10 @@
-"""The worker's side of the HTTP protocol. See `docs/reference/protocol.md`."""
+"""The worker's side of the HTTP protocol. See `docs/reference/protocol.md`.
+
+The dashboard does not use a service's broker. So besides sending heartbeats and records, a worker *claims* recoveries:
+it fetches them from the dashboard, publishes them to its broker, and reports the result of each in an "acknowledgement"
+record. The dashboard asks only a few workers, the *pollers*, to claim regularly. The other workers claim when the
+response to a heartbeat tells them to.
+"""
 
 import time
 from base64 import b64decode
@@ -44,14 +50,28 @@ BROKER_TIMEOUT_SECONDS = 5
 CLAIM_SIZE = 100
 MIN_POLL_SECONDS = 0.05
 POLL_GROWTH = 1.3
-"""After a recovery, claims slow down gradually, because a run sends its next batch within moments."""
+"""The factor by which the interval between claims grows after each empty claim.
+
+It grows gradually, because a recovery run usually sends its next batch of letters within moments.
+"""
 HELP_SECONDS = 60
-"""How long a worker keeps claiming after a recovery, although it is not one of the dashboard's pollers."""
+"""How long a worker that is not a poller keeps claiming after it has received a recovery."""
 CLOCK_TOLERANCE = timedelta(seconds=1)
 
 
 class RemoteDashboard:
-    """Sends a worker's records to a dashboard's API, and publishes the recoveries that it claims there."""
+    """Implements `reporter.Dashboard` over HTTP: sends a worker's records, and publishes the recoveries that it claims.
+
+    Attributes:
+        should_claim: Whether a claim is wanted. Only the response to a claim clears this, so a claim whose response
+            was lost is always repeated.
+        helps_until: The monotonic time until which this worker claims even if it is not a poller.
+        description: The heartbeat fields that rarely change, as they were last sent in full.
+        description_id: The dashboard's ID for `description`, which later heartbeats send in its place.
+        clock_offset: How far the dashboard's clock is ahead of this host's.
+        last_refusal: A sentence about the last record that the dashboard refused, or "".
+        broker_problem: The broker's error while the last claim's recoveries were being published, or "".
+    """
 
     gather_seconds = MIN_POLL_SECONDS
 
@@ -62,7 +82,6 @@ class RemoteDashboard:
         self.app = app
         self.claim_id = uuid4()
         self.should_claim = True
-        """Only the response to a claim clears this, so a claim whose response was lost is always repeated."""
         self.helps_until = 0.0
         self.claimed_queues: list[str] = []
         self.description: Status = {}
@@ -91,12 +110,17 @@ class RemoteDashboard:
             self.should_claim = True
         with suppress(KeyError, TypeError, ValueError):
             offset = datetime.fromisoformat(response["time"]) - sent_at
-            # The request's duration is the uncertainty. Small corrections would only reorder this worker's records.
+            # The measured offset is uncertain by the request's duration. Ignore smaller changes, which would only
+            # reorder this worker's records.
             if abs(offset - self.clock_offset) > datetime.now(UTC) - sent_at + CLOCK_TOLERANCE:
                 self.clock_offset = offset
 
     def _post_heartbeat(self, status: Status) -> dict[str, Any]:
-        """Leave out the worker's description while the dashboard confirms that it still has it."""
+        """Post a heartbeat, and return the response.
+
+        If the fields that rarely change are the same as before, send only their `description_id`. If the dashboard does
+        not confirm that ID, post the full heartbeat.
+        """
         description = {name: status[name] for name in DESCRIPTION_FIELDS if name in status}
         if self.description_id and description == self.description:
             state = {name: value for name, value in status.items() if name not in description}
@@ -114,14 +138,16 @@ class RemoteDashboard:
                 self.next_upload = 0  # Waiting would not make the batches of a backlog any larger.
                 return False
         except OSError as error:
-            # The records in memory have been sent, so recoveries can go on.
+            # If the spool is keeping records in memory instead, those have just been sent, so do not fail. Recoveries
+            # can then continue without a usable directory.
             if self.spool.has_records() and not self.spool.count_unwritten():
                 raise DashboardError(f"The spool cannot be used ({error}). Check the option spool_dir.") from error
         return True
 
     def send_urgent(self, status: Status, deliveries: "Deliveries", seconds: float) -> bool:
         def read_batches() -> Iterator[list[Record]]:
-            # In a busy pool, a task starts when another ends. One request can report both, and delays neither.
+            # In a busy pool, a task starts when another ends. If urgent records are waiting anyway, include the tasks
+            # that are likely to run long, so that one request reports both.
             running = deliveries.read_running(status["worker_id"], early=self.spool.has_awaited(*URGENT_KINDS))
             return group_records(chain(self.spool.read_urgent(), running))
 
@@ -133,7 +159,10 @@ class RemoteDashboard:
         return check | {"letter_url": check["letter_url"] and urljoin(self.api.url, check["letter_url"])}
 
     def _correct_time(self, record: Record) -> Record:
-        """Use the dashboard's clock, because it compares the times of failures and successes on different hosts."""
+        """Return a copy of a record, with its times converted to the dashboard's clock.
+
+        The dashboard compares the times of failures and successes from different hosts, whose clocks may differ.
+        """
         record = record.copy()  # The original may be sent again.
         if not self.clock_offset:
             return record
@@ -143,9 +172,12 @@ class RemoteDashboard:
         return record
 
     def _post(self, batch: list[Record]) -> None:
-        """Remove each record that the dashboard confirms, and set aside each that it refuses."""
+        """Post a batch of records, and remove those that the dashboard has stored from the spool.
+
+        A record that the dashboard refuses stays in the spool, and is offered again later.
+        """
         has_failures = any(record.get("kind") == "failure" for record in batch)
-        # The dashboard paces each worker's failures.
+        # The dashboard needs the worker's ID to tell each worker how long to wait before it sends more failures.
         sender = {"worker_id": self.worker_id} if has_failures else {}
         response = self.api.post("records", {**sender, "records": list(map(self._correct_time, batch))}, "results")
         if has_failures:
@@ -155,22 +187,26 @@ class RemoteDashboard:
             result = by_id.get(record["record_id"], {})
             if self._end_running(record):
                 continue
-            # A retry or the end of a running task would be out of date when it is offered again.
+            # Drop a refused "ended" or "retry" record too, because it would be out of date when it is offered again.
             if result.get("outcome") == "stored" or (result and record.get("kind") in ("ended", "retry")):
                 self.spool.remove([record])
             else:
                 self._refuse(record, str(result.get("detail") or "It gave no reason."))
-            if record.get("token"):  # A run may now send its next letters.
+            if record.get("token"):  # This is a recovery's outcome, so its run may now send more letters.
                 self.poll_seconds = MIN_POLL_SECONDS
 
     def _end_running(self, record: Record) -> bool:
-        """Stop offering the copy of a running task. Return False for any other record, which is in the spool."""
+        """If `record` is the copy of a running task, stop sending that copy and return True.
+
+        Such a copy is built in memory. Return False for a record from the spool, which the caller must remove or keep.
+        """
         if record.get("kind") != "running" or not self.deliveries or self.spool.contains(record["record_id"]):
             return False
         self.deliveries.mark_answered([record])
         return True
 
     def _refuse(self, record: Record, reason: str) -> None:
+        """Log a record that the dashboard has refused, and keep it in the spool to be offered again later."""
         if self._end_running(record):  # The journal still has the task.
             return
         self.last_refusal = excerpt(f"The dashboard refused a record ({describe(record)}): {reason.rstrip('.')}.", 500)
@@ -178,6 +214,10 @@ class RemoteDashboard:
             log.error("%s It is kept in %s as %s.", self.last_refusal, self.spool.directory, record["record_id"])
 
     def recover(self, status: Status, queues: Sequence[Queue]) -> float:
+        """Claim recoveries, publish them, and add an acknowledgement for each to the spool.
+
+        Return the seconds until the next call is due.
+        """
         queue_names = [queue.name for queue in queues]
         if not self.should_claim and queue_names == self.claimed_queues:
             return POLL_SECONDS
@@ -194,7 +234,8 @@ class RemoteDashboard:
         claimed_at = time.monotonic()
         claim = self.api.post("claims", request, "recoveries")
         self.claim_id = uuid4()  # Until here, a lost response is fetched again under the same ID.
-        # After the lease, the letters reopen, and an operator may send them again.
+        # Stop publishing after half of the claim's lease. Once the lease expires, the letters reopen, and an operator
+        # may send them again.
         deadline = claimed_at + read_seconds(claim.get("lease_seconds"), default=60, maximum=3600) / 2
         self.broker_problem = ""
         for recovery in claim["recoveries"]:
@@ -211,7 +252,8 @@ class RemoteDashboard:
             return RETRY_SECONDS if self.broker_problem else 0
         is_poller = claim.get("is_poller") is not False
         self.should_claim = is_poller or time.monotonic() < self.helps_until
-        # For other workers, the dashboard's interval is meant for clients that cannot be told to claim by a heartbeat.
+        # Only a poller uses `poll_seconds`. The value that other workers receive is meant for clients that do not read
+        # `should_claim` in the response to a heartbeat.
         interval = read_seconds(claim.get("poll_seconds") if is_poller else None, default=2)
         self.poll_seconds = min(POLL_GROWTH * self.poll_seconds, interval)
         return self.poll_seconds if self.should_claim else POLL_SECONDS
@@ -219,7 +261,11 @@ class RemoteDashboard:
     def _publish(
         self, recovery: dict[str, Any], brokers: Sequence[str], queues: Sequence[Queue], *, is_amqp: bool
     ) -> tuple[str, str]:
-        """Return the outcome and the error for a recovery's acknowledgement."""
+        """Publish one claimed recovery to the broker, and return the `(outcome, error)` for its acknowledgement.
+
+        The outcome is "published", "released" (certainly not sent), "unconfirmed" (perhaps sent) or "refused" (cannot
+        be sent). The error is "" after a success.
+        """
         try:
             message = _parse_recovery(recovery)
             recoveries.check_broker(message, brokers)
@@ -230,7 +276,7 @@ class RemoteDashboard:
             self.publisher = self.publisher or Publisher(connect, BROKER_TIMEOUT_SECONDS)
             recoveries.publish(message, routes, self.publisher)
         except Exception as error:
-            # On a reused connection, a late confirmation would be mistaken for that of the next message.
+            # Close the connection. If it were reused, a late confirmation would be credited to the next message.
             if publisher := self.publisher:
                 self.publisher = None
                 with suppress(Exception):

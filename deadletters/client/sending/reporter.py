@@ -1,4 +1,12 @@
-"""The thread that talks to the dashboard, so that tasks never wait for it."""
+"""The background thread that talks to the dashboard, so that tasks never wait for the network.
+
+The worker writes records, such as failures, to its spool, a local directory. `Reporter` sends them, sends heartbeats
+with the worker's status, and claims recoveries for the worker to publish. It reaches the dashboard through the
+`Dashboard` interface, which has one implementation for HTTP and one for a direct database connection.
+
+Two more terms occur here. *Urgent* records are small ones, such as receipts, that may overtake a backlog of failures.
+*Lost* tasks were running in a worker that crashed, and are found in the journal file that it left behind.
+"""
 
 import math
 import random
@@ -28,20 +36,26 @@ if TYPE_CHECKING:
     from deadletters.client.storage.deliveries import Deliveries
 
 POLL_SECONDS = 0.5
+"""How long the reporter sleeps between two passes of its loop when it has nothing to do."""
 IDLE_CHECK_SECONDS = 0.05
 HEARTBEAT_SECONDS = 20
 MAX_HEARTBEAT_SECONDS = 120
 RETRY_SECONDS = 5
 JOURNAL_SECONDS = 2
+"""The interval at which the reporter looks for the journals of crashed workers."""
 LOSS_WAIT_SECONDS = 5
+"""How long after finding a lost task the worker may delay new tasks, so that the lost task is reported first."""
 SEND_SECONDS = 10
-"""How long records are sent before other requests have their turn."""
+"""How long one pass may spend on a backlog of records before other requests have their turn."""
 MAX_HEARTBEAT_RETRY_AFTER = 30
-"""After a longer wait, the worker would not count as live."""
+"""The longest `Retry-After` that a heartbeat obeys. After a longer wait, the worker would not count as live."""
 MAX_BUSY_SECONDS = 60
-"""Being asked to slow down is a problem only if it lasts this long."""
+"""`DashboardBusy` is logged as a problem only after reporting has not worked for this long."""
 MAX_CLAIM_PAUSE_SECONDS = 60
-"""How long a failed recovery that has not been sent stops further claims. It may be impossible to send."""
+"""The longest time for which claims pause because the failure of a recovered task has not been reported yet.
+
+The pause is limited because that record may be impossible to send.
+"""
 STALLED_SECONDS = 2
 """A stopping worker logs its unsent failures once reporting has not worked for this long."""
 MAX_PROBLEMS = 10
@@ -69,32 +83,45 @@ class DashboardBusy(DashboardError):
 
 
 class Dashboard(Protocol):
-    """Where a worker's records go: a database, or an HTTP API. The methods raise `DashboardError`."""
+    """The destination of a worker's records: the dashboard's HTTP API or its database.
+
+    Every method raises `DashboardError` if the dashboard cannot be used. `status` is the worker's latest heartbeat.
+    """
 
     gather_seconds: float
-    """The longest time for which the outcomes of recoveries gather into a batch."""
+    """How long the reporter may wait for more recovered tasks to end, so that it can send their outcomes together."""
     heartbeat_seconds: float
-    """The interval that the dashboard has asked for."""
+    """The interval between heartbeats that the dashboard has asked for."""
     next_upload: float
-    """The monotonic time until which the dashboard wants new failures to gather."""
+    """The monotonic time before which no new failures should be sent, so that they arrive in larger batches."""
 
     def send_heartbeat(self, status: Status) -> None: ...
 
     def send_records(self, status: Status, seconds: float) -> bool:
-        """Send the waiting records, stopping after the batch in which `seconds` pass. Return True if it sent all."""
+        """Send the spool's waiting records in batches, starting no further batch after `seconds`.
+
+        Return True if all were sent, and False if the time ran out.
+        """
 
     def send_urgent(self, status: Status, deliveries: "Deliveries", seconds: float) -> bool:
-        """Do the same for copies of running tasks, and for any urgent records that `send_records` leaves out."""
+        """Send copies of the long-running tasks in `deliveries`, and any urgent records that `send_records` skips.
+
+        No further batch starts after `seconds`. Return True if all were sent, and False if the time ran out.
+        """
 
     def recover(self, status: Status, queues: Sequence[Queue]) -> float:
-        """Publish the recoveries that are waiting for a worker. Return the seconds until there may be more."""
+        """Claim and publish the recoveries for the worker's `queues`. Return the seconds until the next call is due."""
 
     def get_check(self, task_id: str) -> dict[str, Any]:
-        """Return the `source`, its live `workers`, and the `letter_url` of a task that `check` has sent, or None."""
+        """Return the facts that the `check` command needs about the source and its test task `task_id`.
+
+        The keys are "source" (its name), "workers" (a dict for each live worker) and "letter_url" (the URL of the test
+        task's letter, or None if there is no letter yet).
+        """
 
 
 class Worker(Protocol):
-    """The Celery worker that is reported on."""
+    """The parts of a Celery worker that `Reporter` uses. `hooks.worker.CapturingConsumer` implements this."""
 
     app: Celery
     hostname: str
@@ -108,10 +135,11 @@ class Worker(Protocol):
 
 
 class Reporter(threading.Thread):
-    """Sends a worker's heartbeats and records, from when the worker is ready until it has shut down.
+    """The thread that sends a worker's heartbeats and records, from the worker's start until it has shut down.
 
-    The thread repeats one pass, `communicate()`: a heartbeat, the urgent records, the other records, and a claim of
-    recoveries. Each of these four requests is made only when it is due, and has its own back-off.
+    The thread calls `communicate()` in a loop. Each call, or *pass*, has four steps: it sends a heartbeat, the urgent
+    records and the other records, and then claims recoveries. Each step runs only when it is due, and has its own
+    back-off after an error.
     """
 
     def __init__(self, capture: Capture, dashboard: Dashboard, worker: Worker) -> None:
@@ -133,13 +161,13 @@ class Reporter(threading.Thread):
         self.next_recovery = 0.0
         self.next_collection = 0.0
         self.heartbeat_phase = random.uniform(0, MAX_HEARTBEAT_SECONDS)  # noqa: S311
-        """Spreads the heartbeats of workers that start, or reconnect, together."""
+        """A random offset in seconds, which spreads out the heartbeats of workers that start or reconnect together."""
         self.has_sent_heartbeat = False
-        """Records wait for the first heartbeat, whose response corrects their times."""
+        """Records wait for the first heartbeat, because its response has the clock time that corrects their times."""
         self.has_backlog = False
         """The last pass ran out of time while it was sending records."""
         self.are_all_refused_due = True
-        """Whether all refused records are due, as they are when the worker starts and when it stops."""
+        """Whether to resend every record that the dashboard has refused. That happens at the start and at shutdown."""
 
         # Failed requests.
         self.problems: dict[str, None] = {}
@@ -159,15 +187,19 @@ class Reporter(threading.Thread):
     # Called by the worker's other threads.
 
     def wait_until_lost_tasks_are_sent(self) -> None:
-        """Wait briefly while newly found lost tasks are sent. In a crash loop, the next task kills this worker too."""
+        """Wait a few seconds at most for the spool to be sent, if the tasks of a crashed worker have just been found.
+
+        A redelivered task may crash this worker too. Without the wait, such a crash loop might never be reported.
+        """
         deadline = self.worker.deliveries.last_loss + LOSS_WAIT_SECONDS
         while time.monotonic() < deadline and not self.problems and self.spool.has_records():
             time.sleep(0.05)
 
     def watch_shutdown(self) -> None:
-        """Log unsent failures while a stopping worker waits for its tasks, because a supervisor may kill it.
+        """Log the failures that cannot be sent while a stopping worker is waiting for its tasks to finish.
 
-        Run this in another thread. The reporter's own thread may wait for a response during the whole grace period.
+        A supervisor may kill the worker during that wait, and the log may then be the only trace of these failures.
+        This method needs its own thread, because the reporter's thread may be blocked in a request for the whole time.
         """
         while not self.stopping.wait(1):
             is_stalled = time.monotonic() > self.last_success + STALLED_SECONDS
@@ -175,7 +207,10 @@ class Reporter(threading.Thread):
                 self.unsent_log.write(only_failures=True)
 
     def stop(self) -> None:
-        """Keep trying until the records so far are sent, for at most `shutdown_seconds`."""
+        """Stop the thread, after giving it up to `shutdown_seconds` to send the remaining records.
+
+        Records that stay unsent are named in the log.
+        """
         seconds = self.capture.options.shutdown_seconds
         self.deadline = time.monotonic() + seconds
         self.stopping.set()
@@ -205,12 +240,14 @@ class Reporter(threading.Thread):
     def run(self) -> None:
         try:
             warnings = [*self.capture.find_warnings(), describe_silent_loggers(self.worker.app, self.capture)]
-            for warning in filter(None, warnings):  # The Sources page may be unreachable.
+            # Heartbeats carry these warnings too, but may never reach the dashboard.
+            for warning in filter(None, warnings):
                 log.warning(warning)
             self.report_until_stopped()
         except BaseException as error:
             log.exception("Reporting has stopped. Failures wait in %s until the worker restarts.", self.spool.directory)
-            if not isinstance(error, Exception):  # In a green pool, Celery's signal handlers can raise here.
+            # In the gevent and eventlet pools, Celery's signal handlers can raise an exception in this thread.
+            if not isinstance(error, Exception):
                 raise
 
     def report_until_stopped(self) -> None:
@@ -225,7 +262,10 @@ class Reporter(threading.Thread):
                 return
 
     def run_pass(self, *, is_last_pass: bool) -> bool:
-        """Communicate once, and wait until the next pass. Return True, without waiting, if the thread must end."""
+        """Call `communicate` once, and wait until the next pass is due. Return True at once if the thread must end.
+
+        `is_last_pass` is true for every pass after `stop()` has been called.
+        """
         try:
             if is_last_pass or self.worker.deliveries.is_stopping:
                 for backoff in self.backoffs:
@@ -244,6 +284,7 @@ class Reporter(threading.Thread):
         return is_finished
 
     def wait_for_work(self) -> None:
+        """Sleep until a recovered task has an outcome or a claim is due, but for at most `POLL_SECONDS`."""
         seconds = POLL_SECONDS
         if not self.stopping.is_set() and self.can_claim():
             seconds_until_claim = max(self.next_recovery - time.monotonic(), 0)
@@ -252,16 +293,20 @@ class Reporter(threading.Thread):
             self.gather_outcomes()
 
     def gather_outcomes(self) -> None:
-        """Wait for more outcomes until the worker is idle or a claim is due. A run needs them to send more letters."""
+        """Wait briefly for more recovered tasks to end, so that one request can report all their outcomes.
+
+        The wait ends early if the worker is idle or a claim is due, because a recovery run on the dashboard needs the
+        outcomes before it sends more letters.
+        """
         deadline = min(time.monotonic() + self.dashboard.gather_seconds, self.next_recovery)
         while time.monotonic() < deadline:
             if self.stopping.wait(IDLE_CHECK_SECONDS) or self.worker.is_idle():
                 return
 
     def communicate(self, *, is_last_pass: bool) -> bool:
-        """Send whatever is due. Return True once the dashboard knows that the worker has stopped.
+        """Make the requests that are due. Return True once the dashboard knows that the worker has stopped.
 
-        An error ends the pass. The next one leaves out that kind of request until its back-off has ended.
+        An error propagates and ends the pass. Later passes skip that kind of request until its back-off has ended.
         """
         now = time.monotonic()
         has_outcomes = self.capture.wakeup.is_set()
@@ -275,7 +320,8 @@ class Reporter(threading.Thread):
 
         has_sent_all = self.send_records(now, has_outcomes=has_outcomes, is_last_pass=is_last_pass)
         if has_sent_all:
-            self.spool.offer_refused(everything=self.are_all_refused_due)  # Only now, so that they hold up no others.
+            # Retry the records that the dashboard has refused only now, so that they delay no other records.
+            self.spool.offer_refused(everything=self.are_all_refused_due)
             if self.are_all_refused_due:
                 self.are_all_refused_due = False
                 self.capture.wakeup.set()  # The next pass sends them.
@@ -296,6 +342,7 @@ class Reporter(threading.Thread):
             self.next_heartbeat = 0
 
     def collect_lost_tasks_if_due(self, now: float) -> None:
+        """Turn crashed workers' journals into failure records, and recreate this worker's journal if it is gone."""
         if now >= self.next_collection:
             self.next_collection = now + JOURNAL_SECONDS
             self.worker.deliveries.open_journal()
@@ -310,7 +357,10 @@ class Reporter(threading.Thread):
             self.has_sent_heartbeat = True
 
     def send_last_heartbeats(self) -> bool:
-        """Tell the dashboard that the worker has stopped. Return False if that has to wait."""
+        """Tell the dashboard that the worker has stopped, and send the remaining task counts.
+
+        Return False, without sending anything, if the heartbeat's back-off has not ended yet.
+        """
         if self.heartbeat_backoff.seconds_left:
             return False
         with self.attempt(self.heartbeat_backoff):
@@ -320,6 +370,10 @@ class Reporter(threading.Thread):
         return True
 
     def send_heartbeat(self, *, is_stopped: bool = False) -> None:
+        """Send a heartbeat, and schedule the next.
+
+        Unless the worker has stopped, also take over any records that this service has left in other spool directories.
+        """
         self.spool.measure(force=is_stopped)
         self.status = self.build_status(is_stopped=is_stopped)
         self.dashboard.send_heartbeat(self.status | self.capture.counter.get_batch())
@@ -330,7 +384,8 @@ class Reporter(threading.Thread):
         if not is_stopped:
             self.worker.deliveries.crashes.prune()
             self.worker.deliveries.collect_others()
-            self.capture.adopt_records()  # Only now, because a worker with a wrong URL or token must take nothing.
+            # Do this only after a successful heartbeat: a worker with a wrong URL or token must take no records.
+            self.capture.adopt_records()
         have_warnings_changed = self.capture.uncertain_spools != uncertain_spools
 
         now = time.monotonic()
@@ -356,7 +411,8 @@ class Reporter(threading.Thread):
             "routes": self.routes,
             "brokers": self.brokers,
             "visibility_timeout": get_visibility_timeout(self.worker.app),
-            "spool_id": "" if self.spool.count_unwritten() else self.spool.read_id(),  # Memory is not handed on.
+            # The ID says that a later worker could send this spool, which is untrue while records are only in memory.
+            "spool_id": "" if self.spool.count_unwritten() else self.spool.read_id(),
             "spooled": self.spool.waiting_count,
             "refused": self.spool.refused_count,
             "dropped": self.spool.count_dropped(),
@@ -389,13 +445,14 @@ class Reporter(threading.Thread):
             self.capture.wakeup.set()
         elif not has_sent_all:
             self.spool.sync()
+        # The records that were just stored may let a recovery run send more letters, so claim soon.
         if self.spool.removed_count > removed_count:
             delay = 0 if has_outcomes else POLL_SECONDS
             self.next_recovery = min(self.next_recovery, now + delay)
         return has_sent_all
 
     def send_urgent_records(self) -> bool:
-        """Return True if no urgent record is left."""
+        """Send the urgent records unless their back-off is running. Return True if no urgent record is left."""
         if self.urgent_backoff.seconds_left:
             return not self.spool.has_awaited(*URGENT_KINDS)
         with self.attempt(self.urgent_backoff):
@@ -405,10 +462,11 @@ class Reporter(threading.Thread):
         return True
 
     def send_other_records(self, now: float, *, is_last_pass: bool) -> bool:
-        """Return True if no other record is left."""
+        """Send the records that are not urgent, if their upload is due. Return True if none is left."""
         deliveries = self.worker.deliveries
-        may_be_in_crash_loop = now < deliveries.last_loss + LOSS_WAIT_SECONDS  # It has just found lost tasks.
+        may_be_in_crash_loop = now < deliveries.last_loss + LOSS_WAIT_SECONDS  # Lost tasks have just been found.
         may_end_soon = is_last_pass or deliveries.is_stopping or may_be_in_crash_loop
+        # The dashboard is waiting for successes and for the failures of recovered tasks, so these are due at once.
         is_due = now >= self.dashboard.next_upload or may_end_soon or self.spool.has_awaited("failure", "success")
         if not is_due or self.upload_backoff.seconds_left:
             return not self.spool.has_records()
@@ -430,7 +488,12 @@ class Reporter(threading.Thread):
                 self.next_recovery = time.monotonic() + seconds
 
     def can_claim(self) -> bool:
-        """Return False if a claim might not be acknowledged in time, or a run has yet to learn that it is failing."""
+        """Return True if the worker may claim more recoveries now.
+
+        Claims pause while earlier results cannot be reported, for two reasons. The acknowledgement of a new claim might
+        not arrive before the claim's lease expires. And if a recovered task has failed, the dashboard must learn that
+        first, so that it can stop a recovery run that is failing.
+        """
         if not self.has_sent_heartbeat or self.claim_backoff.seconds_left:
             return False
         if self.urgent_backoff.seconds_left > RETRY_SECONDS:
@@ -445,7 +508,7 @@ class Reporter(threading.Thread):
 
     @contextmanager
     def attempt(self, backoff: Backoff) -> Iterator[None]:
-        """Extend a back-off if the block raises an error, and otherwise end it."""
+        """Wrap a request: extend `backoff` if the block raises an exception, and reset it if the block succeeds."""
         removed_count = self.spool.removed_count
         try:
             yield
@@ -460,7 +523,10 @@ class Reporter(threading.Thread):
         return any(backoff.is_failing for backoff in self.backoffs)
 
     def handle_error(self, error: Exception) -> DashboardError:
-        """Log an error unless it has been logged before, and prepare the records for a wait."""
+        """Log an error if it is new, and return it as a `DashboardError`.
+
+        Also force the spool to the disk, because its records will now have to wait there.
+        """
         problem = error if isinstance(error, DashboardError) else DashboardError(f"Reporting has failed: {error!r}")
         is_tolerated = isinstance(problem, DashboardBusy) and time.monotonic() <= self.last_success + MAX_BUSY_SECONDS
         if not is_tolerated:
@@ -470,7 +536,7 @@ class Reporter(threading.Thread):
         return problem
 
     def add_problem(self, problem: DashboardError, *, is_unexpected: bool) -> None:
-        """Log a problem if it is new, and make it the last one, which the heartbeat reports."""
+        """Log a problem if it is new, and move it to the end of `problems`, whose last entry the heartbeats report."""
         message = str(problem)
         if message not in self.problems:
             # An unexpected error may quote a task's arguments, which only the dashboard can mask.
@@ -480,7 +546,8 @@ class Reporter(threading.Thread):
         self.problems = dict.fromkeys([*self.problems, message][-MAX_PROBLEMS:])
 
     def handle_success(self) -> None:
-        if self.is_failing():  # The pass has left out the request that fails.
+        """After a pass without errors, clear `problems` and log the end of the outage, unless a back-off remains."""
+        if self.is_failing():  # The pass succeeded only because it skipped the request that fails.
             return
         self.last_success = time.monotonic()
         if not self.problems:

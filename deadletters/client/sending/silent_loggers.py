@@ -1,4 +1,8 @@
-"""Find the loggers whose errors cannot be captured, because they create no records."""
+"""Warn about disabled loggers, which keep the option `logged_errors` from working.
+
+That option gives a letter to a task that logs an error. A logger that is disabled, or whose level is above ERROR,
+creates no log records, so the client cannot notice the error.
+"""
 
 import logging
 import sys
@@ -11,7 +15,10 @@ MAX_LISTED = 10
 
 
 def describe_silent_loggers(app: Celery, capture: Capture) -> str:
-    """Return a warning if a task's logged errors should make letters but a logger in its module is off, or else ""."""
+    """Return a warning that names the loggers which discard errors, or "" if there are none.
+
+    Only the global variables in the modules of tasks that the option `logged_errors` covers are searched.
+    """
     modules = {
         task.__module__
         for name, task in list(app.tasks.items())

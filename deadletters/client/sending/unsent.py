@@ -1,4 +1,7 @@
-"""Name the records that a stopping worker may leave behind. If its disk goes with it, the log is their only trace."""
+"""Log the task names and IDs of the records that a stopping worker has not sent to the dashboard.
+
+If the worker's disk is deleted with it, as a container's is, these log lines are the only trace of the records.
+"""
 
 import threading
 import time
@@ -10,11 +13,17 @@ from deadletters.client.storage.spool import MAX_LOGGED, Spool, describe
 MAX_READ = 20_000
 READ_SECONDS = 3
 NAMES_PER_LINE = 10
-"""The longest names still fit into a line of the log."""
+"""The number of records in each log line. It is low enough that even the longest names are not truncated."""
 
 
 class UnsentLog:
-    """Logs each record once, up to `MAX_LOGGED`. It can be called again as further tasks fail."""
+    """Logs each unsent record in a spool once, up to `MAX_LOGGED` records in all.
+
+    Attributes:
+        count: The number of records that have been logged.
+        seen: The IDs of the records that have been read.
+        others: Descriptions of the records that are not failures and have yet to be logged, by record ID.
+    """
 
     def __init__(self, spool: Spool) -> None:
         self.spool = spool
@@ -24,7 +33,10 @@ class UnsentLog:
         self.others: dict[str, str] = {}
 
     def write(self, *, only_failures: bool = False) -> None:
-        """Log the failures, and then the other records. Leave those out while more failures can follow."""
+        """Log the unsent records that earlier calls have not logged, with the failures first.
+
+        Pass `only_failures` while tasks can still fail, so that less important records do not use up `MAX_LOGGED`.
+        """
         with self.lock:
             deadline = time.monotonic() + READ_SECONDS
             failures: list[str] = []
@@ -46,7 +58,7 @@ class UnsentLog:
         names = names[: MAX_LOGGED - self.count]
         for start in range(0, len(names), NAMES_PER_LINE):
             line = names[start : start + NAMES_PER_LINE]
-            # With the numbers, no line is suppressed as a repeat.
+            # The numbers make each line unique, so that the logger does not suppress it as a repeat.
             log.error("Not sent so far (%d to %d): %s", self.count + 1, self.count + len(line), ", ".join(line))
             self.count += len(line)
         if names and self.count == MAX_LOGGED:

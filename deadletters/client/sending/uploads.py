@@ -1,4 +1,8 @@
-"""Upload batches of records, and tell a record that makes requests fail from a dashboard that is overloaded."""
+"""Upload the spool's records in batches, and isolate any record that makes requests fail.
+
+One bad record, such as one that is too large for a proxy, must not block the others. But requests also fail when the
+dashboard is overloaded, and then no record is to blame. `Uploader` tells these two cases apart.
+"""
 
 import json
 import time
@@ -11,32 +15,45 @@ from deadletters.client.sending.api import ConnectionLost, RequestFailed
 from deadletters.client.storage.spool import BATCH_BYTES, BATCH_SIZE, Record, Spool
 
 ATTEMPTS = 3
-"""How many requests in a row must fail, without a clear refusal, before their content is suspected."""
+"""How many requests in a row must fail ambiguously, such as by a timeout, before their records are suspected."""
 SHRINK_FACTOR = 8
-"""Each step of that search costs a wait, so halving would hold up the other records for minutes."""
+"""The divisor by which a batch shrinks after each further ambiguous error.
+
+Each such error is followed by a back-off, so merely halving the batch would delay the other records for minutes.
+"""
 MAX_SUSPECTS = 10_000
 
 
 @dataclass
 class Suspect:
-    """A record that has failed in a request of its own, when `stored_count` records of its kind had been stored."""
+    """The state of a record whose request failed although the record was sent alone.
+
+    Attributes:
+        stored_count: How many records of the same kind had been stored at that time. If the number has grown since, the
+            dashboard works, so a further failure is this record's fault.
+        is_refused: The record has already been found to be the cause.
+    """
 
     stored_count: int
     is_refused: bool = False
 
 
 class Uploader:
-    """Sends one sequence of records.
+    """Sends records in batches, and shrinks the batches to find a record that makes requests fail.
 
-    A status such as 413 or 500 blames the content, so the batch is halved at once. A timeout, a lost connection or a
-    status such as 503 may mean overload, so each one is raised and the caller waits. If they go on while empty requests
-    work, the batches shrink, and a record that fails alone lets the others pass. It counts as refused only if it still
-    fails after another has been stored.
+    There are two kinds of error:
+
+    - A status such as 413 or 500 points to the request's content. If an empty request works, the batch is halved at
+      once, until a single record is left and counts as refused.
+    - A timeout, a lost connection or a status such as 503 is ambiguous, because it may mean overload. The error is
+      raised, so that the caller backs off. If such errors continue while empty requests work, the batches shrink. A
+      record that fails alone becomes a `Suspect`, and waits while the others are sent. It counts as refused if it still
+      fails after another record of its kind has been stored.
 
     Args:
-        post: Makes one request, and deals with the result for each record.
-        refuse: Takes a record out of the sequence. It is also given the reason.
-        spool: Holds the records.
+        post: Sends a batch in one request, and handles the dashboard's result for each record.
+        refuse: Receives a refused record and the reason, and keeps the record out of the next batches.
+        spool: The local directory that holds the records.
     """
 
     def __init__(
@@ -44,15 +61,22 @@ class Uploader:
     ) -> None:
         self.post, self.refuse, self.spool = post, refuse, spool
         self.limit = BATCH_SIZE
+        """The current maximum number of records in a request."""
         self.failure_count = 0
+        """The number of requests in a row that have failed."""
         self.is_check_due = False
+        """Whether to send an empty request before the next batch, to test that the dashboard works at all."""
         self.stored_counts = Counter[str]()
+        """The number of records in successful requests, by kind."""
         self.suspects: dict[str, Suspect] = {}
         self.skipped: set[str] = set()
         """The IDs of the records that wait until the others have had their turn."""
 
     def send(self, read_batches: Callable[[], Iterable[list[Record]]], seconds: float) -> bool:
-        """Send until `seconds` have passed. Return False if the time ran out. Raises DashboardError."""
+        """Send the batches that `read_batches` yields, for about `seconds` at most.
+
+        Return False if the time ran out, and otherwise True. Raises DashboardError if the caller should back off.
+        """
         deadline = time.monotonic() + seconds
         passes = 2 if self.skipped else 1  # The skipped records have their turn in the second pass.
         for _ in range(passes):
@@ -77,26 +101,35 @@ class Uploader:
         return True
 
     def _is_due(self, record: Record) -> bool:
-        # An ending waits for its failure. In one request, the dashboard could refuse the failure and store the ending.
+        """Return False if a record must wait: it has been skipped, or the failure that it follows is still unsent."""
+        # An "ended" record cancels the dashboard's copy of a running task, and its `after` is the ID of the task's
+        # failure. If both were in one request, the dashboard could refuse the failure and still cancel the copy.
         failure_id = record.get("after")
         is_early = isinstance(failure_id, str) and self.spool.contains(failure_id)
         return not is_early and record["record_id"] not in self.skipped
 
     def _postpone_ended_records(self, unsent: Iterable[Record]) -> None:
-        """Set aside the endings of refused failures. While records are waiting, the dashboard waits for them too."""
+        """Mark the "ended" records in `unsent` as refused if the failures that they follow were refused.
+
+        They would otherwise count as waiting in the worker's heartbeats, and the dashboard would keep waiting for them.
+        """
         for record in unsent:
             if record["record_id"] not in self.skipped and record.get("after") not in self.skipped:
                 self.spool.postpone(record)
 
     def _choose_size(self, records: list[Record]) -> int:
-        """Return how many records the next request takes. A suspect is sent alone."""
+        """Return how many of `records` go into the next request. A record in `suspects` is always sent alone."""
         for index, record in enumerate(records[: self.limit]):
             if record["record_id"] in self.suspects:
                 return index or 1
         return self.limit
 
     def _send_batch(self, batch: list[Record]) -> bool:
-        """Return False if the records are to be sent again at once, in a smaller request."""
+        """Send one batch, and return True if its records have been stored or refused.
+
+        Return False if they must be sent again at once, usually in a smaller request. Raises DashboardError if the
+        caller should back off.
+        """
         if self.is_check_due:
             self._check_empty_request()
         try:
@@ -118,7 +151,11 @@ class Uploader:
         return True
 
     def _is_caused_by(self, batch: list[Record], error: RequestFailed) -> bool:
-        """Return True if the content is to blame for an error. If that is unclear, narrow down the next attempt."""
+        """Return True if the records in `batch` are to blame for `error`, rather than the dashboard or the network.
+
+        If that is still unclear after `ATTEMPTS` failures, shrink the next batch or skip a single record, and return
+        False.
+        """
         record = batch[0]
         suspect = self.suspects.get(record["record_id"])
         is_refusal = _blames_content(error) or (suspect is not None and suspect.is_refused)
@@ -143,7 +180,11 @@ class Uploader:
         return False
 
     def _prepare_retry(self, batch: list[Record], error: RequestFailed) -> bool:
-        """Make the next attempt smaller, by records or by a record's decoded view. Return False if it cannot be."""
+        """Prepare to resend a batch whose content has caused `error`. Return False if its one record must be refused.
+
+        A batch of several records is halved. A single record is repeated a few times after the status 500. If it may be
+        too large, it is then tried without its optional field "decoded", a readable view of the task's arguments.
+        """
         if len(batch) > 1:
             self.limit, self.failure_count = len(batch) // 2, 0
             return True
@@ -158,7 +199,10 @@ class Uploader:
         return False
 
     def _check_empty_request(self) -> None:
-        """Raise an error, and end the search, if requests fail whatever their content."""
+        """Post an empty batch, to test whether requests fail whatever their content.
+
+        If it fails, no record is to blame, so restore the full batch size and raise the error.
+        """
         self.is_check_due = False
         try:
             self.post([])
@@ -167,12 +211,14 @@ class Uploader:
             raise
 
     def _mark_suspect(self, record: Record) -> Suspect:
+        """Return the record's entry in `suspects`, adding one if it has none."""
         if len(self.suspects) >= MAX_SUSPECTS:
             self.suspects, self.skipped = {}, set()
         return self.suspects.setdefault(record["record_id"], Suspect(self.stored_counts[str(record.get("kind"))]))
 
 
 def _blames_content(error: RequestFailed) -> bool:
+    """Return True if the status points to the request's content: 500, or any 4xx status except 408 (timeout)."""
     return 400 <= (error.status or 0) <= 500 and error.status != HTTPStatus.REQUEST_TIMEOUT
 
 
