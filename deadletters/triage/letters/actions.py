@@ -245,7 +245,8 @@ ACTIONS = {action.name: action for action in _TABLE}
 TRIAGE_ACTIONS = {action.name: action for action in _TABLE if action.values or action.fields}
 BULK_ACTIONS = {**TRIAGE_ACTIONS, "note": ACTIONS["note"]}
 TRIAGE_PERMISSIONS = sorted({action.permission for action in BULK_ACTIONS.values()})
-TRIAGE_COLUMNS = sorted({"held_by_group", *(name for action in _TABLE for name in (*action.values, *action.fields))})
+_CHANGED_COLUMNS = {name for action in _TABLE for name in (*action.values, *action.fields)}
+TRIAGE_COLUMNS = sorted({"held_by_group", *_CHANGED_COLUMNS})
 
 
 def cancels_recovery(values: Mapping[str, Any]) -> bool:

@@ -43,11 +43,13 @@ def refresh(group: FailureGroup, *, in_request: bool = False) -> None:
         columns = (ERROR_START if in_request else _WHOLE_ERROR, "cause", "failure_reason")
         letters = DeadLetter.objects.filter(is_in_group, pk__in=[group.sample_letter_id])
         earlier = Occurrence.objects.filter(is_in_group, dead_letter__in=[group.sample_letter_id]).order_by("number")
-        if sample := letters.values_list(*columns).first() or earlier.values_list(*columns).first():
+        sample = letters.values_list(*columns).first() or earlier.values_list(*columns).first()
+        if sample:
             _describe_error(group, sample, in_request=in_request)
         else:  # Only the copies remain.
             for name in FIELDS:
-                setattr(group, name, (text := getattr(group, name)) and mask_text(text))
+                if text := getattr(group, name):
+                    setattr(group, name, mask_text(text))
             group.rules_version = get_view_version()
 
 
@@ -57,7 +59,8 @@ def describe(group: FailureGroup, *, in_request: bool = False) -> None:
     With `in_request`, no large payload is read. The result may then be a notice, and must not be saved.
     """
     letters = DeadLetter.objects.filter(pk__in=[group.sample_letter_id])
-    sample = letters.values_list(ERROR_START if in_request else _WHOLE_ERROR, "cause", "failure_reason").first()
+    error_column = ERROR_START if in_request else _WHOLE_ERROR
+    sample = letters.values_list(error_column, "cause", "failure_reason").first()
     _describe_error(group, sample or (group.sample_line, "", FailureReason.UNKNOWN), in_request=in_request)
 
 
@@ -66,7 +69,9 @@ def _describe_error(group: FailureGroup, sample: tuple[str | None, str | None, i
     if text and group.sample_letter_id:
         hide = hide_in_letter_error if in_request else hide_secrets
         text = hide(group.sample_letter_id, text)
-    text = text and mask_and_truncate(text, MAX_LENGTH_IN_REQUEST if in_request else MAX_FIELD_LENGTH)
+    if text:
+        max_length = MAX_LENGTH_IN_REQUEST if in_request else MAX_FIELD_LENGTH
+        text = mask_and_truncate(text, max_length)
     describe_masked_error(group, text, cause, reason)
 
 

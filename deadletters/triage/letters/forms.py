@@ -36,7 +36,8 @@ class LineField(forms.CharField):
         super().__init__(required=False, **kwargs)
 
     def to_python(self, value: Any) -> str | None:
-        return " ".join((super().to_python(value) or "").split()) or None
+        text = super().to_python(value) or ""
+        return " ".join(text.split()) or None
 
 
 class TriageForm(forms.Form):

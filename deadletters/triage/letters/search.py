@@ -60,7 +60,7 @@ _HAS_UNNAMED_ARGUMENTS = Func(
     "metadata", "origin", "envelope", function="deadletters_has_unnamed_arguments", output_field=BooleanField()
 )
 _GROUP_FIELDS = ("title", "pattern", "location", "message_type", "sample_message", "ticket")
-_MARKS = re.compile(r"([^\w\x00-\x7f]{30})")
+_COMBINING_MARKS = re.compile(r"([^\w\x00-\x7f]{30})")
 """Matches within any long run of combining marks, which would take quadratic time to normalize as a whole."""
 
 _PENDING_SQL = """
@@ -72,7 +72,8 @@ SELECT e.dead_letter_id FROM deadletters_search_entries e
 
 def fold(text: str) -> str:
     """Return the form in which text is stored and searched: escaped as on a page, and without case."""
-    return "".join(unicodedata.normalize("NFC", part) for part in _MARKS.split(escape_controls(text).casefold()))
+    parts = _COMBINING_MARKS.split(escape_controls(text).casefold())
+    return "".join(unicodedata.normalize("NFC", part) for part in parts)
 
 
 def encode_identifier(identifier: str) -> str:
@@ -107,8 +108,8 @@ def is_waiting(*models: Any) -> Q:
     condition = Q()
     for model in models or _MODELS:
         for order in ("rules_version", "-rules_version"):
-            end = Subquery(model.objects.order_by(order).values("rules_version")[:1])
-            condition |= ~Q(Exact(Coalesce(end, version, output_field=TextField()), version))
+            first_version = Subquery(model.objects.order_by(order).values("rules_version")[:1])
+            condition |= ~Q(Exact(Coalesce(first_version, version, output_field=TextField()), version))
         if model is FailureGroup:
             condition |= Q(Exists(FailureGroup.objects.filter(search_text=None)))
     return condition
@@ -129,7 +130,8 @@ def update_index(seconds: float = 60) -> int:
             if keys := _find_batch(model, may_rebuild=may_rebuild):
                 # Each kind of row has a share of the time, so that a backlog of one does not keep the others waiting.
                 now = time.monotonic()
-                total += index_rows(keys, now + (deadline - now) / (len(steps) - position))
+                steps_left = len(steps) - position
+                total += index_rows(keys, now + (deadline - now) / steps_left)
         if total == total_before or time.monotonic() >= deadline:
             return total
 
@@ -141,7 +143,8 @@ def index_samples(group_ids: Sequence[UUID], deadline: float) -> int:
     """
     samples = dict(FailureGroup.objects.filter(pk__in=group_ids, title="").values_list("pk", "sample_letter_id"))
     stale_ids = set(get_stale(LetterSearchEntry).filter(pk__in=samples.values()).values_list("pk", flat=True))
-    letter_ids = [sample_id for pk in group_ids if (sample_id := samples.get(pk)) and sample_id in stale_ids]
+    ordered_sample_ids = [samples.get(group_id) for group_id in group_ids]
+    letter_ids = [sample_id for sample_id in ordered_sample_ids if sample_id and sample_id in stale_ids]
     return _index_letters(letter_ids, deadline, smallest_first=False) if letter_ids else 0
 
 
@@ -150,7 +153,7 @@ def clear_index() -> None:
     IndexVersion.objects.filter(rules_version=get_view_version()).delete()
     _register_version()
     for model in _MODELS:
-        key = _get_key(model)
+        key = _get_key_field(model)
         remaining = all_keys = model.objects.order_by(key).values_list(key, flat=True)
         # Short transactions keep moves and roll-ups from waiting for these row locks.
         while keys := list(remaining[:BATCH_SIZE]):
@@ -176,7 +179,8 @@ def build_entries(
             if isinstance(letter, Exception):
                 entry = _build_hidden_entry(letter_id, letter)
             else:
-                entry = _build_entry(letter, groups.get(letter_id) if groups else None)
+                group = groups.get(letter_id) if groups else None
+                entry = _build_entry(letter, group)
         except Exception as error:
             entry = _build_hidden_entry(letter_id, error)
         yield entry
@@ -187,10 +191,11 @@ def build_entries(
 def _find_batch(model: Any, *, may_rebuild: bool) -> list[Any]:
     """Return the keys of new and changed rows, followed by those that other rules have masked."""
     # The ordering makes the planner use the index, even while its statistics say that most rows are stale.
-    rows = model.objects.order_by("-rules_version").values_list(_get_key(model), flat=True)
-    pending = (
-        rows.filter(search_text=None).order_by() if model is FailureGroup else rows.filter(rules_version__lte=PENDING)
-    )
+    rows = model.objects.order_by("-rules_version").values_list(_get_key_field(model), flat=True)
+    if model is FailureGroup:
+        pending = rows.filter(search_text=None).order_by()
+    else:
+        pending = rows.filter(rules_version__lte=PENDING)
     keys = list(pending[:BATCH_SIZE])
     if may_rebuild:
         keys += rows.filter(rules_version__gt=get_view_version())[: BATCH_SIZE - len(keys)]
@@ -198,7 +203,7 @@ def _find_batch(model: Any, *, may_rebuild: bool) -> list[Any]:
     return list(dict.fromkeys(keys))
 
 
-def _get_key(model: Any) -> str:
+def _get_key_field(model: Any) -> str:
     return "subject_key" if model is SubjectCount else "pk"
 
 
@@ -247,7 +252,9 @@ def _index_letters(letter_ids: Sequence[UUID], deadline: float, *, smallest_firs
         _save_descriptions([groups[letter_id] for letter_id, _reset_at in unchanged if letter_id in groups])
     if not built:  # The letters were truncated, or deleted while the triggers were disabled.
         orphans = LetterSearchEntry.objects.filter(pk__in=letter_ids)
-        return orphans.exclude(pk__in=DeadLetter.objects.filter(pk__in=letter_ids).values("pk")).delete()[0]
+        existing_ids = DeadLetter.objects.filter(pk__in=letter_ids).values("pk")
+        deleted_count, _by_model = orphans.exclude(pk__in=existing_ids).delete()
+        return deleted_count
     return len(unchanged)
 
 
@@ -267,14 +274,17 @@ def _build_entry(letter: DeadLetter, group: FailureGroup | None) -> LetterSearch
     view = mask_letter(letter)
     if group:
         descriptions.describe_masked_error(group, view.error, letter.cause, letter.failure_reason)
-    error, payload = view.error or "", view.payload
+    error = view.error or ""
+    payload = view.payload
     error_line = mask_error_line(error)
     lines = [error_line, *mask_other_error_lines(error, MAX_INDEXED_LENGTH)]
     lines.append(mask_and_truncate(letter.message_type, MAX_INDEXED_LENGTH))
     text = fold("\n".join(line[:MAX_INDEXED_LENGTH] for line in dict.fromkeys(lines)))
     attributes = extract_attributes(payload, view.metadata, view.parameters)
     task = describe_task(letter.message_type, view)
-    texts = [payload.text, ", ".join(task.parts)] if task else [payload.text]
+    texts = [payload.text]
+    if task:
+        texts.append(", ".join(task.parts))
     return LetterSearchEntry(
         dead_letter_id=letter.pk,
         rules_version=get_view_version(),
@@ -285,7 +295,7 @@ def _build_entry(letter: DeadLetter, group: FailureGroup | None) -> LetterSearch
         payload="" if payload.is_hidden else fold("\n".join(texts)),
         hidden_reason=make_storable(payload.hidden_reason),
         attributes=sorted(attributes),
-        is_incomplete=not attributes >= ROOTS,
+        is_incomplete=not ROOTS.issubset(attributes),
     )
 
 
@@ -308,8 +318,8 @@ def _build_hidden_entry(letter_id: UUID, error: Exception) -> LetterSearchEntry:
 def _index_groups(group_ids: Sequence[UUID], deadline: float) -> int:
     indexed = index_samples(group_ids, deadline)
     # A group's page takes its error from the sample's entry, which should not wait for a rebuild of all the others.
-    rebuilt = get_stale(FailureGroup).filter(pk__in=group_ids)
-    sample_ids = dict(rebuilt.values_list("pk", "sample_letter_id"))
+    stale_groups = get_stale(FailureGroup).filter(pk__in=group_ids)
+    sample_ids = dict(stale_groups.values_list("pk", "sample_letter_id"))
     stale_ids = set(get_stale(LetterSearchEntry).filter(pk__in=sample_ids.values()).values_list("pk", flat=True))
     for group_id in group_ids:
         if sample_ids.get(group_id) in stale_ids:

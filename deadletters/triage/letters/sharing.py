@@ -25,7 +25,8 @@ LOGS_AFTER = timedelta(minutes=5)
 def get_log_urls(letter: DeadLetter) -> dict[str, str]:
     """Return the URL for each of `links.LOG_KINDS` that has a link, for a letter from `get_letter`."""
     templates = links.get_templates(letter.source_table, letter.message_type)
-    if not (kinds := [kind for kind in links.LOG_KINDS if kind in templates]):
+    kinds = [kind for kind in links.LOG_KINDS if kind in templates]
+    if not kinds:
         return {}
     headers = identifiers.list_headers(mask_letter(letter).metadata)
     values = {
@@ -45,7 +46,8 @@ def get_log_urls(letter: DeadLetter) -> dict[str, str]:
             return identifiers.get_header(headers, name.removeprefix(links.HEADER))
         return values.get(name, "")
 
-    return {kind: url for kind in kinds if (url := links.get_log_url(templates[kind], get_value))}
+    urls = {kind: links.get_log_url(templates[kind], get_value) for kind in kinds}
+    return {kind: url for kind, url in urls.items() if url}
 
 
 def describe_failure(letter: DeadLetter) -> str:

@@ -50,7 +50,10 @@ class Task:
     @property
     def parts(self) -> list[str]:
         """A text such as `order_id=42` for each argument."""
-        return [f"{name}={value}" if name else value for name, value in self.arguments] + ["…"] * self.has_more
+        parts = [f"{name}={value}" if name else value for name, value in self.arguments]
+        if self.has_more:
+            parts.append("…")
+        return parts
 
     @property
     def call(self) -> str:
@@ -75,15 +78,20 @@ class Task:
         chain = fields.get("chain")
         ids = {key: value for key, value in fields.items() if isinstance(value, str)}
         index = _read_count(fields.get("group_index"))
-        values = {
+        is_root = ids.get("root_id") == ids.get("id")
+        # Celery stores a chain in reverse order, and pops the next task from its end.
+        next_tasks = chain[::-1] if isinstance(chain, list) else None
+        workflow = {
             "parent_id": ids.get("parent_id"),
-            "root_id": ids.get("root_id") != ids.get("id") and ids.get("root_id"),
-            "group_id": ids.get("group") or ids.get("taskset"),
-            "group_position": index is not None and index + 1,
-            "chain": _name_tasks(chain[::-1] if isinstance(chain, list) else None),  # Celery pops the next task.
-            **{key: _name_tasks(fields.get(key)) for key in ("chord", "callbacks", "errbacks")},
+            "root_id": None if is_root else ids.get("root_id"),
+            "group_id": ids.get("group") or ids.get("taskset"),  # Protocol 1 calls a group a taskset.
+            "group_position": None if index is None else index + 1,
+            "chain": _name_tasks(next_tasks),
+            "chord": _name_tasks(fields.get("chord")),
+            "callbacks": _name_tasks(fields.get("callbacks")),
+            "errbacks": _name_tasks(fields.get("errbacks")),
         }
-        return {key: value for key, value in values.items() if value}
+        return {key: value for key, value in workflow.items() if value}
 
 
 def describe_task(message_type: str, contents: MaskedLetter) -> Task | None:
@@ -128,15 +136,15 @@ def describe_choices(
     message_type: str, contents: MaskedLetter, new_parameters: str, *, fits_by_name: bool
 ) -> list[CallChoice]:
     """Return a choice for a letter's task and its later steps, where a worker has reported other parameters."""
-    old, new = (
-        get_linked_parameters(text) | {message_type: text.partition(";")[0]}
-        for text in (contents.parameters, new_parameters)
-    )
+    # The parameters by task name. A parameter text starts with those of the letter's own task, up to the first ";".
+    old = get_linked_parameters(contents.parameters) | {message_type: contents.parameters.partition(";")[0]}
+    new = get_linked_parameters(new_parameters) | {message_type: new_parameters.partition(";")[0]}
     calls = [(message_type, contents.payload.value), *_iter_steps(contents.payload.value)]
     changed = ((name, call) for name, call in calls if name in old and name in new and old[name] != new[name])
     choices = []
     for name, call in islice(changed, MAX_LINKED_TASKS):
-        by_name, by_position = (contents.secrets.hide(_format_call(name, call, names[name])) for names in (old, new))
+        by_name = contents.secrets.hide(_format_call(name, call, old[name]))
+        by_position = contents.secrets.hide(_format_call(name, call, new[name]))
         choices.append(CallChoice(by_name or "", by_position or "", fits_by_name))
     return list(dict.fromkeys(choices))
 
@@ -145,10 +153,12 @@ def _iter_steps(value: Any) -> Iterator[tuple[str, Any]]:
     """Yield the name and the call of each signature in a payload, except error callbacks. A map has its first row."""
     match value:
         case {"task": {"task": str(name)}, "it": [row, *_]}:
-            yield name, [row if isinstance(row, list) else [row], {}]
+            first_args = row if isinstance(row, list) else [row]
+            yield name, [first_args, {}]
             return
         case {"task": str(name), "args": list(args), "kwargs": dict(kwargs), "options": dict()}:
-            yield name, [args if value.get("immutable") else ["<previous result>", *args], kwargs]
+            all_args = args if value.get("immutable") else ["<previous result>", *args]
+            yield name, [all_args, kwargs]
     if isinstance(value, dict):
         value = [item for key, item in value.items() if key not in ("errbacks", "link_error")]
     if isinstance(value, list):
@@ -169,7 +179,9 @@ def _format_arguments(arguments: list[Argument] | None) -> list[tuple[str, str]]
     for name, group in groupby((arguments or [])[:MAX_ARGUMENTS], key=lambda argument: argument.name):
         values = [argument.value for argument in group]
         label = _shorten(mask_text(name))
-        texts += [(label, _shorten(_format(value))) for value in ([values] if name.startswith("*") else values)]
+        if name.startswith("*"):  # The values of a parameter such as `*args` are shown as one list.
+            values = [values]
+        texts += [(label, _shorten(_format(value))) for value in values]
     return texts
 
 
@@ -193,12 +205,15 @@ def _format(value: Any) -> str:
 
 
 def _shorten(text: str) -> str:
-    return escape_controls(text[:MAX_VALUE_LENGTH]) + "…" * (len(text) > MAX_VALUE_LENGTH)
+    ellipsis = "…" if len(text) > MAX_VALUE_LENGTH else ""
+    return escape_controls(text[:MAX_VALUE_LENGTH]) + ellipsis
 
 
 def _name_tasks(signatures: Any) -> list[str]:
     names = list(_iter_names(signatures))
-    return names[:MAX_LINKED_TASKS] + ["…"] * (len(names) > MAX_LINKED_TASKS)
+    if len(names) > MAX_LINKED_TASKS:
+        return [*names[:MAX_LINKED_TASKS], "…"]
+    return names
 
 
 def _iter_names(value: Any) -> Iterator[str]:

@@ -113,7 +113,9 @@ def get_call_choices(letter: DeadLetter) -> list[CallChoice]:
 
 def get_secrets(letter: DeadLetter) -> Secrets:
     """Return the values to hide in a letter's errors. This needs no query if `get_letter` has loaded it."""
-    return mask_letter(letter if hasattr(letter, "masked_view") else get_letter(letter.pk)).secrets
+    if not hasattr(letter, "masked_view"):
+        letter = get_letter(letter.pk)
+    return mask_letter(letter).secrets
 
 
 def get_delivery(letter: DeadLetter) -> tuple[datetime | None, UUID | None, int | None]:
@@ -145,7 +147,9 @@ def get_stream_name(letter: DeadLetter) -> str | None:
     `get_letter` does. It is used only if it hashes to the letter's stream id.
     """
     name = getattr(letter, "stream_name", None)
-    return name if name and not as_uuid(name) and stream_uuid(name) == letter.own_stream_id else None
+    if not name or as_uuid(name):
+        return None
+    return name if stream_uuid(name) == letter.own_stream_id else None
 
 
 def get_last_actor(letter: DeadLetter) -> str:
@@ -177,9 +181,11 @@ def get_occurrences(letter: DeadLetter) -> Sequence[Occurrence]:
     """Return the letter's latest occurrences, newest first, without the letter's secrets in their errors."""
     secrets = get_secrets(letter)
     occurrences = list(letter.occurrences.defer("failure_detail").order_by("-number")[:MAX_OCCURRENCES])
-    for each in occurrences:
-        each.error_text = each.error_text and secrets.hide(each.error_text)
-        each.last_reported_error = each.last_reported_error and secrets.hide(each.last_reported_error)
+    for occurrence in occurrences:
+        if occurrence.error_text:
+            occurrence.error_text = secrets.hide(occurrence.error_text)
+        if occurrence.last_reported_error:
+            occurrence.last_reported_error = secrets.hide(occurrence.last_reported_error)
     return occurrences
 
 

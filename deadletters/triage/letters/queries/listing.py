@@ -137,9 +137,9 @@ def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
     stopped_at = None
     if filters.reads_payloads:
         querysets = [_apply_scan_filters(letters, filters) for letters in candidates]
-        found, stopped_at, is_late = _search_payloads(candidates, filters, filters.size + 1)
-        letters = fetch([DeadLetter.objects.filter(pk__in=found)], None, filters.size + 1)
-        skipped = [Omission.DEADLINE] if is_late else []
+        found_ids, stopped_at, timed_out = _search_payloads(candidates, filters, filters.size + 1)
+        letters = fetch([DeadLetter.objects.filter(pk__in=found_ids)], None, filters.size + 1)
+        skipped = [Omission.DEADLINE] if timed_out else []
     else:
         querysets, truncated = _scan(candidates, filters)
         letters = fetch(querysets, filters.after, filters.size + 1)
@@ -197,7 +197,8 @@ def iter_pages(filters: LetterFilter, limit: int, *, size: int, now: datetime) -
         yield page
         if not isinstance(page.next, Cursor) or Omission.DEADLINE in page.skipped:
             return
-        filters, limit = replace(filters, after=page.next), limit - len(page.rows)
+        filters = replace(filters, after=page.next)
+        limit -= len(page.rows)
 
 
 def get_cursor(row: LetterRow) -> Cursor:
@@ -261,8 +262,8 @@ def select_for_action(
         indexed = select_matching(terms, now=now, include_recovered=include_recovered)
         querysets = [letters.exclude(pk__in=stale_ids) for letters in indexed]
         if matched_ids := [entry.pk for entry in entries if _match_entry(entry, terms, text)]:
-            others = select_matching(_without_search(terms, text), now=now, include_recovered=include_recovered)
-            querysets += [letters.filter(pk__in=matched_ids) for letters in others]
+            candidates = select_matching(_without_search(terms, text), now=now, include_recovered=include_recovered)
+            querysets += [letters.filter(pk__in=matched_ids) for letters in candidates]
         return querysets
 
     if filters.reads_payloads and not filters.searchable and _exists(select(replace(filters, searchable="no"))):
@@ -287,8 +288,8 @@ def get_adjacent_querysets(filters: LetterFilter, cursor: Cursor, *, now: dateti
 def count(filters: LetterFilter, cap: int, *, now: datetime) -> int:
     """Count the matching letters, stopping at `cap` + 1 or at the deadline of a payload search."""
     if filters.reads_payloads:
-        found, _stopped_at, _is_late = _search_payloads(_apply_indexed_filters(filters, now), filters, cap + 1)
-        return len(found)
+        found_ids, _stopped_at, _timed_out = _search_payloads(_apply_indexed_filters(filters, now), filters, cap + 1)
+        return len(found_ids)
     return count_capped(get_querysets(filters, now), cap, is_search=bool(filters.q))
 
 
@@ -306,7 +307,9 @@ def count_capped(querysets: Sequence[QuerySet[DeadLetter]], cap: int = COUNT_CAP
     # A text search is the exception: no index returns its matches in order.
     ordering = () if is_search else ORDER
     first, *others = (letters.order_by(*ordering).values("pk")[: cap + 1] for letters in querysets)
-    return (first.union(*others, all=True)[: cap + 1] if others else first).count()
+    if not others:
+        return first.count()
+    return first.union(*others, all=True)[: cap + 1].count()
 
 
 def get_summaries(dead_letter_ids: Iterable[UUID]) -> Mapping[UUID, DeadLetter]:
@@ -322,7 +325,7 @@ def requires_scan(filters: LetterFilter) -> bool:
         return True
     if filters.exact_id is not None:
         return False
-    return bool(_get_unindexed_condition(filters) or (filters.q and not text_search.can_use_index(filters.q)))
+    return bool(_get_scan_condition(filters) or (filters.q and not text_search.can_use_index(filters.q)))
 
 
 def get_scan_limit(filters: LetterFilter) -> int:
@@ -418,10 +421,11 @@ def _split_by_fingerprint(letters: QuerySet[DeadLetter], group_id: UUID) -> Sequ
     """Return the letters of a group as one queryset for each fingerprint, or as one empty queryset."""
     merged_into = GroupAlias.objects.filter(alias=group_id).values("group")
     fingerprints = GroupFingerprint.objects.filter(group=Coalesce(merged_into, Value(group_id, UUIDField())))
-    return [
+    querysets = [
         letters.filter(error_fingerprint=row.fingerprint, error_fingerprint_version=row.version)
         for row in fingerprints.order_by("-version", "fingerprint")[:MAX_FINGERPRINTS]
-    ] or [letters.none()]
+    ]
+    return querysets or [letters.none()]
 
 
 def _apply_indexed_search(letters: QuerySet[DeadLetter], filters: LetterFilter) -> QuerySet[DeadLetter]:
@@ -441,7 +445,9 @@ def _get_search_text(filters: LetterFilter) -> str:
     Such an ID selects only its own letters. Recovering a message by its ID must not send the others that quote it.
     """
     uuid = filters.exact_id
-    return "" if uuid and DeadLetter.objects.filter(_match_id(uuid)).exists() else filters.q
+    if uuid and DeadLetter.objects.filter(_match_id(uuid)).exists():
+        return ""
+    return filters.q
 
 
 def _apply_scan_filters(letters: QuerySet[DeadLetter], filters: LetterFilter) -> QuerySet[DeadLetter]:
@@ -449,7 +455,7 @@ def _apply_scan_filters(letters: QuerySet[DeadLetter], filters: LetterFilter) ->
         letters = payload_search.filter_letters(letters, filters)
     if filters.q and not text_search.can_use_index(filters.q):
         letters = text_search.filter_letters(letters, filters.q)
-    return letters.filter(_get_unindexed_condition(filters))
+    return letters.filter(_get_scan_condition(filters))
 
 
 def _without_search(filters: LetterFilter, text: str) -> LetterFilter:
@@ -491,8 +497,9 @@ def _search_payloads(
         Their IDs; the cursor from which to continue, if the deadline passed after some progress; and whether it passed.
     """
     deadline = time.monotonic() + _get_search_seconds()
-    found: list[UUID] = []
-    start, size = filters.after, FIRST_WINDOW
+    found_ids: list[UUID] = []
+    start = filters.after
+    size = FIRST_WINDOW
     while time.monotonic() < deadline:
         remaining = [letters.filter(older_than(start)) for letters in candidates]
         try:
@@ -505,16 +512,18 @@ def _search_payloads(
                 for letters in window
             ]
             with statement_timeout(deadline - time.monotonic()):
-                keys = merge_newest((letters.values_list(*SORT_KEY) for letters in matches), limit - len(found))
-            found += [pk for _at, pk in keys]
+                keys = merge_newest((letters.values_list(*SORT_KEY) for letters in matches), limit - len(found_ids))
+            found_ids += [pk for _at, pk in keys]
         except DatabaseError as error:
             if not is_timeout(error):
                 raise
             break
-        if end is None or len(found) == limit:
-            return found, None, False
-        start, size = end, size * WINDOW_GROWTH
-    return found, None if start == filters.after else start, True
+        if end is None or len(found_ids) == limit:
+            return found_ids, None, False
+        start = end
+        size *= WINDOW_GROWTH
+    resume_at = None if start == filters.after else start
+    return found_ids, resume_at, True
 
 
 def _up_to(cursor: Cursor | None) -> Q:
@@ -527,7 +536,9 @@ def _up_to(cursor: Cursor | None) -> Q:
 def merge_newest(querysets: Iterable[QuerySet[Any, Any]], limit: int, offset: int = 0) -> list[Any]:
     """Return the newest `limit` rows that follow the first `offset` of any queryset. The rows must have `SORT_KEY`."""
     first, *others = (letters.order_by(*ORDER)[offset : offset + limit] for letters in querysets)
-    return list(first.union(*others, all=True).order_by(*ORDER)[:limit] if others else first)
+    if not others:
+        return list(first)
+    return list(first.union(*others, all=True).order_by(*ORDER)[:limit])
 
 
 def _find_cursor(querysets: Iterable[QuerySet[Any, Any]], offset: int) -> Cursor | None:
@@ -536,7 +547,7 @@ def _find_cursor(querysets: Iterable[QuerySet[Any, Any]], offset: int) -> Cursor
     return Cursor(at=rows[0].dead_lettered_at, id=rows[0].dead_letter_id) if rows else None
 
 
-def _get_unindexed_condition(filters: LetterFilter) -> Q:
+def _get_scan_condition(filters: LetterFilter) -> Q:
     if filters.names_secret:
         return Q()
     lookups = {
@@ -567,7 +578,8 @@ def _scan(
 ) -> tuple[Sequence[QuerySet[DeadLetter]], bool]:
     """Apply the unindexed filters to the newest candidates. Return the querysets and whether any was truncated."""
     limit = get_scan_limit(filters)
-    querysets, truncated = [], False
+    querysets = []
+    truncated = False
     for letters in candidates:
         matches = _apply_scan_filters(letters, filters)
         if requires_scan(filters):

@@ -25,11 +25,15 @@ def filter_letters(letters: QuerySet[DeadLetter], filters: LetterFilter) -> Quer
     if filters.payload:
         for text in _get_spellings(filters.payload):
             matches |= Q(GreaterThan(StrIndex("payload", Value(text)), 0))  # Unlike LIKE, this does not backtrack.
-    is_complete = Q(hidden_reason="") if filters.payload or not filters.attribute else Q()
+    needs_whole_payload = filters.payload or not filters.attribute
+    is_complete = Q(hidden_reason="") if needs_whole_payload else Q()
     if filters.attribute:
         was_examined = Q(attributes__contains=[get_root(filters.attribute)])
         has_attribute = Q(attributes__contains=[filters.attribute.removeprefix(MISSING)])
-        matches &= was_examined & ~has_attribute if filters.attribute.startswith(MISSING) else has_attribute
+        if filters.attribute.startswith(MISSING):
+            matches &= was_examined & ~has_attribute
+        else:
+            matches &= has_attribute
         is_complete &= was_examined
 
     entries = get_current_entries()
@@ -43,18 +47,25 @@ def filter_letters(letters: QuerySet[DeadLetter], filters: LetterFilter) -> Quer
 def match_entry(entry: LetterSearchEntry, filters: LetterFilter) -> bool:
     """Apply the conditions of `filter_letters` to an entry that is not saved."""
     matches = any(text in (entry.payload or "") for text in _get_spellings(filters.payload))
-    is_complete = not entry.hidden_reason if filters.payload or not filters.attribute else True
+    needs_whole_payload = filters.payload or not filters.attribute
+    is_complete = not (needs_whole_payload and entry.hidden_reason)
     if filters.attribute:
         was_examined = get_root(filters.attribute) in (entry.attributes or ())
         has_attribute = filters.attribute.removeprefix(MISSING) in (entry.attributes or ())
-        matches &= was_examined and not has_attribute if filters.attribute.startswith(MISSING) else has_attribute
+        if filters.attribute.startswith(MISSING):
+            matches &= was_examined and not has_attribute
+        else:
+            matches &= has_attribute
         is_complete &= was_examined
     if not (filters.payload or filters.attribute):
         matches = is_complete
-    return not (is_complete or matches) if filters.searchable == "no" else matches
+    if filters.searchable == "no":
+        return not is_complete and not matches
+    return matches
 
 
 def _get_spellings(term: str) -> list[str]:
     """Return the texts to look for. A term can be part of a value, or be copied from a page with its JSON syntax."""
-    spellings = (term, json.dumps(term, ensure_ascii=False)[1:-1], _JSON_SPACE.sub("", term))
+    json_escaped = json.dumps(term, ensure_ascii=False)[1:-1]  # The slice removes the quotes.
+    spellings = (term, json_escaped, _JSON_SPACE.sub("", term))
     return list(dict.fromkeys(map(fold, spellings)))

@@ -88,14 +88,15 @@ class ReleasedMessages:
 
     @property
     def type_names(self) -> list[str]:
-        return sorted(each.name for each in self.types)
+        return sorted(type_count.name for type_count in self.types)
 
     def describe(self) -> str:
         """Return a sentence such as "2 queued messages will then run: shop.SendMail (1), shop.ShipOrder (1)."."""
         plus = "+" if self.is_capped else ""
         types = [f"{name} ({count:,}{plus})" for name, count in self.types]
-        if others := self.count - sum(each.messages for each in self.types):
-            types.append(_("other types (%(count)s)") % {"count": f"{others:,}{plus}"})
+        unlisted_count = self.count - sum(type_count.messages for type_count in self.types)
+        if unlisted_count:
+            types.append(_("other types (%(count)s)") % {"count": f"{unlisted_count:,}{plus}"})
         text = ngettext(
             "%(count)s queued message will then run: %(types)s.",
             "%(count)s queued messages will then run: %(types)s.",
@@ -130,7 +131,8 @@ def find_released_messages(
 
     rows: list[Any] = []
     for source in SOURCES:
-        if keys := sorted(key for key in streams if Queue.named(key.queue).source == source):
+        keys = sorted(key for key in streams if Queue.named(key.queue).source == source)
+        if keys:
             params = {
                 "queues": [key.queue for key in keys],
                 "streams": uuid_array([key.stream_id for key in keys]),

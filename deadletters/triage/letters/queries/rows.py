@@ -81,7 +81,8 @@ def with_subjects(letters: Sequence[DeadLetter]) -> Sequence[LetterRow]:
     rows = []
     for letter in letters:
         subject = by_letter.get(letter.pk)
-        rows.append(LetterRow(letter=letter, subject=subject, more_subjects=subject.total - 1 if subject else 0))
+        more_subjects = subject.total - 1 if subject else 0
+        rows.append(LetterRow(letter=letter, subject=subject, more_subjects=more_subjects))
     return rows
 
 

@@ -105,17 +105,17 @@ def _load_facts(waits: Sequence[LetterDecision]) -> dict[UUID, str]:
 
 def _describe(wait: LetterDecision, fact: str) -> str:
     if wait.kind is DecisionKind.SUSPENDED and wait.decision.kind is not DecisionKind.SUSPENDED:
-        return gettext("Muted, so nobody is asked to act on this yet: %(wait)s") % {
-            "wait": _describe(wait._replace(kind=wait.decision.kind), fact)
-        }
+        unmuted_sentence = _describe(wait._replace(kind=wait.decision.kind), fact)
+        return gettext("Muted, so nobody is asked to act on this yet: %(wait)s") % {"wait": unmuted_sentence}
     if wait.decision in (Decision.INSPECT, Decision.REFUSED) and wait.hold_reason in _HOLD_NOTES:
         return f"{_HOLD_NOTES[wait.hold_reason]} {_describe_decision(wait, fact)}"
     return _describe_decision(wait, fact)
 
 
 def _describe_decision(wait: LetterDecision, fact: str) -> str:
-    if fact and (sentence := QUOTING_SENTENCES.get((wait.decision, wait.kind))):
-        return str(sentence % {"fact": fact})
+    template = QUOTING_SENTENCES.get((wait.decision, wait.kind))
+    if fact and template:
+        return str(template % {"fact": fact})
     if wait.decision is Decision.RUN_PAUSED and wait.needs_attention:
         return gettext(
             "The run has paused itself because another failure might not come back as a letter, so check the "

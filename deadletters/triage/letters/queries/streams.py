@@ -54,8 +54,8 @@ class StreamContext:
     @property
     def nearby(self) -> Sequence[StreamEntry]:
         """The letter's own entry and up to NEIGHBOURS entries on each side."""
-        earlier = sum(entry.position < (self.position or 0) for entry in self.entries)
-        return self.entries[max(earlier - NEIGHBOURS, 0) : earlier + NEIGHBOURS + 1]
+        own_index = len([entry for entry in self.entries if entry.position < (self.position or 0)])
+        return self.entries[max(own_index - NEIGHBOURS, 0) : own_index + NEIGHBOURS + 1]
 
 
 def get_stream_context(letter: DeadLetter) -> StreamContext | None:
@@ -103,15 +103,16 @@ def _get_message_context(
         StreamEntry(position=queue_position, state="waiting", type=message_type, at=due_at, message=message_id)
         for queue_position, message_type, due_at, message_id in [*earlier[:NEIGHBOURS], *later[:NEIGHBOURS]]
     ]
+    # Handled messages are deleted, so only recovered letters show that a later message has overtaken this one.
+    recovered_later = [
+        entry for entry in entries if entry.position > position and entry.recovery_status == RecoveryStatus.RECOVERED
+    ]
     return StreamContext(
         blocked_by=blocked_by,
         position=position,
         entries=sorted(entries, key=lambda entry: entry.position),
         waiting=later.values("position")[: COUNT_CAP + 1].count(),
-        # Handled messages are deleted, so only recovered letters show that a later message has overtaken this one.
-        applied_later=sum(
-            entry.position > position and entry.recovery_status == RecoveryStatus.RECOVERED for entry in entries
-        ),
+        applied_later=len(recovered_later),
     )
 
 

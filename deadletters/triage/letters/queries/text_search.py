@@ -42,7 +42,9 @@ def can_use_index(term: str) -> bool:
 def get_needles(term: str) -> list[str]:
     """Return the texts of which an entry must contain one. A UUID is searched for only as an identifier."""
     words = [encode_identifier(identifier) for identifier in parse_search_term(term)]
-    return words if words and parse_uuid(term) else [fold(term), *words]
+    if words and parse_uuid(term):
+        return words
+    return [fold(term), *words]
 
 
 def filter_letters(letters: QuerySet[DeadLetter], term: str) -> QuerySet[DeadLetter]:

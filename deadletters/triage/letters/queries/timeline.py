@@ -110,7 +110,8 @@ def for_letter(letter: DeadLetter, before: datetime | None = None, *, with_error
         events += _build_occurrence_events(letter, occurrence, occurrence.run_id)
     if letter.reopened_at:
         earlier = {(event.kind, event.at): event for event in _build_earlier_recoveries(letter, secrets)}
-        events = [*(event for event in events if (event.kind, event.at) not in earlier), *earlier.values()]
+        events = [event for event in events if (event.kind, event.at) not in earlier]
+        events += earlier.values()
     for note in notes.order_by("-written_at", "-id")[:MAX_EVENTS]:
         events.append(Event(at=note.written_at, kind="note", title=_("Note"), text=note.text, by=note.author))
     events += _build_action_events(actions.exclude(action="note").order_by("-at", "-id")[:MAX_EVENTS])
@@ -178,12 +179,12 @@ def _collapse_attempts(events: Iterable[Event]) -> list[Event]:
 
     def get_key(event: Event) -> object:
         if not event.attempts:
-            return object()
+            return object()  # A unique key, so that other events are never merged.
         return event.kind, event.text, event.attempts[0].cycle, event.attempts[0].generation
 
     collapsed = []
-    for _key, run in groupby(events, get_key):
-        newest, *repeats = run
+    for _key, similar_events in groupby(events, get_key):
+        newest, *repeats = similar_events
         if repeats:
             attempts = [event.attempts[0] for event in (newest, *repeats)]
             values = {"outcome": OUTCOME_LABELS.get(newest.kind, newest.kind), "count": len(attempts)}

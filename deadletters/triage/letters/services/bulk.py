@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
-from functools import partial, reduce
+from functools import reduce
 from operator import or_
 from typing import Any
 from uuid import UUID
@@ -122,22 +122,27 @@ def bulk_triage(
                 request = {"action": action, "letters": len(letter_ids), "scope": mask_text(make_storable(description))}
                 started_at = log.record(actor=actor, action="bulk_triage", after=request, reason=reason).at
             selected = DeadLetter.objects.filter(pk__in=batch)
-            left_out = 0 if sources.is_all else selected.exclude(sources.as_filter()).count()
+            forbidden_count = 0 if sources.is_all else selected.exclude(sources.as_filter()).count()
             letters = list(selected.filter(sources.as_filter()).locked().only(*TRIAGE_COLUMNS, *rule.obstacle_columns))
             allowed = [letter for letter in letters if not rule.get_obstacle(letter)]
             refused = find_refused_retries(allowed, values)
             allowed = [letter for letter in allowed if letter.pk not in refused]
             changed = _add_notes(allowed, note, actor, reason) if note else save_values(allowed, values, actor, reason)
             cancellation |= reduce(or_, (change.cancellation for change in changed.values()), Cancellation())
-            if cancellation and start + BATCH_ROWS >= len(letter_ids):
+            is_last_batch = start + BATCH_ROWS >= len(letter_ids)
+            if cancellation and is_last_batch:
                 log.record(actor=actor, action="cancel_recoveries", after=cancellation.as_json(), reason=reason)
         changed_ids.extend(changed)
-        skipped += Counter(filter(None, map(rule.get_obstacle, letters)))
+        obstacles = map(rule.get_obstacle, letters)
+        skipped += Counter(filter(None, obstacles))
         skipped += Counter(
-            {_("with warnings"): len(refused), _("of sources that your permission does not cover"): left_out}
+            {
+                _("with warnings"): len(refused),
+                _("of sources that your permission does not cover"): forbidden_count,
+                _("already up to date"): len(allowed) - len(changed),
+                _("gone"): len(batch) - len(letters) - forbidden_count,
+            }
         )
-        skipped += Counter({_("already up to date"): len(allowed) - len(changed)})
-        skipped += Counter({_("gone"): len(batch) - len(letters) - left_out})
     return BulkResult(ids=changed_ids, skipped=dict(skipped), started_at=started_at, cancellation=cancellation)
 
 
@@ -162,9 +167,16 @@ def triage_unresolved(
     letters = DeadLetter.objects.filter(recovery_status__in=get_action("hold", BULK_ACTIONS).statuses)
     if source:
         letters = letters.filter(source_table=source)
-    ids, description = list(letters.newest_first().values_list("pk", flat=True)), f"source={source or '*'}"
-    triage = partial(bulk_triage, user=user, action=action, changes=changes, reason=reason, description=description)
-    return sum(triage(ids=ids[start : start + MAX_LETTERS]).count for start in range(0, len(ids), MAX_LETTERS))
+    ids = list(letters.newest_first().values_list("pk", flat=True))
+    description = f"source={source or '*'}"
+    changed_count = 0
+    for start in range(0, len(ids), MAX_LETTERS):
+        chunk = ids[start : start + MAX_LETTERS]
+        result = bulk_triage(
+            user=user, ids=chunk, action=action, changes=changes, reason=reason, description=description
+        )
+        changed_count += result.count
+    return changed_count
 
 
 def _add_notes(letters: Sequence[DeadLetter], text: str, actor: Actor, reason: str) -> dict[UUID, ChangeSet]:

@@ -39,9 +39,8 @@ class ChangeSet:
 
     def as_json(self) -> tuple[dict[str, Any], dict[str, Any]]:
         """Return (before, after) for the audit log, with datetimes in ISO 8601 format and UUIDs as strings."""
-        before, after = (
-            {name: _to_json(value) for name, value in values.items()} for values in (self.before, self.after)
-        )
+        before = {name: _to_json(value) for name, value in self.before.items()}
+        after = {name: _to_json(value) for name, value in self.after.items()}
         return before, after
 
 

@@ -89,10 +89,16 @@ def get_draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_PAYLOAD_B
     except ValidationError:
         if needs_text:
             raise
-        text, secrets, is_json, is_too_large = "", {}, False, True
+        text = ""
+        secrets = {}
+        is_json = False
+        is_too_large = True
     # Our own handlers accept only JSON, so their other payloads can be replaced. Another system expects its format.
-    if not is_json and (letter := get_letter(dead_letter_id)).origin and mask_letter(letter).payload.is_decoded:
-        raise field_error("payload", _("cannot be edited: it is not JSON, and is only shown decoded"), code="decoded")
+    if not is_json:
+        letter = get_letter(dead_letter_id)
+        if letter.origin and mask_letter(letter).payload.is_decoded:
+            problem = _("cannot be edited: it is not JSON, and is only shown decoded")
+            raise field_error("payload", problem, code="decoded")
     return Draft(
         row_version=row_version,
         text=text,
@@ -114,7 +120,7 @@ def preview(
     value, _payload = _validate_edit(dead_letter_id, draft, text, row_version)
     edited = editable_json.dump_indented(editable_json.mask_new_secrets(value, draft.parameters))
     try:
-        original = _load_masked(dead_letter_id, 1, max_bytes, draft.parameters)[0]
+        original, _secrets, _is_json = _load_masked(dead_letter_id, 1, max_bytes, draft.parameters)
     except DeadLetterPayload.DoesNotExist:
         from_original = _diff_versions(draft.text, edited)
     except ValidationError as error:
@@ -168,7 +174,8 @@ def compare(*, dead_letter_id: UUID, version: int, with_version: int, user: Any,
     """
     authorize(user, permissions.VIEW)
     parameters = versions.get_parameters(dead_letter_id)
-    old, new = (_load_masked(dead_letter_id, number, max_bytes, parameters)[0] for number in (with_version, version))
+    old, _secrets, _is_json = _load_masked(dead_letter_id, with_version, max_bytes, parameters)
+    new, _secrets, _is_json = _load_masked(dead_letter_id, version, max_bytes, parameters)
     return _diff_versions(old, new)
 
 
@@ -210,7 +217,8 @@ def check_task_edit(letter: DeadLetter, before: str, after: str) -> None:
     is_for_celery = letter.is_celery_task or (connector is not None and connector.message_format == CELERY_FORMAT)
     content_type = properties.get("content_type")
     # A recovery of Lambda's record sends only the event in it, so the event must pass too.
-    for old, new in dict.fromkeys([(before, after), (aws.get_event(before), aws.get_event(after))]):
+    edits = [(before, after), (aws.get_event(before), aws.get_event(after))]
+    for old, new in dict.fromkeys(edits):
         if not celery_tasks.is_allowed_edit(
             old, new, headers=headers, content_type=content_type, is_for_celery=is_for_celery
         ):
@@ -311,8 +319,10 @@ def save_version(
 
 def _check_imported_version(letter: DeadLetter, payload: EncodedPayload | None, restore: int | None) -> None:
     """Check a new `payload`, or else version `restore`, against the original of an imported letter."""
-    original = versions.get_text(letter.pk, 1 if letter.edited_version else None)
+    original_version = 1 if letter.edited_version else None  # An unedited letter has only its current payload.
+    original = versions.get_text(letter.pk, original_version)
     if payload:
-        check_task_edit(letter, original, payload.raw.decode() if payload.raw else payload.json)
+        edited = payload.raw.decode() if payload.raw else payload.json
     else:
-        check_task_edit(letter, original, versions.get_text(letter.pk, restore))
+        edited = versions.get_text(letter.pk, restore)
+    check_task_edit(letter, original, edited)

@@ -99,7 +99,10 @@ def purge_letters(
     if row_version is not None and any(letter.row_version != row_version for letter in letters):
         raise StaleChange
 
-    outcomes = {letter.pk: status for letter in letters if (status := ACTIONS["purge"].get_blocking_status(letter))}
+    outcomes: dict[UUID, str] = {}
+    for letter in letters:
+        if blocking_status := ACTIONS["purge"].get_blocking_status(letter):
+            outcomes[letter.pk] = blocking_status
     sources = get_allowed_sources(user, ACTIONS["purge"].permission)
     outcomes |= {letter.pk: "not_permitted" for letter in letters if letter.source_table not in sources}
     allowed = [letter_id for letter_id in ids if letter_id not in outcomes]
@@ -170,7 +173,8 @@ def purge_selection(
     """
     authorize_selection(user, ACTIONS["purge"].permission, *querysets)
     is_allowed = get_allowed_sources(user, ACTIONS["purge"].permission).as_filter()
-    for letters in (queryset.filter(is_allowed) for queryset in querysets):
+    for queryset in querysets:
+        letters = queryset.filter(is_allowed)
         sort_keys = letters.order_by(*listing.ORDER).values_list("dead_lettered_at", "pk", named=True)
         cursor = None
         while batch := list(sort_keys.filter(listing.older_than(cursor))[:MAX_PURGED]):

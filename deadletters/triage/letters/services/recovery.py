@@ -20,9 +20,7 @@ from deadletters.lifecycle import transitions
 from deadletters.lifecycle.policies.decisions import apply_policies
 from deadletters.lifecycle.transitions import RecoverResult
 from deadletters.models import DeadLetter
-from deadletters.triage.letters.actions import (
-    ACTIONS,
-)
+from deadletters.triage.letters.actions import ACTIONS
 from deadletters.triage.letters.services.triage import lock_letter
 from queues.models import Source
 from queues.workers import wakeups
@@ -130,7 +128,8 @@ def _refresh_destination(letter: DeadLetter, row_version: int | None) -> DeadLet
     """Bring the destination of an imported letter up to date, and return the current letter."""
     if letter.origin and destinations.refresh(DeadLetter.objects.filter(pk=letter.pk)):
         # The user's version is stale only if it showed another destination.
-        return lock_letter(letter.pk, row_version if letter.destination else None)
+        expected_version = row_version if letter.destination else None
+        return lock_letter(letter.pk, expected_version)
     return letter
 
 
@@ -149,7 +148,8 @@ def _send(letter: DeadLetter, actor: Actor, *, acknowledge_warnings: bool) -> tu
 
 def _save_call_choice(letter: DeadLetter, *, by_name: bool) -> dict[str, bool]:
     """Mark the letter's newest token as a recovery by name or else by position, and return the changed column."""
-    choice = {"by_name" if by_name else "by_position": True}
+    column = "by_name" if by_name else "by_position"
+    choice = {column: True}
     letter.tokens.filter(pk__in=letter.tokens.order_by("-pk")[:1]).update(**choice)
     return choice
 
@@ -202,5 +202,6 @@ def choose_destination(
     action = "choose_destination" if destination else "reset_destination"
     after = {"destination": letter.destination}
     log.record(actor=actor, action=action, dead_letter_id=letter.pk, before=before, after=after, reason=reason)
-    if letter.destination and after != before and ACTIONS["release"].is_permitted(user, letter):
+    has_new_destination = letter.destination and after != before
+    if has_new_destination and ACTIONS["release"].is_permitted(user, letter):
         release_rerouted([letter.pk], actor)

@@ -129,22 +129,24 @@ def delete_expired(*, seconds: float, actor: log.Actor = ACTOR) -> Iterator[tupl
 
 def _archive_and_delete(letter_ids: Sequence[UUID], status: str, actor: log.Actor) -> int:
     """Delete locked letters. The archive is saved before the commit, so a crash can only duplicate it."""
-    alias = conf().retention_storage
+    storage_alias = conf().retention_storage
     sql = "SELECT * FROM deadletters_archive_letters(%s, %s)"
-    lines = {pk: f"{line}\n".encode() for pk, line in fetch_all(sql, [letter_ids, ARCHIVE_VERSION])} if alias else {}
+    lines: dict[UUID, bytes] = {}
+    if storage_alias:
+        lines = {pk: f"{line}\n".encode() for pk, line in fetch_all(sql, [letter_ids, ARCHIVE_VERSION])}
     costs = {pk: estimate_cost(line) for pk, line in lines.items()}
     letter_ids = [pk for pk in letter_ids if costs.get(pk, 0) <= MAX_COST]  # The others could not be restored.
     deleted = [letter_id for letter_id, outcome in purge_unless_held(letter_ids).items() if outcome == "purged"]
     if not deleted:
         return 0
     details: dict[str, Any] = {"status": status, "letters": len(deleted)}
-    if alias:
+    if storage_alias:
         text = b"".join(lines[letter_id] for letter_id in deleted)
         content = gzip.compress(text, compresslevel=6)
         if max(costs[letter_id] for letter_id in deleted) > get_cost_limit(len(content)):
             content = gzip.compress(text, compresslevel=0)  # Otherwise it would be refused as a decompression bomb.
         name = f"deadletters/{database_now():%Y/%m/%d}/{status}-{uuid7()}.jsonl.gz"
-        details["archive"] = storages[alias].save(name, ContentFile(content))
+        details["archive"] = storages[storage_alias].save(name, ContentFile(content))
     log.record(actor=actor, action="retention", after=details)
     return len(deleted)
 
@@ -178,8 +180,11 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
     except UnreadableFile as error:
         raise ValidationError(f"Nothing was restored. {error}", code="invalid_archive") from error
     except (UnicodeError, DataError, IntegrityError, OperationalError) as error:
-        if isinstance(error, OperationalError) and not str(getattr(error.__cause__, "sqlstate", "")).startswith("54"):
-            raise  # Class 54 is that of PostgreSQL's limits, such as the depth of JSON.
+        # SQLSTATE class 54 means that the file exceeds a limit of PostgreSQL, such as the depth of JSON.
+        # Any other `OperationalError` is not the file's fault.
+        sqlstate = str(getattr(error.__cause__, "sqlstate", ""))
+        if isinstance(error, OperationalError) and not sqlstate.startswith("54"):
+            raise
         message = f"The file is not a valid archive at letter {counts.total() + 1} ({type(error).__name__})."
         raise ValidationError(message, code="invalid_archive") from error
     return counts

@@ -74,14 +74,18 @@ def _read_value(letter: DeadLetter, field: str) -> RevealedValue:
     if kind == "occurrence":
         return _read_occurrence(letter, pointer)
     if kind == "detail":
-        label, document = "detail", mask_letter(letter).detail
+        label = "detail"
+        document = mask_letter(letter).detail
     elif kind == "payload":
-        label, document = "payload", mask_letter(letter).payload
+        label = "payload"
+        document = mask_letter(letter).payload
     elif kind == "header":
-        label, document, pointer = "metadata", mask_letter(letter).metadata, f"/headers{pointer}"
+        label = "metadata"
+        document = mask_letter(letter).metadata
+        pointer = f"/headers{pointer}"
     else:
         raise field_error("field", _("cannot be revealed"))
-    secret = next((value for found, value in document.iter_secrets() if found == pointer), None)
+    secret = next((value for location, value in document.iter_secrets() if location == pointer), None)
     if secret is None and document.hidden_reason and kind == "payload":
         raise field_error("field", _("is not in the part of the payload that is shown; download it"), code="hidden")
     if secret is None:

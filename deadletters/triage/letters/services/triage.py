@@ -83,7 +83,8 @@ def change_letter(
             raise field_error("operator_disposition", _("is invalid, or was given together with an action"))
         action = _ACTION_BY_DISPOSITION[disposition]
     requested = _collect_actions(action, entered)
-    for permission in [each.permission for each in requested.values()] or [permissions.TRIAGE]:
+    required_permissions = [rule.permission for rule in requested.values()] or [permissions.TRIAGE]
+    for permission in required_permissions:
         actor = authorize_letter(user, permission, dead_letter_id)
 
     letter = lock_letter(dead_letter_id, row_version)
@@ -91,15 +92,15 @@ def change_letter(
         authorize_letter(user, ACTIONS["reopen"].permission, dead_letter_id)
         requested[action] = ACTIONS["reopen"]
     values = LetterTriageForm(entered, instance=letter, reason=reason).get_values()
-    for each in requested.values():
-        each.check_status(letter)
-        each.check_reason(reason)
-        values |= each.get_values()
+    for rule in requested.values():
+        rule.check_status(letter)
+        rule.check_reason(reason)
+        values |= rule.get_values()
     if find_refused_retries([letter], values):
         message = _("Retry now does not send a letter that has warnings. Read them, and recover it yourself:")
         text = " ".join([message, *get_masked_warnings(letter)])
         raise ValidationError({"action": ValidationError(text, code="has_warnings")})
-    unblocks_stream = any(each.unblocks_stream for each in requested.values())
+    unblocks_stream = any(rule.unblocks_stream for rule in requested.values())
     released = find_released_messages(DeadLetter.objects.filter(pk=letter.pk)) if unblocks_stream else None
     changed = save_values([letter], values, actor, reason).get(letter.pk, ChangeSet())
     return replace(changed, released=released)
@@ -108,8 +109,9 @@ def change_letter(
 def _collect_actions(action: str, entered: Mapping[str, object]) -> dict[str, Action]:
     """Return, by name, `action` and the actions that set the other entered fields."""
     requested = {action: get_action(action, TRIAGE_ACTIONS)} if action else {}
-    for name in entered.keys() - (requested[action].fields if action else ()):
-        setter = next((each for each in TRIAGE_ACTIONS.values() if name in each.fields and not each.values), None)
+    covered_fields = requested[action].fields if action else ()
+    for name in entered.keys() - covered_fields:
+        setter = next((rule for rule in TRIAGE_ACTIONS.values() if name in rule.fields and not rule.values), None)
         if name in REMOVED_FIELDS:
             raise ValidationError({name: REMOVED_FIELDS[name]})
         if setter is None:
@@ -141,17 +143,20 @@ def save_values(
     The caller checks the permission and the statuses, and locks the letters.
     """
     changes = {}
-    ids_by_columns = defaultdict(list)
+    ids_by_update = defaultdict(list)
     for letter in letters:
         if differences := get_differences(letter, values):
             changes[letter.pk] = ChangeSet.compare(letter, differences)
             is_reopened = "recovery_status" in differences and letter.recovery_status in _REOPENABLE
-            ids_by_columns[tuple(differences), is_reopened, differences.get("recovery_status")].append(letter.pk)
+            update_key = (tuple(differences), is_reopened, differences.get("recovery_status"))
+            ids_by_update[update_key].append(letter.pk)
 
-    for (columns, is_reopened, _status), ids in ids_by_columns.items():
-        updates = {name: changes[ids[0]].after[name] for name in columns}
+    for (columns, is_reopened, _status), ids in ids_by_update.items():
+        new_values = changes[ids[0]].after
+        updates = {name: new_values[name] for name in columns}
         _update_letters(ids, updates, values, is_reopened=is_reopened)
-    apply_policies([letter_id for letter_id, change in changes.items() if change.after.keys() != {"owner"}])
+    ids_to_schedule = [letter_id for letter_id, change in changes.items() if change.after.keys() != {"owner"}]
+    apply_policies(ids_to_schedule)
     if values.get("operator_disposition") == Disposition.HOLD_INDEFINITELY:
         changes |= _renew_holds([letter.pk for letter in letters if letter.pk not in changes])
     if cancels_recovery(values):
