@@ -1,4 +1,8 @@
-"""What operators browse and decide: dead letters (`letters/`), their groups (`groups/`) and live queues (`queues/`).
+"""The logic behind the pages on which operators examine failures and decide what to do about them.
 
-Each has queries that read and services that change. Start with `letters.actions`.
+- `letters/` is about individual dead letters.
+- `groups/` is about failure groups, which collect the letters that have the same error.
+- `queues/` is about messages that are still in the built-in queues.
+
+Each package has `queries`, which read, and `services`, which make changes. Start with `letters.actions`.
 """

@@ -1,5 +1,7 @@
-"""The table of actions on a dead letter. The services enforce it, and the pages, API, admin and CLI are built from it.
+"""Define the actions that an operator can take on a dead letter, such as Recover, Hold and Give up.
 
+Each `Action` in `_TABLE` states its permission, the statuses in which it is allowed, and the columns that it changes.
+The services enforce these rules, and the pages, API, admin and CLI build their buttons and commands from them.
 CONTRIBUTING.md explains how to add an action.
 """
 
@@ -24,23 +26,28 @@ _STATUS_NAMES = {status: name for name, status in STATUSES.items()}
 
 @dataclass(frozen=True, kw_only=True)
 class Action:
-    """An action on a letter. It is a *triage action* if it has `values` or `fields`; the others have their own service.
+    """The rules and labels of one action on a letter.
+
+    An action with `values` or `fields` is a *triage action*, which `services.change_letter` applies. Every other
+    action, such as Recover or Purge, has a service of its own.
 
     Attributes:
         name: The action's name in forms, the API and the CLI.
-        permission: Needed in every interface. An action that sends a letter, or lets a policy send it, must
-            need `permissions.RECOVER`.
+        permission: The permission that the user needs. It must be `permissions.RECOVER` if the action sends a letter,
+            or lets a policy send it.
         statuses: The statuses in which the action is allowed.
-        explain_obstacle: Returns why the action is refused although the status allows it, or "". See `get_obstacle`.
+        explain_obstacle: An extra check, for a letter whose status allows the action. It returns the reason for
+            refusing the action, or "". See `get_obstacle`.
         obstacle_columns: The columns that `explain_obstacle` reads.
-        values: The new values of the letter's columns. A function is called without arguments.
+        values: The new values of the letter's columns. A value can be a function, which is called without arguments.
         fields: The fields of `LetterTriageForm` that the user enters.
         past_label: The label in the past tense. It is followed by a number of letters.
         description: The effect, in one sentence. It is shown wherever the action is chosen, and in `--help`.
         undo: The name of the action that reverses this one.
         is_destructive: The button that confirms the action is red.
-        shows_effect: The letter's page shows `description` first, even if the action needs no input.
-        needs_reason: A reason is required. Lists offer the action only in bulk, and only if filtered by status.
+        shows_effect: The letter's page shows `description` before it acts, even if the action needs no input.
+        needs_reason: The user must enter a reason. A list offers such an action only as a bulk action, and only while
+            the list is filtered by status.
         has_button: False if the dashboard does not offer the action.
         icon: The name of an icon.
         key: The keyboard shortcut.
@@ -69,13 +76,16 @@ class Action:
         return letter.source_table in get_allowed_sources(user, self.permission)
 
     def get_blocking_status(self, letter: DeadLetter) -> str | None:
-        """Return the name of the letter's status, such as "given_up", if it does not allow this action."""
+        """Return the name of the letter's status, such as "given_up", if it forbids this action, and otherwise None."""
         if letter.recovery_status in self.statuses:
             return None
         return _STATUS_NAMES[letter.recovery_status]
 
     def get_obstacle(self, letter: DeadLetter) -> str:
-        """Return the status or restriction that prevents this action, as the end of "The letter is …", or ""."""
+        """Return the reason why this action is not possible for a letter, or "" if it is possible.
+
+        The reason completes the sentence "The letter is …". An example is "without a destination".
+        """
         if status := self.get_blocking_status(letter):
             return get_label(status)
         if self.explain_obstacle:
@@ -88,7 +98,7 @@ class Action:
             raise reason_required(str(_("for the audit log")))
 
     def check_status(self, letter: DeadLetter) -> None:
-        """Raise `ValidationError`, with the code "wrong_status", if the action has an obstacle."""
+        """Raise `ValidationError`, with the code "wrong_status", if this action is not possible for the letter."""
         if obstacle := self.get_obstacle(letter):
             message = _("“%(action)s” is not possible: the letter is %(status)s.")
             params = {"action": self.label, "status": obstacle}
@@ -118,7 +128,7 @@ class Action:
         return self.values.get("recovery_status") == GIVEN_UP
 
     def applies_to(self, letter: DeadLetter) -> bool:
-        """Return True if the action is allowed, and the letter does not already have its `values`."""
+        """Return True if the action is possible for the letter, and would have an effect on it."""
         if letter.recovery_status == RECOVERING and self.cancels_recovery:
             return True
         if self.get_obstacle(letter):
@@ -128,13 +138,17 @@ class Action:
         return bool(get_differences(letter, self.get_values()))
 
     def has_button_for(self, status: int | None) -> bool:
-        """Return True if the dashboard offers the action for letters in a status. None stands for any status."""
+        """Return True if the dashboard offers the action for letters with `status`.
+
+        A `status` of None stands for a list of letters that is not filtered by status.
+        """
         if status is None:
             return self.has_button and not self.needs_reason
         return self.has_button and status in self.statuses and status != self.values.get("recovery_status")
 
 
 _TABLE = (
+    # `get_statuses` returns the statuses in which the lifecycle rules allow an event.
     Action(name="recover", label=_("Recover"), permission=permissions.RECOVER, statuses=get_statuses(Event.SEND)),
     Action(
         name="retry_now",
@@ -146,7 +160,7 @@ _TABLE = (
         values={"operator_disposition": Disposition.RETRY_NOW, "recovery_status": OPEN, "hold_reason": None},
         past_label=_("Scheduled"),
         description=_("The scheduler recovers the letters, whatever their policy, unless they have warnings."),
-        has_button=False,  # The dashboard has Recover.
+        has_button=False,  # The dashboard offers Recover instead.
     ),
     Action(
         name="hold",
@@ -247,21 +261,25 @@ BULK_ACTIONS = {**TRIAGE_ACTIONS, "note": ACTIONS["note"]}
 TRIAGE_PERMISSIONS = sorted({action.permission for action in BULK_ACTIONS.values()})
 _CHANGED_COLUMNS = {name for action in _TABLE for name in (*action.values, *action.fields)}
 TRIAGE_COLUMNS = sorted({"held_by_group", *_CHANGED_COLUMNS})
+"""The columns that a letter must have loaded before a triage action is applied to it."""
 
 
 def cancels_recovery(values: Mapping[str, Any]) -> bool:
-    """Return True if saving the values withdraws a letter's recovery, provided that it has not been sent."""
+    """Return True if the column values hold or give up a letter, which cancels a recovery that is not yet sent."""
     return values.get("recovery_status") in (HELD, GIVEN_UP)
 
 
 def get_differences(letter: DeadLetter, values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return those of an action's values that would change a letter, adjusted to the letter's state."""
+    """Return the columns that an action would change on a letter, with their new values.
+
+    `values` are the column values that the action asks for. They are first adjusted to the letter's current state.
+    """
     if values.get("operator_disposition") == Disposition.HOLD_INDEFINITELY:
-        # If the letter's group holds it, the hold becomes the letter's own.
+        # A hold that the letter has inherited from its group becomes a hold on the letter itself.
         values = {**values, "held_by_group": None}
     is_reopening = letter.recovery_status == GIVEN_UP and values.get("recovery_status") == OPEN
     if is_reopening and letter.hold_reason:
-        # Reopening a letter does not end its hold.
+        # The system was holding the letter when it was given up, and reopening does not end that hold.
         values = {**values, "recovery_status": HELD}
 
     differences = {name: value for name, value in values.items() if value != getattr(letter, name)}
@@ -269,12 +287,13 @@ def get_differences(letter: DeadLetter, values: Mapping[str, Any]) -> dict[str, 
         # A recovering letter keeps its status. Its disposition takes effect when the recovery ends.
         differences.pop("recovery_status", None)
     if letter.recovery_status == REDELIVERED and letter.operator_disposition == Disposition.HOLD_INDEFINITELY:
+        # An unconfirmed letter keeps an operator's hold when it is reopened.
         differences.pop("operator_disposition", None)
     return differences
 
 
 def get_buttons(letter: DeadLetter) -> list[Action]:
-    """Return the triage actions that the dashboard offers for a letter, to a user who has their permissions."""
+    """Return the triage actions that the dashboard offers for a letter. The caller checks the user's permissions."""
     return [
         action
         for action in TRIAGE_ACTIONS.values()

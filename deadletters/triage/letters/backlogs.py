@@ -1,4 +1,8 @@
-"""Serve every source's newest letters ahead of a backlog, so that a storm in one source does not delay the others."""
+"""Find the background work that the newest letters of each source need, so that it can be done first.
+
+Periodic jobs, such as search indexing, process new letters in batches. When one source produces a flood of letters, the
+letters of the other sources would wait behind that backlog. `find_newest_work` lets a job serve every source.
+"""
 
 from typing import Any
 
@@ -7,7 +11,11 @@ from queues.db import fetch_all
 NEWEST_PER_SOURCE = 100
 MAX_SOURCES = 500
 
-# Reads one index entry to find each source, and then its newest letters.
+# The query has these steps:
+# - `sources` lists the distinct sources with a skip scan, which reads one index entry for each source.
+# - `l` has the newest letters of each source. The pair of `>=` and `<=` is equivalent to `=`.
+# - `work` runs the caller's query for each of those letters.
+# - The final ORDER BY interleaves the sources: first the newest result of each source, then the second, and so on.
 _NEWEST_SQL = """
 WITH RECURSIVE sources(name) AS (
     SELECT min(source_table) FROM wh_dead_letters WHERE dead_lettered_at IS NOT NULL
@@ -28,11 +36,15 @@ SELECT work.value
 
 
 def find_newest_work(query: str, limit: int) -> list[Any]:
-    """Return up to `limit` distinct values that a query finds for the newest letters. The sources take turns.
+    """Run a query for each of the newest letters of every source, and return its distinct results.
+
+    The results alternate between the sources, newest first.
 
     Args:
-        query: Trusted SQL that returns one value if the letter `l` needs work. It can read the letter's ID and
-            fingerprint.
+        query: Trusted SQL that returns one value, such as an ID, if a letter needs work, and otherwise no row. It
+            refers to the letter as `l`, and can read `l.dead_letter_id`, `l.error_fingerprint` and
+            `l.error_fingerprint_version`.
+        limit: The maximum number of results.
     """
     params = {"sources": MAX_SOURCES, "per_source": NEWEST_PER_SOURCE, "limit": limit}
     return list(dict.fromkeys(row.value for row in fetch_all(_NEWEST_SQL.format(query=query), params)))

@@ -1,4 +1,11 @@
-"""Derive a group's title, pattern, location and sample text from the masked error of its sample letter."""
+"""Derive the texts that describe a failure group, such as its title, from the error of one of its letters.
+
+That letter is the group's *sample*. Its error is masked first, and the resulting `FIELDS` are stored on the group,
+together with the version of the masking rules (`rules_version`). When the rules change, the fields become stale, and
+must be derived again before they are shown.
+
+Workers save the new fields. A web request that finds stale fields derives them in memory, with `in_request=True`.
+"""
 
 from django.db.models import Exists, OuterRef
 from django.db.models.functions import Left
@@ -15,14 +22,14 @@ from queues.masking.text import mask_and_truncate, mask_text
 FIELDS = ("title", "pattern", "location", "sample_message", "sample_line")
 MAX_SAMPLE_LENGTH = 500
 MAX_LENGTH_IN_REQUEST = 16_000
-"""Characters of a sample error that a request masks, if no worker has described the group under the current rules."""
+"""The maximum number of characters of a sample's error that are masked during a web request."""
 _OUTCOMES = ("Terminal", "Delay")
-"""These exceptions say what to do with a message. Only their text says what went wrong."""
+"""Handlers raise these exceptions to control retries, so their class names would make uninformative titles."""
 _WHOLE_ERROR = Left("error_text", 2 * MAX_FIELD_LENGTH)
 
 
 def described(group: FailureGroup) -> FailureGroup:
-    """Return the group for display. Its `FIELDS` are first replaced in memory if they are stale."""
+    """Return the group, ready for display. Missing or stale `FIELDS` are first derived in memory."""
     refresh(group, in_request=True)
     return group
 
@@ -33,11 +40,12 @@ def group_title(group: FailureGroup) -> str:
 
 
 def refresh(group: FailureGroup, *, in_request: bool = False) -> None:
-    """Describe a group again unless it was described under the current rules. Does not save."""
+    """Derive a group's `FIELDS` if they are missing, or were masked with other rules. Does not save the group."""
     if not group.title:
         describe(group, in_request=in_request)
     elif group.rules_version != get_view_version():
-        # The sample letter may have failed differently since, and then belongs to another group.
+        # The sample letter may have failed with another error since, and then belongs to another group. In that case,
+        # use an earlier failure of the letter (an occurrence) that belongs to this group.
         fingerprint = {"fingerprint": OuterRef("error_fingerprint"), "version": OuterRef("error_fingerprint_version")}
         is_in_group = Exists(group.fingerprints.filter(**fingerprint))
         columns = (ERROR_START if in_request else _WHOLE_ERROR, "cause", "failure_reason")
@@ -46,7 +54,7 @@ def refresh(group: FailureGroup, *, in_request: bool = False) -> None:
         sample = letters.values_list(*columns).first() or earlier.values_list(*columns).first()
         if sample:
             _describe_error(group, sample, in_request=in_request)
-        else:  # Only the copies remain.
+        else:  # The original error is gone, so mask the stored fields again.
             for name in FIELDS:
                 if text := getattr(group, name):
                     setattr(group, name, mask_text(text))
@@ -54,9 +62,10 @@ def refresh(group: FailureGroup, *, in_request: bool = False) -> None:
 
 
 def describe(group: FailureGroup, *, in_request: bool = False) -> None:
-    """Set a group's `FIELDS` and `rules_version` from its sample. Does not save.
+    """Set a group's `FIELDS` and `rules_version` from the error of its sample letter. Does not save the group.
 
-    With `in_request`, no large payload is read. The result may then be a notice, and must not be saved.
+    With `in_request`, a large payload is not read to find its secrets. The fields may then contain a notice instead of
+    the error, so they must not be saved.
     """
     letters = DeadLetter.objects.filter(pk__in=[group.sample_letter_id])
     error_column = ERROR_START if in_request else _WHOLE_ERROR
@@ -65,6 +74,7 @@ def describe(group: FailureGroup, *, in_request: bool = False) -> None:
 
 
 def _describe_error(group: FailureGroup, sample: tuple[str | None, str | None, int], *, in_request: bool) -> None:
+    """Mask a sample's error and set the group's `FIELDS` from it. `sample` is (error text, cause, failure reason)."""
     text, cause, reason = sample
     if text and group.sample_letter_id:
         hide = hide_in_letter_error if in_request else hide_secrets
@@ -76,9 +86,10 @@ def _describe_error(group: FailureGroup, sample: tuple[str | None, str | None, i
 
 
 def describe_masked_error(group: FailureGroup, text: str | None, cause: str | None, reason: int) -> None:
-    """Like `describe`, for a caller that has the sample's `MaskedLetter.error`."""
+    """Set a group's `FIELDS` and `rules_version` from its sample's error, which the caller has already masked."""
     error = compute_fingerprint(text, cause=cause or "", reason=reason)
-    # An error without an exception type is titled with a real message, which is easier to read than its pattern.
+    # The pattern is the message with its variable parts replaced. An error without an exception type would get the
+    # pattern as its title. Use the real message instead, because it is easier to read.
     is_pattern = error.message and error.title == error.pattern[:MAX_TITLE_LENGTH]
     is_outcome = error.message and error.error_class in _OUTCOMES
     group.title = error.message[:MAX_TITLE_LENGTH] if is_pattern or is_outcome else error.title

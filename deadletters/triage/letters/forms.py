@@ -1,4 +1,7 @@
-"""The rules for the triage fields of letters and groups. Services apply them, and interfaces reuse the fields."""
+"""Forms that validate changes to the triage fields of letters and groups, such as the owner or a ticket.
+
+The services validate every change with these forms. Other forms copy the fields with `TriageForm.copy_field`.
+"""
 
 import re
 from collections.abc import Mapping
@@ -18,6 +21,7 @@ from deadletters.models import Disposition, GroupState
 SETTABLE_STATES = (GroupState.NEW, GroupState.ONGOING, GroupState.FIXED, GroupState.RESOLVED)
 """The group states that a user can choose. The others are set automatically."""
 
+# Rejects URLs that could run a script when they are shown as a link, such as "javascript:alert(1)".
 validate_link = RegexValidator(
     r"^(?:javascript|vbscript|data):\S",
     _("Enter a URL, such as https://wiki.example/payments, or plain text."),
@@ -41,7 +45,11 @@ class LineField(forms.CharField):
 
 
 class TriageForm(forms.Form):
-    """Validates changes to `instance`. Fields are named after columns, and only those in `changes` are validated."""
+    """The base form for a partial update of a letter or group (`instance`).
+
+    The fields are named after the model's columns. Only the fields that appear in `changes` are validated, together
+    with the `reason` for the audit log.
+    """
 
     owner = LineField(
         label=_("Owner"),
@@ -69,7 +77,11 @@ class TriageForm(forms.Form):
         return field
 
     def get_values(self) -> dict[str, Any]:
-        """Return the cleaned changes. Raises `ValidationError`, by field, if one is invalid or is not a field."""
+        """Return the cleaned changes by field name, without the reason.
+
+        Raises:
+            ValidationError: A value is invalid, or `changes` names a field that the form does not have.
+        """
         if self.unknown:
             raise ValidationError({self.unknown[0]: ValidationError(_("This cannot be changed."), code="read_only")})
         if not self.is_valid():
@@ -78,10 +90,12 @@ class TriageForm(forms.Form):
 
 
 class LetterTriageForm(TriageForm):
-    """The fields that actions in `deadletters.triage.letters.actions` can ask for."""
+    """Validates the values that a user enters for an action on a letter. `Action.fields` names these fields."""
 
 
 class GroupTriageForm(TriageForm):
+    """Validates changes to a failure group."""
+
     state = forms.ChoiceField(
         label=_("State"),
         help_text=_("New, ongoing, fixed or resolved. Held and regressed are set automatically."),
@@ -106,7 +120,7 @@ class GroupTriageForm(TriageForm):
     )
 
     def clean_muted_until(self) -> datetime | None:
-        # Only a new time is checked, so a form that still shows an expired one can be saved.
+        # Only a changed time must be in the future, so that a form that still shows an expired mute can be saved.
         time: datetime | None = self.cleaned_data["muted_until"]
         if time and time != getattr(self.instance, "muted_until", None) and time <= timezone.now():
             raise ValidationError(_("Enter a time in the future."), code="past")
@@ -116,5 +130,6 @@ class GroupTriageForm(TriageForm):
         state = self.cleaned_data.get("state", self.instance.state)
         build = self.cleaned_data.get("fixed_in_generation", self.instance.fixed_in_generation)
         if state == GroupState.FIXED and not build and not self.errors:
-            self.fields["fixed_in_generation"] = self.base_fields["fixed_in_generation"]  # It may not be submitted.
+            # `__init__` has removed the field if it was not submitted, but `add_error` needs it.
+            self.fields["fixed_in_generation"] = self.base_fields["fixed_in_generation"]
             self.add_error("fixed_in_generation", ValidationError(_("Enter the build with the fix."), code="required"))

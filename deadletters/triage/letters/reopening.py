@@ -1,4 +1,8 @@
-"""Reopen letters whose work seemed to be done: those that are recovered, or were closed as duplicates."""
+"""Support the reopening of letters whose work seemed to be done: recovered letters, and those closed as duplicates.
+
+An operator reopens such a letter after finding that the work was not done after all. `explain_obstacle` checks whether
+that is possible, and `mark_done_before` prepares the letter for another recovery.
+"""
 
 from collections.abc import Sequence
 from uuid import UUID
@@ -10,7 +14,8 @@ from deadletters.models import DeadLetter, RecoveryStatus
 from queues.core.sources import OUTBOX, PERSPECTIVES
 from queues.db import execute, uuid_array
 
-# The new cycle puts every earlier message into the past, even one whose publication has not been recorded yet.
+# Records the reopening. It also raises the letter's `cycle`, which counts its deliveries, to that of its latest
+# recovery token. Every earlier recovery then counts as past, even if it has not been recorded as sent yet.
 _MARK_SQL = f"""
 UPDATE wh_dead_letters l
    SET reopened_at = clock_timestamp(),
@@ -20,7 +25,8 @@ UPDATE wh_dead_letters l
    AND (l.recovery_status = {RecoveryStatus.RECOVERED} OR l.duplicate_of IS NOT NULL) IS TRUE
 """  # noqa: S608 - built from constants
 
-# Every task gets the header, because only a worker can tell whether any body has a workflow.
+# Adds a header, with the task's ID, that tells the worker not to start the rest of the task's workflow again. Every
+# recovered Celery task gets the header, because only a worker can tell whether a message body has a workflow.
 _SKIP_WORKFLOW_SQL = f"""
 UPDATE wh_dead_letters l
    SET metadata = deadletters_merge_workflow_sent(l.metadata, jsonb_build_object('headers', jsonb_build_object(
@@ -33,7 +39,10 @@ UPDATE wh_dead_letters l
 
 
 def explain_obstacle(letter: DeadLetter) -> str:
-    """Return why a recovered letter cannot be reopened, as the end of "The letter is …", or an empty string."""
+    """Return the reason why a recovered letter cannot be reopened, or "" if it can.
+
+    The reason completes the sentence "The letter is …".
+    """
     if letter.source_table == PERSPECTIVES:
         return _("from a perspective, which has applied the event (rebuild the perspective instead)")
     if letter.source_table == OUTBOX:
@@ -48,10 +57,14 @@ def explain_obstacle(letter: DeadLetter) -> str:
 
 
 def mark_done_before(dead_letter_ids: Sequence[UUID]) -> None:
-    """Prepare locked letters that are about to be reopened. Only those whose work seemed to be done change.
+    """Record that letters are being reopened although they were recovered, or closed as duplicates.
 
-    They get the warning `done_before`, and their earlier tokens stop deciding their status. Celery has continued the
-    workflow of a task that has returned, so further recoveries skip it.
+    Such a letter gets the warning `done_before`, and late results of its earlier recoveries no longer change its
+    status. If it is a recovered Celery task, further recoveries run only the task itself, because Celery has already
+    started the rest of its workflow.
+
+    The caller locks the letters, and calls this before it changes their status. Letters that were neither recovered nor
+    duplicates are left unchanged.
     """
     execute(_MARK_SQL, [uuid_array(dead_letter_ids)])
     execute(_SKIP_WORKFLOW_SQL, [uuid_array(dead_letter_ids)])

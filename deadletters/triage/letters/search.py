@@ -1,8 +1,17 @@
-"""Store the masked text that queries need: for letters, groups and subjects.
+"""Build the search index: masked copies of the text of letters, groups and subjects.
 
-Each row records the `rules_version` with which it was masked, and readers ignore rows of any other version. The
-triggers in `search.sql` reset a row when its original changes, so this also covers plain SQL. Periodic work then
-masks the row, so masking never delays a move.
+Searches read these copies instead of the originals, so that a search cannot reveal a secret. The copies are stored in
+the rows of three models: `LetterSearchEntry` (one *entry* for each letter), `FailureGroup` and `SubjectCount`.
+
+Each row records the version of the masking rules that produced it, as `rules_version`. A row with any other version
+than the current one is *stale*, and readers ignore it. A row can be stale for two reasons:
+
+- It is *pending*: its original is new or has changed. Database triggers (`search.sql`) reset the row, so this also
+  works for changes in plain SQL.
+- The masking rules have changed. Masking all rows again is called a *rebuild*.
+
+A periodic job calls `update_index` to mask the stale rows, so masking never delays the creation of a letter. Every
+`deadline` in this module is a value of `time.monotonic()`.
 """
 
 import re
@@ -39,9 +48,9 @@ log = get_logger(__name__)
 
 BATCH_SIZE = 500
 MAX_INDEXED_LENGTH = 1_000
-"""Characters that are searchable in each error line, message type, subject ID and field of a group."""
+"""The number of searchable characters in each error line, message type, subject ID and field of a group."""
 TAKEOVER_DELAY = timedelta(minutes=5)
-"""How long newer rules must have been unused before a worker with older rules rebuilds rows, as after a rollback."""
+"""How long newer masking rules must be unused before a worker with older rules may rebuild, as after a rollback."""
 
 _MODELS: Sequence[Any] = (LetterSearchEntry, FailureGroup, SubjectCount)
 _ENTRY_FIELDS = (
@@ -61,49 +70,64 @@ _HAS_UNNAMED_ARGUMENTS = Func(
 )
 _GROUP_FIELDS = ("title", "pattern", "location", "message_type", "sample_message", "ticket")
 _COMBINING_MARKS = re.compile(r"([^\w\x00-\x7f]{30})")
-"""Matches within any long run of combining marks, which would take quadratic time to normalize as a whole."""
+"""Matches 30 consecutive non-ASCII characters that are not letters or digits, such as combining accents.
+
+Normalizing a long run of combining marks takes quadratic time, so `fold` splits the text at these matches.
+"""
 
 _PENDING_SQL = """
 SELECT e.dead_letter_id FROM deadletters_search_entries e
  WHERE e.dead_letter_id = l.dead_letter_id AND e.rules_version || '' = ''
 """
-"""The concatenation keeps the planner from the index of versions, which has the whole backlog."""
+"""The query for `find_newest_work`. It returns the ID of the letter `l` if the letter's entry is pending.
+
+Appending an empty string stops PostgreSQL from using the index on `rules_version`, where it would have to read every
+pending entry. It uses the primary key instead.
+"""
 
 
 def fold(text: str) -> str:
-    """Return the form in which text is stored and searched: escaped as on a page, and without case."""
+    """Normalize text for a case-insensitive search. Both the stored text and the search terms pass through here.
+
+    Control characters are escaped as they are on a page, the case is folded, and Unicode is normalized to NFC.
+    """
     parts = _COMBINING_MARKS.split(escape_controls(text).casefold())
     return "".join(unicodedata.normalize("NFC", part) for part in parts)
 
 
 def encode_identifier(identifier: str) -> str:
-    """Return the word that stands for a normalized identifier in an entry's text: a hash of 12 capital letters.
+    """Hash a normalized identifier, such as a trace ID, to the 12 capital letters under which it is indexed.
 
-    Folded text has no capitals, so only the whole identifier matches, and "404" does not find every 130th trace ID.
-    The word also adds fewer and rarer trigrams to the index than hexadecimal digits would.
+    All other indexed text is lowercase, so an identifier matches only as a whole. Otherwise a search for "404" would
+    find every trace ID that contains these digits. The hash also adds fewer and rarer trigrams to the index than
+    hexadecimal digits would.
     """
     return "".join(ascii_uppercase[byte % 26] for byte in blake2b(identifier.encode(), digest_size=12).digest())
 
 
 def get_current_entries() -> QuerySet[LetterSearchEntry]:
-    """Return the entries that may be used."""
+    """Return the search entries that were masked with the current rules. Other entries must not be used."""
     return LetterSearchEntry.objects.filter(rules_version=get_view_version())
 
 
 def get_stale(model: Any) -> QuerySet[Any]:
-    """Return the rows of `LetterSearchEntry`, `FailureGroup` or `SubjectCount` that must not be used."""
+    """Return the rows of `LetterSearchEntry`, `FailureGroup` or `SubjectCount` that need to be masked again."""
     version = get_view_version()
     rows: QuerySet[Any] = model.objects.filter(Q(rules_version__lt=version) | Q(rules_version__gt=version))
     return rows
 
 
 def has_stale_rows(*models: Any) -> bool:
-    """Return True if a row of these models, or by default of any, is waiting to be masked."""
+    """Return True if any row of `models` is waiting to be masked. Without arguments, check all three indexed models."""
     return any(model.objects.filter(is_waiting(model)).exists() for model in models or _MODELS)
 
 
 def is_waiting(*models: Any) -> Q:
-    """Return the condition of `has_stale_rows`. It reads only the two ends of an index, whatever the statistics say."""
+    """Return an SQL condition that is true if any row of `models` (by default, all three) is waiting to be masked.
+
+    It compares only the lowest and the highest `rules_version` with the current version. PostgreSQL reads those from
+    the two ends of an index, even if its table statistics are misleading.
+    """
     version = Value(get_view_version())
     condition = Q()
     for model in models or _MODELS:
@@ -116,9 +140,9 @@ def is_waiting(*models: Any) -> Q:
 
 
 def update_index(seconds: float = 60) -> int:
-    """Mask stale rows for about `seconds`, and return their number. New and changed rows come before a rebuild.
+    """Mask stale rows for up to about `seconds`, and return the number of rows that were updated.
 
-    Locked rows are left for a later call.
+    New and changed rows come before those that were masked with other rules. Locked rows are left for a later call.
     """
     deadline = time.monotonic() + seconds
     steps = ((FailureGroup, _index_groups), (SubjectCount, _index_subjects), (LetterSearchEntry, _index_fairly))
@@ -128,7 +152,7 @@ def update_index(seconds: float = 60) -> int:
         total_before = total
         for position, (model, index_rows) in enumerate(steps):
             if keys := _find_batch(model, may_rebuild=may_rebuild):
-                # Each kind of row has a share of the time, so that a backlog of one does not keep the others waiting.
+                # Divide the remaining time between the models, so that one model's backlog cannot delay the others.
                 now = time.monotonic()
                 steps_left = len(steps) - position
                 total += index_rows(keys, now + (deadline - now) / steps_left)
@@ -137,9 +161,11 @@ def update_index(seconds: float = 60) -> int:
 
 
 def index_samples(group_ids: Sequence[UUID], deadline: float) -> int:
-    """Index the stale samples of untitled groups in this order, until the monotonic deadline. Return their number.
+    """Give titles to new groups by indexing their sample letters, and return the number of letters indexed.
 
-    The groups are described in the same pass, so that each error is masked once.
+    A group's title comes from the error of its sample letter. Deriving the title while that letter is indexed means
+    that the error is masked only once. The groups are processed in the given order, until `deadline`. Groups that have
+    a title, or whose sample is already indexed, are skipped.
     """
     samples = dict(FailureGroup.objects.filter(pk__in=group_ids, title="").values_list("pk", "sample_letter_id"))
     stale_ids = set(get_stale(LetterSearchEntry).filter(pk__in=samples.values()).values_list("pk", flat=True))
@@ -149,16 +175,17 @@ def index_samples(group_ids: Sequence[UUID], deadline: float) -> int:
 
 
 def clear_index() -> None:
-    """Mark every row as stale, and give this process's rules precedence over any others."""
+    """Start a rebuild: mark every row as stale, and give this process's masking rules precedence over all others."""
     IndexVersion.objects.filter(rules_version=get_view_version()).delete()
     _register_version()
     for model in _MODELS:
         key = _get_key_field(model)
         remaining = all_keys = model.objects.order_by(key).values_list(key, flat=True)
-        # Short transactions keep moves and roll-ups from waiting for these row locks.
+        # Update in small batches, so that writers of letters and of group counts do not wait long for the row locks.
         while keys := list(remaining[:BATCH_SIZE]):
             model.objects.filter(**{f"{key}__in": keys}).exclude(rules_version=PENDING).update(rules_version=OUTDATED)
             if model is LetterSearchEntry:
+                # Also make the subject rules examine these letters again.
                 model.objects.filter(pk__in=keys).exclude(subjects_version="").update(subjects_version=OUTDATED)
             remaining = all_keys.filter(**{f"{key}__gt": keys[-1]})
 
@@ -170,9 +197,14 @@ def build_entries(
     *,
     smallest_first: bool = True,
 ) -> Iterator[LetterSearchEntry]:
-    """Yield unsaved entries for the letters that still exist: at least one, and more until the monotonic deadline.
+    """Mask letters and yield their search entries, without saving them. Deleted letters are skipped.
 
-    Also describes `groups`, given by the ID of their sample, which saves masking and parsing its error again.
+    Args:
+        letter_ids: The letters to mask.
+        deadline: The `time.monotonic()` at which to stop. The first entry is built even if this time has passed.
+        groups: Failure groups, by the ID of their sample letter. Their titles and other descriptions are set in memory
+            from the same masked error, which saves masking it twice.
+        smallest_first: Process small letters before large ones.
     """
     for letter_id, letter in read_letters(letter_ids, smallest_first=smallest_first):
         try:
@@ -189,7 +221,7 @@ def build_entries(
 
 
 def _find_batch(model: Any, *, may_rebuild: bool) -> list[Any]:
-    """Return the keys of new and changed rows, followed by those that other rules have masked."""
+    """Return the keys of up to `BATCH_SIZE` stale rows: pending rows first and, with `may_rebuild`, then the others."""
     # The ordering makes the planner use the index, even while its statistics say that most rows are stale.
     rows = model.objects.order_by("-rules_version").values_list(_get_key_field(model), flat=True)
     if model is FailureGroup:
@@ -208,7 +240,11 @@ def _get_key_field(model: Any) -> str:
 
 
 def _register_version() -> bool:
-    """Record that this process's rules are in use. Return False if rules that appeared later are in use too."""
+    """Record that this process's masking rules are in use, and return True if the process may rebuild the index.
+
+    Workers with different rules would undo each other's work. A process therefore may not rebuild while rules that
+    appeared later than its own are in use too.
+    """
     versions = IndexVersion.objects
     current = IndexVersion(rules_version=get_view_version())
     versions.bulk_create(
@@ -219,7 +255,11 @@ def _register_version() -> bool:
 
 
 def _index_fairly(letter_ids: Sequence[UUID], deadline: float) -> int:
-    """Index a batch. If it is part of a backlog, first index the newest letters of every source."""
+    """Index a batch of letters, and return the number indexed.
+
+    A full batch means that there is a backlog. The newest letters of every source are then indexed first, so that a
+    flood of letters from one source does not delay the other sources.
+    """
     if len(letter_ids) < BATCH_SIZE:
         return _index_letters(letter_ids, deadline)
     newest_ids = find_newest_work(_PENDING_SQL, BATCH_SIZE)
@@ -231,12 +271,15 @@ def _index_fairly(letter_ids: Sequence[UUID], deadline: float) -> int:
 
 
 def _index_letters(letter_ids: Sequence[UUID], deadline: float, *, smallest_first: bool = True) -> int:
-    # Nothing is locked while letters are masked. `reset_at` is read first, so it shows any later change to a letter.
+    """Build and save the search entries of letters until `deadline`, and return the number of entries processed."""
+    # Masking is slow, so it runs without locks. A change to a letter's contents sets its entry's `reset_at`. Read that
+    # time before and after masking, and save only the entries for which it has not changed.
     entries = LetterSearchEntry.objects.filter(pk__in=letter_ids).values_list("pk", "reset_at")
     unchanged = set(entries)
     untitled = FailureGroup.objects.filter(title="", sample_letter_id__in=letter_ids)
     groups = {group.sample_letter_id: group for group in untitled}
     built = {entry.pk: entry for entry in build_entries(letter_ids, deadline, groups, smallest_first=smallest_first)}
+    # `errors` is None if masking has failed.
     readable = DeadLetter.objects.filter(pk__in=[entry.pk for entry in built.values() if entry.errors is not None])
     for letter_id, has_unnamed in readable.values_list("pk", _HAS_UNNAMED_ARGUMENTS):
         built[letter_id].has_unnamed_arguments = has_unnamed
@@ -250,7 +293,7 @@ def _index_letters(letter_ids: Sequence[UUID], deadline: float, *, smallest_firs
             update_fields=_ENTRY_FIELDS,
         )
         _save_descriptions([groups[letter_id] for letter_id, _reset_at in unchanged if letter_id in groups])
-    if not built:  # The letters were truncated, or deleted while the triggers were disabled.
+    if not built:  # The entries have outlived their letters, after a TRUNCATE or a DELETE with disabled triggers.
         orphans = LetterSearchEntry.objects.filter(pk__in=letter_ids)
         existing_ids = DeadLetter.objects.filter(pk__in=letter_ids).values("pk")
         deleted_count, _by_model = orphans.exclude(pk__in=existing_ids).delete()
@@ -259,7 +302,10 @@ def _index_letters(letter_ids: Sequence[UUID], deadline: float, *, smallest_firs
 
 
 def _save_descriptions(groups: Sequence[FailureGroup]) -> None:
-    """Save the descriptions of new groups, unless they are locked, or have got a title or another sample meanwhile."""
+    """Save the titles and other descriptions that were derived for new groups.
+
+    A group is skipped if it is locked, or if it has been given a title or another sample letter since it was read.
+    """
     untitled = FailureGroup.objects.filter(pk__in=[group.pk for group in groups if group.title], title="")
     locked = set(untitled.select_for_update(skip_locked=True, no_key=True).values_list("pk", "sample_letter_id"))
     FailureGroup.objects.bulk_create(
@@ -271,6 +317,7 @@ def _save_descriptions(groups: Sequence[FailureGroup]) -> None:
 
 
 def _build_entry(letter: DeadLetter, group: FailureGroup | None) -> LetterSearchEntry:
+    """Return the unsaved search entry of a letter. If `group` is given, also describe it from the letter's error."""
     view = mask_letter(letter)
     if group:
         descriptions.describe_masked_error(group, view.error, letter.cause, letter.failure_reason)
@@ -300,7 +347,8 @@ def _build_entry(letter: DeadLetter, group: FailureGroup | None) -> LetterSearch
 
 
 def _build_hidden_entry(letter_id: UUID, error: Exception) -> LetterSearchEntry:
-    name = type(error).__name__  # The message could quote the letter.
+    """Log that a letter could not be masked, and return a search entry that contains none of the letter's text."""
+    name = type(error).__name__  # The exception's message could quote a secret from the letter.
     log.error("letter_not_indexed", dead_letter_id=str(letter_id), error=name)
     return LetterSearchEntry(
         dead_letter_id=letter_id,
@@ -316,15 +364,18 @@ def _build_hidden_entry(letter_id: UUID, error: Exception) -> LetterSearchEntry:
 
 
 def _index_groups(group_ids: Sequence[UUID], deadline: float) -> int:
+    """Refresh the descriptions and search text of groups until `deadline`, and return the number of rows updated."""
     indexed = index_samples(group_ids, deadline)
-    # A group's page takes its error from the sample's entry, which should not wait for a rebuild of all the others.
+    # A group's page shows the error from the entry of its sample letter. Index each sample together with its group, so
+    # that the page need not wait until all letters are rebuilt.
     stale_groups = get_stale(FailureGroup).filter(pk__in=group_ids)
     sample_ids = dict(stale_groups.values_list("pk", "sample_letter_id"))
     stale_ids = set(get_stale(LetterSearchEntry).filter(pk__in=sample_ids.values()).values_list("pk", flat=True))
     for group_id in group_ids:
         if sample_ids.get(group_id) in stale_ids:
             indexed += _index_letters([sample_ids[group_id]], deadline)
-        # One transaction for each group, because the roll-up waits for its lock.
+        # Use one short transaction for each group, because the job that updates the group counts waits for this lock.
+        # `DoesNotExist` means that the group is locked or deleted.
         with transaction.atomic(), suppress(FailureGroup.DoesNotExist):
             group = FailureGroup.objects.select_for_update(skip_locked=True, no_key=True).get(pk=group_id)
             if not group.title or group.rules_version != get_view_version():
@@ -341,6 +392,7 @@ def _index_groups(group_ids: Sequence[UUID], deadline: float) -> int:
 
 @transaction.atomic
 def _index_subjects(subject_keys: Sequence[UUID], deadline: float) -> int:
+    """Store the masked IDs of stale subjects until `deadline`, and return the number of rows updated."""
     subjects = []
     stale = SubjectCount.objects.filter(subject_key__in=subject_keys).exclude(rules_version=get_view_version())
     for subject in stale.select_for_update(skip_locked=True):

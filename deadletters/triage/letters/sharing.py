@@ -1,4 +1,4 @@
-"""Take a letter elsewhere: to its logs and trace, or as Markdown to a ticket or a chat."""
+"""Build the links to a letter's logs and trace, and a Markdown summary of its failure for a ticket or a chat."""
 
 import re
 from contextlib import suppress
@@ -20,10 +20,15 @@ MAX_ERROR_LENGTH = 64_000
 EXCERPT_LENGTH = 3_000
 LOGS_BEFORE = timedelta(hours=1)
 LOGS_AFTER = timedelta(minutes=5)
+"""A link to logs covers the time from `LOGS_BEFORE` before the first failure to `LOGS_AFTER` after the latest."""
 
 
 def get_log_urls(letter: DeadLetter) -> dict[str, str]:
-    """Return the URL for each of `links.LOG_KINDS` that has a link, for a letter from `get_letter`."""
+    """Return the links to a letter in external tools, under the keys "logs" and "trace".
+
+    Each URL is a configured template whose placeholders are filled with the letter's values. A key is left out if it
+    has no template, or if a value is missing or unsafe. The letter must come from `queries.detail.get_letter`.
+    """
     templates = links.get_templates(letter.source_table, letter.message_type)
     kinds = [kind for kind in links.LOG_KINDS if kind in templates]
     if not kinds:
@@ -35,7 +40,8 @@ def get_log_urls(letter: DeadLetter) -> dict[str, str]:
         "task": letter.message_type,
         "source": SHORT_NAMES.get(letter.source_table, letter.source_table),
     }
-    with suppress(OverflowError):  # Any SQL client may have written the times.
+    # Any SQL client can write letters, so a time may be at the limit of the range of `datetime`.
+    with suppress(OverflowError):
         start = (letter.first_dead_lettered_at or letter.dead_lettered_at) - LOGS_BEFORE
         for name, time in {"from": start, "to": letter.dead_lettered_at + LOGS_AFTER}.items():
             values[name] = f"{time.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}"
@@ -51,7 +57,11 @@ def get_log_urls(letter: DeadLetter) -> dict[str, str]:
 
 
 def describe_failure(letter: DeadLetter) -> str:
-    """Return a letter's masked facts and error, without library frames. Its `error_text` must quote no secrets."""
+    """Return a masked plain-text summary of a letter: its error, task, source, time, build and traceback.
+
+    The traceback omits the frames of libraries. The caller must already have hidden the letter's secrets in
+    `letter.error_text`, as `queries.detail.get_letter` does.
+    """
     error = escape_controls(mask_and_truncate(letter.error_text or "", MAX_ERROR_LENGTH))
     facts = {
         "Error": get_error_line(error),
@@ -73,7 +83,7 @@ def describe_failure(letter: DeadLetter) -> str:
 
 
 def format_markdown(url: str, description: str, length: int = EXCERPT_LENGTH) -> str:
-    """Return a page's URL and a code block with about `length` characters of the result of `describe_failure`."""
+    """Return Markdown with `url`, followed by `description` in a code block, shortened to about `length` characters."""
     # The text must not end its code block, or start a line with one of GitLab's quick actions, such as /close.
     text = "\n".join(excerpt_ends(description, length).replace("`", "'").splitlines())
     text = re.sub(r"(?m)^/", " /", text)

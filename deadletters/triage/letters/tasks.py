@@ -1,6 +1,14 @@
-"""Describe the masked view of a letter as a task: its call, and its place in a Celery workflow.
+"""Present a letter's message as a function call, such as `shop.charge(order_id=42)`. This module defines no tasks.
 
-The fields are described in https://docs.celeryq.dev/en/stable/internals/protocol.html
+`describe_task` reads the call from the masked message, together with the task's place in a Celery workflow (a chain,
+group or chord). `describe_choices` shows the two ways to run a call after the task's parameters have changed.
+
+Celery has two message formats (https://docs.celeryq.dev/en/stable/internals/protocol.html):
+
+- In protocol 2, the task's fields are headers, and the body is `[args, kwargs, workflow]`.
+- In protocol 1, the body is one dictionary with all fields.
+
+A *signature* is Celery's serialized call of another task, such as the next task in a chain.
 """
 
 from collections.abc import Iterator
@@ -21,19 +29,20 @@ MAX_LINE_LENGTH = 80
 MAX_LINKED_TASKS = 20
 
 _KOMBU_TYPES = {"datetime": "datetime", "date": "date", "time": "time", "decimal": "Decimal", "uuid": "UUID"}
+"""The Python class names for the types that Kombu, Celery's messaging library, tags with `__type__` in JSON."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Task:
-    """What the letter's page shows about a task. All of it is masked.
+    """The masked details of a task that a letter's page shows.
 
     Attributes:
         name: The task's name.
-        arguments: The name, or "", and the shortened value of each argument.
-        fields: Celery's fields, from the headers and the body of either protocol. Empty for any other task.
+        arguments: A (name, shortened value) pair for each argument. The name is "" if it is unknown.
+        fields: Celery's message fields, such as `id` and `retries`. Empty if this is not a Celery task.
         queue: The queue of a django.tasks task, or "".
         has_more: Some or all of the arguments cannot be shown.
-        is_workflow_sent: Celery has continued the workflow, so a recovery skips it.
+        is_workflow_sent: Celery has already started the tasks that follow this one, so a recovery will not.
     """
 
     name: str
@@ -49,7 +58,7 @@ class Task:
 
     @property
     def parts(self) -> list[str]:
-        """A text such as `order_id=42` for each argument."""
+        """The arguments as texts such as `order_id=42`, followed by "…" if some cannot be shown."""
         parts = [f"{name}={value}" if name else value for name, value in self.arguments]
         if self.has_more:
             parts.append("…")
@@ -73,7 +82,10 @@ class Task:
 
     @property
     def workflow(self) -> dict[str, Any]:
-        """The IDs of the tasks before this one, and the names of those after it. Empty for a task on its own."""
+        """The task's place in a Celery workflow, or an empty dictionary if it is not part of one.
+
+        It has the IDs of the parent task, root task and group, and the names of the tasks that run afterwards.
+        """
         fields = self.fields
         chain = fields.get("chain")
         ids = {key: value for key, value in fields.items() if isinstance(value, str)}
@@ -95,16 +107,17 @@ class Task:
 
 
 def describe_task(message_type: str, contents: MaskedLetter) -> Task | None:
-    """Return the task in a letter, or None if its message is not a task."""
+    """Return the task call in a letter's masked `contents`, or None if the message is not a task."""
     payload = contents.payload.value
-    if isinstance(payload, dict) and "task" in contents.headers:  # A mixture of both protocols.
+    if isinstance(payload, dict) and "task" in contents.headers:
+        # The message has protocol 2 headers and a protocol 1 body. Complete the body for `read_arguments`.
         payload = {"args": [], **payload, "task": message_type}
     arguments = read_arguments(payload, contents.parameters)
     fields = {}
     if is_task(contents.headers):
         body_fields: dict[Any, Any] = {}
         if isinstance(payload, list) and len(payload) == 3 and isinstance(payload[2], dict):
-            body_fields = payload[2]  # The canvas
+            body_fields = payload[2]  # The workflow: chain, chord, callbacks and errbacks.
         elif isinstance(payload, dict):
             body_fields = payload
         fields = {**body_fields, **contents.headers}
@@ -125,7 +138,13 @@ def describe_task(message_type: str, contents: MaskedLetter) -> Task | None:
 
 @dataclass(frozen=True)
 class CallChoice:
-    """Both readings of a call whose task has other parameters now, masked under the old names and the new."""
+    """The two ways to run a stored call after the parameters of its task have changed.
+
+    Attributes:
+        by_name: The masked call if each argument keeps its old name.
+        by_position: The masked call if each argument keeps its position, and so gets the new name at that position.
+        fits_by_name: The worker would accept the call by name.
+    """
 
     by_name: str
     by_position: str
@@ -135,7 +154,11 @@ class CallChoice:
 def describe_choices(
     message_type: str, contents: MaskedLetter, new_parameters: str, *, fits_by_name: bool
 ) -> list[CallChoice]:
-    """Return a choice for a letter's task and its later steps, where a worker has reported other parameters."""
+    """Return a `CallChoice` for each task in a letter whose parameters have changed since the message was sent.
+
+    This covers the letter's own task and the later tasks of its workflow. `new_parameters` lists the parameter names
+    that a worker has reported, in the format of `deadletters.common.calls`.
+    """
     # The parameters by task name. A parameter text starts with those of the letter's own task, up to the first ";".
     old = get_linked_parameters(contents.parameters) | {message_type: contents.parameters.partition(";")[0]}
     new = get_linked_parameters(new_parameters) | {message_type: new_parameters.partition(";")[0]}
@@ -150,13 +173,15 @@ def describe_choices(
 
 
 def _iter_steps(value: Any) -> Iterator[tuple[str, Any]]:
-    """Yield the name and the call of each signature in a payload, except error callbacks. A map has its first row."""
+    """Yield (task name, [args, kwargs]) for each Celery signature nested in a payload, except error callbacks."""
     match value:
+        # A Celery `map` or `starmap` calls one task for each item of "it". Only the first call is shown.
         case {"task": {"task": str(name)}, "it": [row, *_]}:
             first_args = row if isinstance(row, list) else [row]
             yield name, [first_args, {}]
             return
         case {"task": str(name), "args": list(args), "kwargs": dict(kwargs), "options": dict()}:
+            # Celery prepends the previous task's result to the arguments, unless the signature is immutable.
             all_args = args if value.get("immutable") else ["<previous result>", *args]
             yield name, [all_args, kwargs]
     if isinstance(value, dict):
@@ -167,6 +192,7 @@ def _iter_steps(value: Any) -> Iterator[tuple[str, Any]]:
 
 
 def _format_call(name: str, call: Any, parameters: str) -> str:
+    """Return a call as text, such as `shop.charge(order_id=42)`. `parameters` names its positional arguments."""
     arguments = read_arguments(call, parameters)
     parts = [f"{label}={value}" if label else value for label, value in _format_arguments(arguments)]
     if arguments is None or len(arguments) > MAX_ARGUMENTS:
@@ -175,6 +201,7 @@ def _format_call(name: str, call: Any, parameters: str) -> str:
 
 
 def _format_arguments(arguments: list[Argument] | None) -> list[tuple[str, str]]:
+    """Return (name, value) as shortened texts for the first `MAX_ARGUMENTS` arguments."""
     texts = []
     for name, group in groupby((arguments or [])[:MAX_ARGUMENTS], key=lambda argument: argument.name):
         values = [argument.value for argument in group]
@@ -186,12 +213,13 @@ def _format_arguments(arguments: list[Argument] | None) -> list[tuple[str, str]]
 
 
 def _read_count(value: Any) -> int | None:
+    """Return a JSON value as an int if it is a non-negative integer of at most nine digits, and otherwise None."""
     text = dump_json(value)
     return int(text) if text.isdecimal() and len(text) < 10 else None
 
 
 def _format(value: Any) -> str:
-    """Write a masked value as Python code."""
+    """Return a masked JSON value in Python syntax, such as `None` or `Decimal("9.99")`."""
     match value:
         case None | bool():
             return repr(value)
@@ -217,7 +245,7 @@ def _name_tasks(signatures: Any) -> list[str]:
 
 
 def _iter_names(value: Any) -> Iterator[str]:
-    """Yield a name for each step in a signature or a list of signatures."""
+    """Yield the task names in a Celery signature or a list of signatures. A group yields one name, `group(a, b)`."""
     match value:
         case list():
             for item in value:

@@ -1,4 +1,8 @@
-"""Count how often a letter's task has run, over all its failures and recoveries."""
+"""Count how often a letter's task has run, over all its failures and recoveries.
+
+The built-in queues count attempts exactly. Other systems often report only some of them, so the count for an imported
+letter (one with an `origin`) can be a lower bound. That depends on the `SourceReason` given for each failure.
+"""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -9,8 +13,9 @@ from queues.core.outcomes import OutcomeKind
 from queues.models import DeliveryLogEntry
 
 _LAST_MAY_NOT_HAVE_RUN = (SourceReason.RETRY_EXPIRED, SourceReason.TASK_REVOKED)
+"""With these reasons, the last attempt that the source counted may have been discarded before it started."""
 _NOT_BY_TASK = (SourceReason.EXPIRED, SourceReason.MAXLEN, SourceReason.UNREGISTERED_TASK, SourceReason.INVALID_MESSAGE)
-"""The source counts deliveries or expiries, which did not run the task."""
+"""With these reasons, the source has counted deliveries or expiries, which did not run the task."""
 _MAY_HIDE_ATTEMPTS = (
     SourceReason.WORKER_LOST,
     SourceReason.WORKER_DIED,
@@ -20,23 +25,30 @@ _MAY_HIDE_ATTEMPTS = (
     SourceReason.DELIVERY_LIMIT,
     SourceReason.DEAD_LETTER_QUEUE,
 )
-"""A broker may have delivered the message again without counting."""
+"""With these reasons, the broker may have redelivered the message without counting the extra attempts."""
 _WITHOUT_RESULT = (None, RecoveryOutcome.TIMED_OUT, RecoveryOutcome.REDELIVERED, RecoveryOutcome.WITHDRAWN)
+"""The outcomes of a recovery that do not show whether the task ran. None means that there is no outcome yet."""
 
 
 class Attempts(NamedTuple):
-    """A number of executions. With `is_lower_bound`, the source has not reported all of them."""
+    """How many times a task has run. If `is_lower_bound` is true, it may have run more often than `total`."""
 
     total: int
     is_lower_bound: bool = False
 
 
 def count_attempts(letter: DeadLetter, occurrences: Sequence[Occurrence], *, retries: int) -> Attempts:
-    """Add up the attempts of a letter from `get_letter`. Makes one query for a recovered letter of a built-in queue.
+    """Return how many times a letter's task has run in total.
 
-    `retries` is the counter in a task's message, which a broker does not add to its own.
+    This makes one query for a recovered letter of a built-in queue.
+
+    Args:
+        letter: A letter from `detail.get_letter`.
+        occurrences: The letter's failures.
+        retries: The `retries` counter in the task's Celery message, or 0.
     """
     parts = [count_failed_attempts(letter, occurrence) for occurrence in occurrences]
+    # Without a report from a Celery worker, the counts come from the broker, which does not see Celery's retries.
     if not letter.worker_name and retries and retries >= sum(part.total for part in parts):
         parts.append(Attempts(retries, is_lower_bound=True))
     is_recovered = letter.recovery_status == RecoveryStatus.RECOVERED
@@ -52,7 +64,7 @@ def count_attempts(letter: DeadLetter, occurrences: Sequence[Occurrence], *, ret
 
 
 def count_failed_attempts(letter: DeadLetter, occurrence: Occurrence) -> Attempts:
-    """Return the attempts that led to one failure. Each recovery starts counting again."""
+    """Return the number of attempts that led to one failure of a letter. The count restarts with each recovery."""
     attempts = occurrence.attempts
     reason = occurrence.source_reason
     if letter.origin is None:
@@ -65,8 +77,10 @@ def count_failed_attempts(letter: DeadLetter, occurrence: Occurrence) -> Attempt
 
 
 def _count_last_recovery(letter: DeadLetter) -> Attempts:
+    """Return the number of attempts that a letter's successful recovery took."""
     if letter.origin is not None:
-        # Only Celery workers report the retries of a recovery, and they do not number them.
+        # The count is exactly 1 only if a Celery worker has reported no retry. Such a worker reports whether it retried
+        # a recovery, but not how often. Other consumers do not report retries at all.
         may_have_retried = not letter.worker_name or getattr(letter, "has_retried", None) is not False
         return Attempts(1, is_lower_bound=may_have_retried)
     successes = DeliveryLogEntry.objects.filter(

@@ -1,4 +1,9 @@
-"""Count the letters that match a filter, using the counter tables where possible."""
+"""Count the letters that match a filter, and how many of them can be recovered.
+
+Filters on only status, source and disposition are answered exactly from two *counter tables*: `SourceCount` has the
+totals, and `GroupDelta` has the recent changes that a periodic job (the roll-up) has not yet added to them. For any
+other filter, the letters themselves are counted, up to a cap.
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
@@ -70,6 +75,7 @@ def count_letters(
 
 
 def _count_by_scan(querysets: Sequence[QuerySet[DeadLetter]], cap: int) -> LetterCount:
+    """Count up to `cap` + 1 letters for a filter that no index supports."""
     # A scan reads every row anyway, so both numbers come from one pass.
     total = recoverable = 0
     for letters in querysets:
@@ -81,7 +87,7 @@ def _count_by_scan(querysets: Sequence[QuerySet[DeadLetter]], cap: int) -> Lette
 
 
 def has_counters(filters: LetterFilter) -> bool:
-    """Return True if the counter tables cover a filter."""
+    """Return True if the counter tables can answer a filter, so that no letters have to be read."""
     is_covered = set(filters.terms) <= {"status", "source", "disposition"}
     return is_covered and not filters.is_other_source and not filters.names_secret
 
@@ -100,7 +106,10 @@ def read_counters(filters: LetterFilter) -> LetterCount | None:
 
 
 def count_by_source(**lookups: object) -> defaultdict[str, Counter[int]]:
-    """Return the exact number of letters by source table and recovery status. `lookups` filter `SourceCount`."""
+    """Return the exact number of letters as `counts[source_table][recovery_status]`, from the counter tables.
+
+    `lookups` are Django field lookups on `SourceCount`, such as `source_table="shop"`.
+    """
     rolled_up, pending = (
         model.objects.filter(**lookups).values_list("source_table", "recovery_status").annotate(Sum("n"))
         for model in (SourceCount, GroupDelta)
@@ -113,11 +122,11 @@ def count_by_source(**lookups: object) -> defaultdict[str, Counter[int]]:
 
 
 def count_rows(rows: Iterable[LetterRow]) -> LetterCount:
-    """Count rows that are already loaded."""
+    """Return the total and the recoverable count for list rows that are already loaded. Makes no query."""
     return sum_statuses(Counter(row.letter.recovery_status for row in rows))
 
 
 def sum_statuses(by_status: Mapping[int, int]) -> LetterCount:
-    """Add up a mapping of recovery status to number of letters."""
+    """Return the total and the recoverable count, given the number of letters in each recovery status."""
     recoverable = sum(by_status.get(status, 0) for status in RECOVERABLE_STATUSES)
     return LetterCount(total=sum(by_status.values()), recoverable=recoverable)

@@ -1,4 +1,8 @@
-"""Load one letter and its related records."""
+"""Load one letter and its related records, for the letter's page and for exports.
+
+Start with `get_letter`. Errors can quote secrets from the letter's message, such as a password in its payload, so the
+functions that load errors hide those values.
+"""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -44,11 +48,20 @@ MAX_NOTES = 100
 MAX_SUBJECTS = 200
 MAX_RUNS = 20
 MANUAL_LINKS = Func("pk", function="deadletters_get_manual_links", output_field=ArrayField(TextField()))
+"""The names of the other tasks in a letter's Celery workflow that no policy recovers automatically."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class LetterRecords:
-    """The records shown on a letter's page. `group` is None until the roll-up has created it."""
+    """The related records that a letter's page shows.
+
+    Attributes:
+        occurrences: The letter's latest failures.
+        subjects: The orders, customers or other entities that the letter affects.
+        versions: The versions of its payload, if that has been edited.
+        items: The letter's entries in recovery runs.
+        group: Its failure group, or None until a periodic job has created the group.
+    """
 
     occurrences: Sequence[Occurrence] = ()
     subjects: Sequence[DeadLetterSubject] = ()
@@ -58,7 +71,17 @@ class LetterRecords:
 
 
 def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
-    """Return a letter that can be passed to `mask_letter`. Its `error_text` is partly masked, so never save it.
+    """Load a letter with its contents, ready to be displayed or passed to `mask_letter`.
+
+    Never save the returned instance, because the secrets in its `error_text` have been replaced. It has these extra
+    attributes:
+
+    - `masked_view`: the letter's `MaskedLetter`.
+    - `stream_name`: see `get_stream_name`.
+    - `is_expected`: the Celery task lists the exception in its `throws` option.
+    - `manual_links`: see `MANUAL_LINKS`.
+    - `logged_warning` and `has_retried`: the warning that the consumer logged during the latest recovery that it
+      confirmed, and whether it retried that recovery.
 
     With `lock`, the letter is locked until the transaction ends.
 
@@ -68,8 +91,8 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     letters = with_contents(DeadLetter.objects.annotate(stream_name=Left(KT("metadata__stream"), MAX_TEXT_LENGTH)))
     letters = letters.annotate(is_expected=Q(failure_detail__contains={"detail": {EXPECTED_KEY: True}}))
     letters = letters.annotate(manual_links=MANUAL_LINKS)
-    # "+ 0" keeps the planner from scanning the primary key backwards instead of using the letter's index.
     receipts = RecoveryToken.objects.filter(dead_letter=OuterRef("pk"), confirmed_at__isnull=False)
+    # "+ 0" makes PostgreSQL find the tokens by their letter, instead of scanning the primary key backwards.
     latest_receipt = receipts.order_by((F("pk") + 0).desc())[:1]
     letters = letters.annotate(logged_warning=Subquery(latest_receipt.values("logged_warning")))
     retries = latest_receipt.annotate(has_retried=Q(retry_error__isnull=False)).values("has_retried")
@@ -86,7 +109,10 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
 
 
 def get_letter_without_payload(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
-    """Like `get_letter`, for a page that shows neither the letter's contents nor its refusal."""
+    """Load a letter without its large content columns, and hide its secrets in `error_text`. Never save the result.
+
+    Unlike `get_letter`, this adds no attributes, and does not hide secrets in `letter.refusal`.
+    """
     letters = DeadLetter.objects.defer(*CONTENT_COLUMNS)
     letter = (letters.select_for_update() if lock else letters).get(pk=dead_letter_id)
     letter.error_text = letter.error_text and hide_in_letter_error(letter.pk, letter.error_text)
@@ -94,7 +120,12 @@ def get_letter_without_payload(dead_letter_id: UUID, *, lock: bool = False) -> D
 
 
 def get_notices(letter: DeadLetter) -> dict[str, Any]:
-    """Return the masked `notices` about recovering a letter now, and the `new_route` of its task or None."""
+    """Return the information to show an operator before a letter is recovered, or while it is recovering.
+
+    Returns:
+        A dictionary with two keys. "notices" has masked sentences, for example that the letter's queue has no consumer.
+        "new_route" is the queue to which the letter's Celery task is now routed if that has changed, or else None.
+    """
     if letter.recovery_status == RecoveryStatus.RECOVERING:
         return {"notices": destinations.get_notices(letter), "new_route": None}
     if not (letter.is_routable and ACTIONS["recover"].applies_to(letter)):
@@ -104,7 +135,10 @@ def get_notices(letter: DeadLetter) -> dict[str, Any]:
 
 
 def get_call_choices(letter: DeadLetter) -> list[CallChoice]:
-    """Return the calls between which an operator has to choose, for a letter from `get_letter`."""
+    """Return the ways to run a letter's task after a worker has refused it because its parameters have changed.
+
+    The list is empty if there was no such refusal. The letter must come from `get_letter`.
+    """
     new_parameters = letter.refused_token.refusal_parameters if letter.refused_token else None
     if new_parameters is None:
         return []
@@ -112,17 +146,23 @@ def get_call_choices(letter: DeadLetter) -> list[CallChoice]:
 
 
 def get_secrets(letter: DeadLetter) -> Secrets:
-    """Return the values to hide in a letter's errors. This needs no query if `get_letter` has loaded it."""
+    """Return the secret values in a letter's message, which must be hidden wherever its errors quote them.
+
+    This makes no query if the letter comes from `get_letter`.
+    """
     if not hasattr(letter, "masked_view"):
         letter = get_letter(letter.pk)
     return mask_letter(letter).secrets
 
 
 def get_delivery(letter: DeadLetter) -> tuple[datetime | None, UUID | None, int | None]:
-    """Return when an inbox message or an event was stored, and an event's ID and version. Any may be unknown."""
+    """Return (time stored, event ID, event version) for the original message of a letter.
+
+    An inbox letter has only the time. A perspective's letter can have all three. Every unknown value is None.
+    """
     row = DeadLetter.objects.filter(pk=letter.pk)
     if letter.source_table == INBOX:
-        with suppress(ValueError):  # Any SQL client may have written the column.
+        with suppress(ValueError):  # Any SQL client can write letters, so the time may be invalid.
             received_at = row.values_list(KT("source_row__received_at"), flat=True).first()
             return datetime.fromisoformat(received_at or ""), None, None
     elif letter.source_table == PERSPECTIVES:
@@ -133,7 +173,11 @@ def get_delivery(letter: DeadLetter) -> tuple[datetime | None, UUID | None, int 
 
 
 def list_other_letters(letter: DeadLetter, limit: int = 5) -> list[DeadLetter]:
-    """Return the newest other letters whose messages failed with the token of one of this letter's recoveries."""
+    """Return the newest other letters that a recovery of this letter has led to.
+
+    A recovered message carries a token that identifies its recovery. If a different message fails with that token, it
+    becomes a letter of its own, which the token records as `other_letter_id`.
+    """
     if not (letter.recoveries_total and (letter.origin or letter.source_table == OUTBOX)):
         return []
     others = DeadLetter.objects.filter(pk__in=letter.tokens.values("other_letter_id"))
@@ -141,10 +185,10 @@ def list_other_letters(letter: DeadLetter, limit: int = 5) -> list[DeadLetter]:
 
 
 def get_stream_name(letter: DeadLetter) -> str | None:
-    """Return the name that the sender gave to the stream of a letter, or None. It is not masked.
+    """Return the unmasked name that the sender gave to a letter's stream, or None if there is none.
 
-    Senders store the name in the message's metadata, from where it must have been annotated as `stream_name`, as
-    `get_letter` does. It is used only if it hashes to the letter's stream id.
+    The letter must be annotated with `stream_name` from its metadata, as in `get_letter`. A stream's ID is a hash of
+    its name, so a name that does not hash to the letter's stream ID is ignored.
     """
     name = getattr(letter, "stream_name", None)
     if not name or as_uuid(name):
@@ -153,7 +197,11 @@ def get_stream_name(letter: DeadLetter) -> str | None:
 
 
 def get_last_actor(letter: DeadLetter) -> str:
-    """Return who started the letter's current recovery or, failing that, who last changed it. Empty if nobody did."""
+    """Return the name of the user who is responsible for a letter's current state, or "" if there is none.
+
+    For a recovering or recovered letter, that is whoever started the recovery. Otherwise it is whoever last changed the
+    letter, or last changed its group if the group holds the letter.
+    """
     if letter.recovery_status in (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED):
         return letter.occurrences.order_by("number").values_list("recovery_actor", flat=True).last() or ""
     target = Q(group_id=letter.held_by_group) if letter.held_by_group else Q(dead_letter_id=letter.pk)
@@ -162,7 +210,7 @@ def get_last_actor(letter: DeadLetter) -> str:
 
 
 def get_records(letter: DeadLetter) -> LetterRecords:
-    """Load the related records for a letter's page, with one bounded query per kind."""
+    """Load the related records for a letter's page, with one bounded query for each type of record."""
     items = RecoveryItem.objects.filter(dead_letter_id=letter.pk).select_related("run").defer("run__scope")
     groups = FailureGroup.objects.filter(
         fingerprints__fingerprint=letter.error_fingerprint or "",
@@ -190,7 +238,7 @@ def get_occurrences(letter: DeadLetter) -> Sequence[Occurrence]:
 
 
 def get_notes(**target: object) -> Sequence[Note]:
-    """Return the latest notes on a `dead_letter`, a `group` or a `subject_key`, newest first."""
+    """Return the latest notes on one target, newest first. Pass `dead_letter=`, `group=` or `subject_key=`."""
     return list(Note.objects.filter(**target).order_by("-written_at", "-id")[:MAX_NOTES])
 
 

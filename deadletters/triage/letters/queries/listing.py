@@ -1,11 +1,20 @@
-"""Turn a `LetterFilter` into querysets and pages.
+"""Turn a `LetterFilter` into querysets, counts and pages of letters.
 
-Most filters are backed by an index and apply to every letter. A payload search reads every letter that the other terms
-select, until a deadline. The remaining filters (see `requires_scan`) are checked against the newest letters only. A
-page reports what it has skipped.
+`get_page` serves the letter list, and `select_for_action` selects the letters for a bulk action. The table can be very
+large, so the terms of a filter are applied in three ways:
 
-A filter yields a list of disjoint querysets. There is usually one, but a group has one per fingerprint, so that
-PostgreSQL can read each in index order instead of sorting the whole group.
+1. Terms that a database index supports apply to all letters (`_apply_indexed_filters`). The letters that they select
+   are the *candidates*.
+2. Terms without an index need a *scan*: a page checks them only against the newest candidates (`_scan`).
+3. A payload search reads the candidates from newest to oldest, until a deadline (`_search_payloads`).
+
+Text and payload searches read each letter's masked search entry, which workers build in the background (see
+`letters.search`). A letter is *unindexed* until its entry is ready, and *unsearchable* if its payload is hidden or too
+large. A page reports every reason why it may have missed letters as an `Omission`.
+
+A selection of letters is a list of disjoint querysets. There is usually one, but a group has one per fingerprint, so
+that PostgreSQL can read each in index order instead of sorting the whole group. Pages use keyset pagination: a `Cursor`
+is the time and ID of a letter.
 """
 
 import time
@@ -46,11 +55,12 @@ from queues.core.sources import ALL_STREAMS
 from queues.models import Perspective
 
 SEQUENTIAL_SCAN_LIMIT = 1_000
+"""The number of letters of sequential perspectives that a stream filter checks. See `_match_streams`."""
 SORT_KEY = ("dead_lettered_at", "dead_letter_id")
 ORDER = ("-dead_lettered_at", "-dead_letter_id")
 COUNT_CAP = 10_000
 SEARCH_COUNT_CAP = 1_000
-"""The cap for a search, which reads two rows for each match that it counts."""
+"""Replaces `COUNT_CAP` for a search, which has to read both the letter and its search entry for each match."""
 
 SCAN_LIMIT = 20_000
 """Number of letters checked against a filter that has no index."""
@@ -64,10 +74,11 @@ MAX_CLOCK_SKEW = timedelta(minutes=1)
 """Letters dated further in the future than this are not reported as new."""
 
 FIRST_WINDOW = 200
+"""The number of letters that a payload search reads in its first query. See `_search_payloads`."""
 WINDOW_GROWTH = 10
-"""A payload search reads the letters in growing windows, so that it can stop early and knows how far it has come."""
+"""Each further query of a payload search reads this many times more letters."""
 MAX_UNINDEXED = 1_000
-"""The most letters that an action masks itself, because the workers have not indexed them yet."""
+"""The maximum number of unindexed letters that `select_for_action` masks and searches by itself."""
 
 _MAX_UUID = UUID(int=2**128 - 1)
 
@@ -93,8 +104,8 @@ class LetterPage(CursorPage[LetterRow]):
         querysets: The matching letters on all pages, for counting.
         skipped: Why letters may be missing. After `Omission.DEADLINE`, the page can have few or no rows, and `next`
             continues the search.
-        unindexed: The letters that `Omission.INDEX` is about, counted up to `COUNT_CAP` + 1.
-        unsearchable: Likewise for `Omission.HIDDEN`.
+        unindexed: The number of letters that were not searched because they are not indexed yet, up to `COUNT_CAP` + 1.
+        unsearchable: The number of letters whose payload is hidden or too large to search, with the same cap.
     """
 
     newest: Cursor | None
@@ -105,6 +116,7 @@ class LetterPage(CursorPage[LetterRow]):
 
     @property
     def skipped_messages(self) -> dict[str, str]:
+        """A message for the user about each omission, by the value of the `Omission`."""
         messages = {reason.value: reason.label % {"limit": f"{self.scan_limit:,}"} for reason in self.skipped}
         if self.unindexed:
             messages[Omission.INDEX.value] = ngettext(
@@ -149,7 +161,7 @@ def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
     unsearchable = _count_unsearchable(filters, now, COUNT_CAP)
     skipped += _list_omissions(unindexed, unsearchable)
 
-    # Using a future-dated letter as the newest would hide every arrival until that date.
+    # `newest` ignores letters that are dated in the future. Polling from such a cursor would miss all new letters.
     cursors = (get_cursor(row) for row in rows if row.letter.dead_lettered_at <= now + MAX_CLOCK_SKEW)
     return LetterPage(
         rows=rows,
@@ -165,7 +177,7 @@ def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
 
 
 def find_omissions(filters: LetterFilter, now: datetime) -> list[Omission]:
-    """Return why a search cannot read every letter that the other terms select."""
+    """Return the reasons why a filter's search may miss letters: some are not indexed yet, or are unsearchable."""
     return _list_omissions(_count_unindexed(filters, now, 0), _count_unsearchable(filters, now, 0))
 
 
@@ -207,7 +219,7 @@ def get_cursor(row: LetterRow) -> Cursor:
 
 
 def get_querysets(filters: LetterFilter, now: datetime) -> Sequence[QuerySet[DeadLetter]]:
-    """Return the matching letters within the scan limit, as disjoint querysets."""
+    """Return the matching letters as disjoint querysets. Terms that need a scan check only the newest letters."""
     candidates = _apply_indexed_filters(filters, now)
     if filters.reads_payloads:
         return [_apply_scan_filters(letters, filters) for letters in candidates]
@@ -218,9 +230,10 @@ def get_querysets(filters: LetterFilter, now: datetime) -> Sequence[QuerySet[Dea
 def select_matching(
     filters: LetterFilter, *, now: datetime, include_recovered: bool = False
 ) -> Sequence[QuerySet[DeadLetter]]:
-    """Return the letters that are known to match, without a scan limit, as disjoint querysets.
+    """Return all letters that match a filter, as disjoint querysets, without limiting scans to the newest letters.
 
-    Recovered letters are included only with `include_recovered`, or if the filter asks for that status.
+    A search still misses the letters that are not indexed yet. Recovered and unconfirmed letters are included only with
+    `include_recovered`, or if the filter asks for their status.
     """
     candidates = _apply_indexed_filters(filters, now, include_recovered=include_recovered)
     return [_apply_scan_filters(letters, filters) for letters in candidates]
@@ -229,7 +242,12 @@ def select_matching(
 def select_newest(
     filters: LetterFilter, condition: Q, limit: int | None, *, now: datetime
 ) -> tuple[Sequence[QuerySet[DeadLetter]], bool]:
-    """Return disjoint querysets that each read up to `limit` letters, and whether older letters were left out."""
+    """Select the letters that match both `filters` and `condition`, examining only the newest of them.
+
+    Returns:
+        Disjoint querysets that each read at most `limit` letters, and whether older letters were left out. If `limit`
+        is None, nothing is left out.
+    """
     candidates = [letters.filter(condition) for letters in _apply_indexed_filters(filters, now)]
     end = _find_cursor(candidates, offset=limit) if limit else None
     is_newer = newer_than(end)
@@ -239,12 +257,14 @@ def select_newest(
 def select_for_action(
     filters: LetterFilter, *, now: datetime, include_recovered: bool = False
 ) -> Sequence[QuerySet[DeadLetter]]:
-    """Like `select_matching`, but return every matching letter or none.
+    """Return all letters that match a filter as disjoint querysets, or raise an error if some might be missed.
 
-    New letters keep arriving during an incident, so a few that are not indexed yet are masked and checked here.
+    An action must not silently skip letters that a search could not read. New letters keep arriving during an incident,
+    so up to `MAX_UNINDEXED` letters that are not indexed yet are masked and searched here. See `select_matching` for
+    `include_recovered`.
 
     Raises:
-        ValidationError: The filter searches letters that are not indexed yet, or payloads that are hidden or too large.
+        ValidationError: The search covers too many unindexed letters, or payloads that are hidden or too large.
     """
     text = _get_search_text(filters)
     if not (filters.reads_payloads or text):
@@ -254,11 +274,13 @@ def select_for_action(
     entries = []
     if len(stale_ids) <= MAX_UNINDEXED:
         entries = list(search.build_entries(stale_ids, time.monotonic() + _get_search_seconds()))
+    # A letter without an entry could not be masked within the limits, unless it has been deleted meanwhile.
     if DeadLetter.objects.filter(pk__in=set(stale_ids) - {entry.pk for entry in entries}).exists():
         message = _("Some letters are still being indexed, so the search is incomplete. Try again later.")
         raise ValidationError(message, code="not_indexed")
 
     def select(terms: LetterFilter) -> list[QuerySet[DeadLetter]]:
+        """Return the indexed letters that match `terms`, and the unindexed letters whose new entries match."""
         indexed = select_matching(terms, now=now, include_recovered=include_recovered)
         querysets = [letters.exclude(pk__in=stale_ids) for letters in indexed]
         if matched_ids := [entry.pk for entry in entries if _match_entry(entry, terms, text)]:
@@ -313,7 +335,10 @@ def count_capped(querysets: Sequence[QuerySet[DeadLetter]], cap: int = COUNT_CAP
 
 
 def get_summaries(dead_letter_ids: Iterable[UUID]) -> Mapping[UUID, DeadLetter]:
-    """Return letters by id, with only their list columns loaded. Purged letters are omitted."""
+    """Return letters by ID, with only `LIST_FIELDS` and `stream_id` loaded, and a masked `error_line`.
+
+    Purged letters are omitted.
+    """
     letters = DeadLetter.objects.only(*LIST_FIELDS, "stream_id").in_bulk(list(dead_letter_ids))
     load_error_lines(letters.values())
     return letters
@@ -335,21 +360,25 @@ def get_scan_limit(filters: LetterFilter) -> int:
 
 
 def older_than(cursor: Cursor | None) -> Q:
-    """Match the letters listed after the cursor, or all letters if it is None."""
+    """Return a condition for the letters that are older than the cursor, or for all letters if it is None."""
     if cursor is None:
         return Q()
     return Q(dead_lettered_at__lte=cursor.at) & (Q(dead_lettered_at__lt=cursor.at) | Q(pk__lt=cursor.id))
 
 
 def newer_than(cursor: Cursor | None) -> Q:
-    """Match the letters listed before the cursor, or all letters if it is None."""
+    """Return a condition for the letters that are newer than the cursor, or for all letters if it is None."""
     if cursor is None:
         return Q()
     return Q(dead_lettered_at__gte=cursor.at) & (Q(dead_lettered_at__gt=cursor.at) | Q(pk__gt=cursor.id))
 
 
 def _match_streams(stream_ids: Sequence[UUID]) -> Q:
-    """Match the letters of streams. Those of sequential perspectives have no index, so only the newest are examined."""
+    """Return a condition for the letters that belong to any of the streams, or for all letters if none is given.
+
+    A sequential perspective stores its letters under the placeholder `ALL_STREAMS`. No index covers their real stream,
+    so only the newest `SEQUENTIAL_SCAN_LIMIT` of them are checked.
+    """
     if not stream_ids:
         return Q()
     newest = DeadLetter.objects.filter(stream_id=ALL_STREAMS).newest_first()[:SEQUENTIAL_SCAN_LIMIT]
@@ -358,7 +387,10 @@ def _match_streams(stream_ids: Sequence[UUID]) -> Q:
 
 
 def _match_logged_warning(run_id: UUID | None) -> Q:
-    """Match the letters that logged a warning when a run recovered them, and that have no later receipt."""
+    """Return a condition for the letters whose consumer logged a warning when the given run recovered them.
+
+    A letter does not match if the consumer has confirmed a later recovery. Without `run_id`, all letters match.
+    """
     if not run_id:
         return Q()
     items = RecoveryItem.objects.filter(run_id=run_id)
@@ -372,14 +404,16 @@ def _match_logged_warning(run_id: UUID | None) -> Q:
 def _apply_indexed_filters(
     filters: LetterFilter, now: datetime, *, include_recovered: bool = True
 ) -> Sequence[QuerySet[DeadLetter]]:
+    """Return the letters that match those terms of a filter that a database index supports, as disjoint querysets."""
     if filters.names_secret:
-        return [DeadLetter.objects.filter(pk__isnull=True)]  # `none()` has no SQL for a subquery.
+        # Match nothing, because a match would confirm a guess at a secret. `none()` has no SQL to use as a subquery.
+        return [DeadLetter.objects.filter(pk__isnull=True)]
     since, until = filters.times(now)
     lookups = {
         "recovery_status": STATUSES.get(filters.status),
         "recovery_status__exact": RecoveryStatus.HELD if filters.hold else None,
         "source_table": filters.source_table,
-        "failure_reason": filters.reason_number,  # Its index also serves a source's reason.
+        "failure_reason": filters.reason_number,  # This index also narrows a filter on `source_reason`.
         "source_reason": SOURCE_REASONS.get(filters.reason),
         "error_fingerprint": filters.fingerprint or None,
         "dead_lettered_at__gte": since or EARLIEST_TIME,
@@ -399,7 +433,8 @@ def _apply_indexed_filters(
         letters = letters.alias(type_prefix=Left("message_type", TYPE_PREFIX)).filter(
             type_prefix=filters.type[:TYPE_PREFIX]
         )
-        # Add the second condition only when needed: the planner treats the two as independent and underestimates.
+        # The index has only a prefix of the type. Compare the full type only if it may be longer, because the planner
+        # treats the two conditions as independent, and underestimates the number of rows.
         if len(filters.type) >= TYPE_PREFIX:
             letters = letters.filter(message_type=filters.type)
     if filters.owner and not filters.is_unassigned:
@@ -418,7 +453,8 @@ def _apply_indexed_filters(
 
 
 def _split_by_fingerprint(letters: QuerySet[DeadLetter], group_id: UUID) -> Sequence[QuerySet[DeadLetter]]:
-    """Return the letters of a group as one queryset for each fingerprint, or as one empty queryset."""
+    """Narrow `letters` to a group, as one queryset for each of its fingerprints. There is always at least one."""
+    # If the group has been merged into another group, use that group's fingerprints.
     merged_into = GroupAlias.objects.filter(alias=group_id).values("group")
     fingerprints = GroupFingerprint.objects.filter(group=Coalesce(merged_into, Value(group_id, UUIDField())))
     querysets = [
@@ -429,7 +465,7 @@ def _split_by_fingerprint(letters: QuerySet[DeadLetter], group_id: UUID) -> Sequ
 
 
 def _apply_indexed_search(letters: QuerySet[DeadLetter], filters: LetterFilter) -> QuerySet[DeadLetter]:
-    """Filter by the search term if it is an ID or can use the text index."""
+    """Apply the search term if an index supports it, either as an ID or as text. Otherwise change nothing."""
     if filters.exact_id and not _get_search_text(filters):
         return letters.filter(_match_id(filters.exact_id))
     return text_search.filter_letters(letters, filters.q) if text_search.can_use_index(filters.q) else letters
@@ -440,9 +476,10 @@ def _match_id(uuid: UUID) -> Q:
 
 
 def _get_search_text(filters: LetterFilter) -> str:
-    """Return the term to look for in the text index, or "" if it is the ID of a letter, message or stream.
+    """Return the filter's search term, or "" if the term is the ID of an existing letter, message or stream.
 
-    Such an ID selects only its own letters. Recovering a message by its ID must not send the others that quote it.
+    Such an ID is looked up directly instead of in the text. Otherwise, recovering a message by its ID would also send
+    the letters that merely mention the ID.
     """
     uuid = filters.exact_id
     if uuid and DeadLetter.objects.filter(_match_id(uuid)).exists():
@@ -451,6 +488,7 @@ def _get_search_text(filters: LetterFilter) -> str:
 
 
 def _apply_scan_filters(letters: QuerySet[DeadLetter], filters: LetterFilter) -> QuerySet[DeadLetter]:
+    """Apply the terms of a filter that no database index supports."""
     if filters.reads_payloads:
         letters = payload_search.filter_letters(letters, filters)
     if filters.q and not text_search.can_use_index(filters.q):
@@ -459,10 +497,12 @@ def _apply_scan_filters(letters: QuerySet[DeadLetter], filters: LetterFilter) ->
 
 
 def _without_search(filters: LetterFilter, text: str) -> LetterFilter:
+    """Return the filter without the terms that read search entries. `text` is the result of `_get_search_text`."""
     return replace(filters, payload="", attribute="", searchable="", q="" if text else filters.q)
 
 
 def _match_entry(entry: LetterSearchEntry, filters: LetterFilter, text: str) -> bool:
+    """Return True if an unsaved search entry contains the search `text` and matches the filter's payload terms."""
     has_text = any(needle in (entry.text or "") for needle in text_search.get_needles(text))
     return has_text and (not filters.reads_payloads or payload_search.match_entry(entry, filters))
 
@@ -470,7 +510,7 @@ def _match_entry(entry: LetterSearchEntry, filters: LetterFilter, text: str) -> 
 def _get_unindexed(
     filters: LetterFilter, now: datetime, *, include_recovered: bool = True
 ) -> Sequence[QuerySet[DeadLetter]]:
-    """Return the letters that the other terms select, but that a search cannot read yet."""
+    """Return the letters that match a filter's non-search terms, but cannot be searched until they are indexed."""
     if not search.has_stale_rows(LetterSearchEntry):
         return []
     text = _get_search_text(filters)
@@ -491,10 +531,14 @@ def _get_search_seconds() -> float:
 def _search_payloads(
     candidates: Sequence[QuerySet[DeadLetter]], filters: LetterFilter, limit: int
 ) -> tuple[list[UUID], Cursor | None, bool]:
-    """Find up to `limit` matching letters after the filter's cursor, newest first.
+    """Find up to `limit` matching letters after the filter's cursor, newest first, until a deadline.
+
+    The candidates are read in growing windows. The search can therefore stop as soon as it has enough matches, and
+    knows where to resume after a timeout.
 
     Returns:
-        Their IDs; the cursor from which to continue, if the deadline passed after some progress; and whether it passed.
+        A tuple (letter IDs, cursor from which to resume, whether the search timed out). The cursor is None unless the
+        search timed out after finishing at least one window.
     """
     deadline = time.monotonic() + _get_search_seconds()
     found_ids: list[UUID] = []
@@ -506,7 +550,8 @@ def _search_payloads(
             with statement_timeout(deadline - time.monotonic()):
                 end = _find_cursor(remaining, offset=size - 1)
             window = [letters.filter(_up_to(end)) for letters in remaining]
-            # The array hides the limit from the planner. It would expect an early match, and look up each payload.
+            # `is_among` hides the LIMIT from the planner, which would otherwise expect an early match and look up the
+            # payloads one by one.
             matches = [
                 DeadLetter.objects.filter(text_search.is_among(_apply_scan_filters(letters, filters).values("pk")))
                 for letters in window
@@ -527,14 +572,17 @@ def _search_payloads(
 
 
 def _up_to(cursor: Cursor | None) -> Q:
-    """Match the letters that `older_than` does not match, or all letters if the cursor is None."""
+    """Return a condition for the letter at the cursor and all newer letters, or for all letters if it is None."""
     if cursor is None:
         return Q()
     return Q(dead_lettered_at__gte=cursor.at) & (Q(dead_lettered_at__gt=cursor.at) | Q(pk__gte=cursor.id))
 
 
 def merge_newest(querysets: Iterable[QuerySet[Any, Any]], limit: int, offset: int = 0) -> list[Any]:
-    """Return the newest `limit` rows that follow the first `offset` of any queryset. The rows must have `SORT_KEY`."""
+    """Merge several querysets in one query, and return the newest `limit` rows.
+
+    The `offset` newest rows of each queryset are skipped first. The querysets must select the columns of `SORT_KEY`.
+    """
     first, *others = (letters.order_by(*ORDER)[offset : offset + limit] for letters in querysets)
     if not others:
         return list(first)
@@ -542,12 +590,13 @@ def merge_newest(querysets: Iterable[QuerySet[Any, Any]], limit: int, offset: in
 
 
 def _find_cursor(querysets: Iterable[QuerySet[Any, Any]], offset: int) -> Cursor | None:
-    """Return the cursor of the newest letter that follows the first `offset` of any queryset, if there is one."""
+    """Skip the `offset` newest letters of each queryset. Return the cursor of the newest remaining letter, or None."""
     rows = merge_newest((letters.values_list(*SORT_KEY, named=True) for letters in querysets), 1, offset=offset)
     return Cursor(at=rows[0].dead_lettered_at, id=rows[0].dead_letter_id) if rows else None
 
 
 def _get_scan_condition(filters: LetterFilter) -> Q:
+    """Return the condition for a filter's simple terms that have no database index. It is empty if there are none."""
     if filters.names_secret:
         return Q()
     lookups = {
@@ -568,7 +617,7 @@ def _get_scan_condition(filters: LetterFilter) -> Q:
 
 
 def match_perspective(name: str) -> Q:
-    """Match the letters or queued events of the perspective that has, or once had, a name."""
+    """Return a condition for the letters or queued events of a perspective, given its current or a former name."""
     keys = Perspective.objects.filter(names__contains=[name]).values("key")
     return Q(perspective_name=name) | Q(perspective_name__in=keys)
 
@@ -576,7 +625,11 @@ def match_perspective(name: str) -> Q:
 def _scan(
     candidates: Sequence[QuerySet[DeadLetter]], filters: LetterFilter
 ) -> tuple[Sequence[QuerySet[DeadLetter]], bool]:
-    """Apply the unindexed filters to the newest candidates. Return the querysets and whether any was truncated."""
+    """Apply the terms that have no database index, checking only the newest `get_scan_limit` letters of each queryset.
+
+    Returns:
+        The filtered querysets, and whether older letters were left unchecked.
+    """
     limit = get_scan_limit(filters)
     querysets = []
     truncated = False
@@ -595,5 +648,5 @@ def _scan(
 def fetch(
     querysets: Sequence[QuerySet[DeadLetter]], after: Cursor | None, limit: int, *fields: str
 ) -> Sequence[DeadLetter]:
-    """Return the newest letters after a cursor, with the list's columns and `fields` loaded."""
+    """Return the newest `limit` letters that are older than `after`, with only `LIST_FIELDS` and `fields` loaded."""
     return merge_newest((letters.filter(older_than(after)).only(*LIST_FIELDS, *fields) for letters in querysets), limit)

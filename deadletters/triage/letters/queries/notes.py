@@ -1,4 +1,4 @@
-"""The notes that an operator should read before recovering letters."""
+"""Find the notes that an operator should read before recovering letters."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -13,14 +13,18 @@ MAX_RELATED_NOTES = 50
 
 
 def get_related_notes(letter_ids: Sequence[UUID] | QuerySet[Any, Any], *conditions: Q) -> Sequence[Note]:
-    """Return the latest notes on some letters, their groups and their subjects, with one query.
+    """Return the latest notes on the given letters, on their groups and on their subjects, with one query.
 
-    The newest note of each group, subject and letter comes first, so that a long discussion cannot hide another
-    target's note. `conditions` leave out the notes that a page shows elsewhere.
+    The result starts with the newest note of each group, subject and letter, followed by the second newest of each, and
+    so on. A long discussion on one of them therefore cannot push out the notes on the others.
+
+    Args:
+        letter_ids: The IDs of the letters, as a list or a subquery.
+        conditions: Extra filters on `Note`, for example to leave out the notes that a page shows elsewhere.
 
     Returns:
-        Up to `MAX_RELATED_NOTES` unmasked notes. Each has `subject_type` and `subject_id`, which may be None, and
-        `total`, the number of notes without that limit.
+        Up to `MAX_RELATED_NOTES` unmasked notes. Each is annotated with `total`, the number of notes without that
+        limit, and with `subject_type` and `subject_id`, which may be None.
     """
     letters = DeadLetter.objects.filter(
         pk__in=letter_ids, error_fingerprint=OuterRef("fingerprint"), error_fingerprint_version=OuterRef("version")
@@ -31,7 +35,8 @@ def get_related_notes(letter_ids: Sequence[UUID] | QuerySet[Any, Any], *conditio
     note_ids = on_letters.values("pk").union(
         Note.objects.filter(group__in=groups).values("pk"), Note.objects.filter(subject_key__in=subjects).values("pk")
     )
-    # Without the order of the index, PostgreSQL expects an early match and scans the whole table for each note.
+    # A note stores only a hash of its subject, so look up the type and ID on any letter that has the subject. The
+    # ordering makes PostgreSQL use the index. Otherwise it expects an early match, and scans the table for each note.
     subject = DeadLetterSubject.objects.filter(subject_key=OuterRef("subject_key")).order_by("dead_letter_id")
     newest_first = [F("written_at").desc(), F("pk").desc()]
     notes = Note.objects.filter(*conditions, pk__in=note_ids).annotate(

@@ -1,4 +1,13 @@
-"""The `payload`, `attribute` and `searchable` filters. They read only the stored, masked views of letters."""
+"""Apply the three filters that search the contents of letters.
+
+- `payload:text` matches the letters whose payload contains the text.
+- `attribute:payload.country=CH` matches the letters whose payload or headers have that field and value. With a leading
+  "!" (`MISSING`), it matches the letters that lack the field.
+- `searchable:yes` and `searchable:no` select letters by whether they can be searched completely. A payload can be
+  hidden or too large.
+
+The filters read only the masked copy of each letter, its `LetterSearchEntry`, so they cannot reveal a secret.
+"""
 
 import json
 import re
@@ -12,22 +21,26 @@ from deadletters.contents.payloads.attributes import MISSING, get_root
 from deadletters.models import DeadLetter, LetterSearchEntry
 from deadletters.triage.letters.search import fold, get_current_entries
 
-# Pages put spaces between the parts of a JSON document, and the stored text has none.
+# Matches the whitespace between JSON tokens, such as both spaces in `"a": 1, "b"`. Pages show JSON with this
+# whitespace, but the stored text has none.
 _JSON_SPACE = re.compile(r'(?<=":)\s+|(?<=[,{\[])\s+(?=")')
 
 
 def filter_letters(letters: QuerySet[DeadLetter], filters: LetterFilter) -> QuerySet[DeadLetter]:
-    """Keep the letters whose stored view is current and matches. The payloads have no index, so this reads each one.
+    """Keep the letters that match the `payload`, `attribute` and `searchable` filters.
 
-    `searchable:no` selects the letters that do not match, but might if they could be searched completely.
+    Letters that have no current search entry never match. Payloads have no database index, so the query reads each one.
+    With `searchable:no`, the result is the letters that do not match, but might if they could be searched completely.
     """
     matches = Q()
     if filters.payload:
         for text in _get_spellings(filters.payload):
             matches |= Q(GreaterThan(StrIndex("payload", Value(text)), 0))  # Unlike LIKE, this does not backtrack.
     needs_whole_payload = filters.payload or not filters.attribute
+    # `is_complete` is true for an entry that contains everything that the filters need to read.
     is_complete = Q(hidden_reason="") if needs_whole_payload else Q()
     if filters.attribute:
+        # An entry lists "payload" or "header" among its attributes if that part of the message was fully examined.
         was_examined = Q(attributes__contains=[get_root(filters.attribute)])
         has_attribute = Q(attributes__contains=[filters.attribute.removeprefix(MISSING)])
         if filters.attribute.startswith(MISSING):
@@ -40,12 +53,13 @@ def filter_letters(letters: QuerySet[DeadLetter], filters: LetterFilter) -> Quer
     if filters.searchable == "no":
         entries = entries.filter(~is_complete, ~matches, is_incomplete=True)
     else:
+        # `matches` is empty if the only filter is `searchable:yes`.
         entries = entries.filter(matches or is_complete)
     return letters.filter(pk__in=entries.values("pk"))
 
 
 def match_entry(entry: LetterSearchEntry, filters: LetterFilter) -> bool:
-    """Apply the conditions of `filter_letters` to an entry that is not saved."""
+    """Return True if an unsaved search entry matches the filters. This is `filter_letters` in Python instead of SQL."""
     matches = any(text in (entry.payload or "") for text in _get_spellings(filters.payload))
     needs_whole_payload = filters.payload or not filters.attribute
     is_complete = not (needs_whole_payload and entry.hidden_reason)
@@ -65,7 +79,11 @@ def match_entry(entry: LetterSearchEntry, filters: LetterFilter) -> bool:
 
 
 def _get_spellings(term: str) -> list[str]:
-    """Return the texts to look for. A term can be part of a value, or be copied from a page with its JSON syntax."""
+    """Return the forms in which a search term could appear in a stored JSON payload.
+
+    They are the term itself, the term escaped as in a JSON string, and the term without whitespace between JSON tokens,
+    in case it was copied from a page.
+    """
     json_escaped = json.dumps(term, ensure_ascii=False)[1:-1]  # The slice removes the quotes.
     spellings = (term, json_escaped, _JSON_SPACE.sub("", term))
     return list(dict.fromkeys(map(fold, spellings)))

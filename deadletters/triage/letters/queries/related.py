@@ -14,8 +14,12 @@ SUBJECT_SCAN_LIMIT = 200
 
 
 def get_adjacent(letter: DeadLetter, filters: LetterFilter, *, now: datetime) -> dict[str, UUID | None]:
-    """Return the IDs of the next "newer" and "older" letters in a list, if any. The letter need not be in it."""
+    """Return the IDs of a letter's neighbours in a filtered list, under the keys "newer" and "older".
+
+    A value is None if there is no neighbour on that side. The letter itself need not match `filters`.
+    """
     querysets = listing.get_adjacent_querysets(filters, Cursor(at=letter.dead_lettered_at, id=letter.pk), now=now)
+    # Each queryset yields its nearest letter on one side. One UNION query fetches all these candidates.
     first, *others = (letters.values_list("dead_lettered_at", "pk")[:1] for letters in querysets)
     sort_keys = list(first.union(*others, all=True))
     own_key = (letter.dead_lettered_at, letter.pk)
@@ -25,7 +29,10 @@ def get_adjacent(letter: DeadLetter, filters: LetterFilter, *, now: datetime) ->
 
 
 def get_similar(letter: DeadLetter, subject: DeadLetterSubject | None) -> dict[str, list[DeadLetter]]:
-    """Return the newest MAX_SIMILAR other letters with the "same_error", and as many with the "same_subject"."""
+    """Return the newest other letters that have the same error as `letter`, and those that have the given `subject`.
+
+    The keys are "same_error" and "same_subject". Each list has at most `MAX_SIMILAR` letters.
+    """
     others = DeadLetter.objects.newest_first().exclude(pk=letter.pk).only(*LIST_FIELDS)
     same_error = others.filter(
         error_fingerprint=letter.error_fingerprint, error_fingerprint_version=letter.error_fingerprint_version

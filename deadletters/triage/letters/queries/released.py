@@ -1,4 +1,9 @@
-"""Find the queued messages that will run once letters stop blocking their streams."""
+"""Find the queued messages that will run once letters stop blocking their streams.
+
+The messages of a stream run in order, so a dead letter can block the later ones. Each such *block* is a row of
+`queues_stream_blocks`. Giving up or purging the letter removes its block, which *releases* the waiting messages. This
+module counts those messages beforehand, so that the operator can be told about the effect.
+"""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -18,12 +23,18 @@ from queues.db import fetch_all, uuid_array
 from queues.models import Stream
 
 COUNT_CAP = 10_000
-"""The most letters that are considered, and the most messages that are counted."""
+"""The maximum number of letters that are considered, and of messages that are counted."""
 MAX_LISTED = 10
-"""The most types, and the most streams, that are named."""
+"""The maximum number of message types, and of streams, that a result lists."""
 
-# The messages after a stream's first removed block, as far as its remaining blocks allow. `remaining` applies the rule
-# of queues_last_runnable in stream_blocks.sql. An external writer may have set held_by without adding a block.
+# Returns one row for each message that will be released in the `chosen` streams. The blocks of the `letters` are going
+# to be removed or, if `all` is true, every block. For each blocked stream (`held_by` is set):
+# - `removed` is the position of the first block that is removed. Another SQL client may have set `held_by` without
+#   adding a block. The position is then a minimal bigint, which precedes every message.
+# - `remaining` is the last position that the other blocks allow to run, or the highest bigint if there are none. It
+#   follows the rule of `queues_last_runnable` in stream_blocks.sql: a stream runs up to its first blocking letter that
+#   has not been requeued by a recovery or, if all have been requeued, through the last of them.
+# - `message` has the queued messages between these two positions, except the recoveries of the `letters`.
 _SQL = """
 SELECT s.queue, s.stream_id, message.name
   FROM unnest(%(queues)s::text[], %(streams)s::uuid[]) AS chosen(queue, stream_id)
@@ -60,6 +71,8 @@ class TypeCount(NamedTuple):
 
 
 class StreamKey(NamedTuple):
+    """Identifies a stream within one queue."""
+
     queue: str
     stream_id: UUID
 
@@ -75,9 +88,14 @@ class StreamKey(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class ReleasedMessages:
-    """The messages that will run. With `is_capped`, every number is a lower bound.
+    """A summary of the queued messages that will run when their streams are unblocked.
 
-    `types` has the masked names of the most frequent message types and perspectives, and `streams` the first streams.
+    Attributes:
+        count: The number of messages.
+        is_capped: Counting stopped at `COUNT_CAP`, so every number is a lower bound.
+        types: The most frequent message types or perspectives, with masked names.
+        streams: The first `MAX_LISTED` streams that have such messages.
+        stream_count: The number of all streams that have such messages.
     """
 
     count: int
@@ -111,15 +129,19 @@ class ReleasedMessages:
 def find_released_messages(
     *selection: QuerySet[DeadLetter], stream: StreamKey | None = None
 ) -> ReleasedMessages | None:
-    """Return the messages that will run without the blocks of some letters, or None if there are none.
+    """Return a summary of the messages that will run once the given letters stop blocking their streams.
 
     Call this before the blocks are removed. A message that is delayed, paused or stopped counts too, because it no
     longer waits for the letter. The recoveries of the selected letters do not count.
 
     Args:
         selection: The letters that will be given up or purged, as disjoint querysets.
-        stream: In place of letters, a stream that will lose all its blocks.
+        stream: A stream that will lose all its blocks. Pass this instead of `selection`.
+
+    Returns:
+        The summary, or None if no message is waiting for the letters.
     """
+    # A queue's name is its table name, followed by ":<perspective name>" for a perspective.
     parts = OuterRef("source_table"), OuterRef("perspective_name")
     queue = Func(Value(":"), *parts, function="concat_ws", output_field=TextField())
     blocked = Stream.objects.filter(queue=queue, stream_id=OuterRef("stream_id"), held_by__isnull=False)
@@ -164,6 +186,7 @@ def _get_stream(letter: Any) -> StreamKey:
 
 
 def _build_sql(source: str) -> str:
+    """Return `_SQL` for one queue table. Perspectives share a table, so their rows are also matched by name."""
     if source == PERSPECTIVES:
         in_queue = "w.perspective_name = substr(s.queue, strpos(s.queue, ':') + 1)"
         return _SQL.format(table=source, name="perspective_name", in_queue=in_queue)

@@ -1,4 +1,4 @@
-"""Rows of the letter list."""
+"""Load the data for the rows of a letter list: each letter's main columns, masked error line and first subject."""
 
 import time
 from collections.abc import Collection, Iterable, Sequence
@@ -36,7 +36,8 @@ LIST_FIELDS = (
 )
 """The columns that lists load. Payloads and full error texts are left out because they can be very large."""
 
-# Limits for masking the errors of letters that are not indexed yet.
+# A letter that has no search entry yet is masked during the request. These limits bound the size of its error, and the
+# total time: `MASKING_SECONDS`, plus `MASKING_SECONDS_PER_LETTER` for each such letter.
 MAX_ERROR_LENGTH = 64_000
 MASKING_SECONDS = 1
 MASKING_SECONDS_PER_LETTER = 0.005
@@ -52,9 +53,14 @@ class LetterRow:
 
 
 def load_error_lines(letters: Collection[DeadLetter]) -> None:
-    """Set each letter's `error_line` to the masked line, in memory. Makes one query if all letters are indexed."""
+    """Set each letter's `error_line`, in memory, to the masked one-line summary of its error.
+
+    The lines come from the letters' search entries, in one query. Letters without a usable entry are masked here
+    instead. A letter gets a placeholder text if it is too large for that, or if time runs out.
+    """
     letter_ids = [letter.pk for letter in letters]
-    # If a decoder failed during indexing, `errors` is empty and the line may quote secrets that were not found.
+    # Skip the entries whose payload could not be decoded, which have `has_secrets` but no `errors`. The secrets of such
+    # a payload are unknown, so the stored line may still quote them.
     entries = get_current_entries().exclude(has_secrets=True, errors={}, error_line__gt="")
     lines = dict(entries.filter(pk__in=letter_ids).values_list("pk", "error_line"))
     stale_ids = [pk for pk in letter_ids if pk not in lines]
@@ -71,6 +77,7 @@ def load_error_lines(letters: Collection[DeadLetter]) -> None:
 def with_subjects(letters: Sequence[DeadLetter]) -> Sequence[LetterRow]:
     """Build a row for each letter, loading the error lines and the subjects."""
     load_error_lines(letters)
+    # DISTINCT ON keeps each letter's first subject, after the window function has counted all of its subjects.
     first_subjects = (
         DeadLetterSubject.objects.filter(dead_letter__in=letters)
         .annotate(total=Window(Count("*"), partition_by="dead_letter_id"))

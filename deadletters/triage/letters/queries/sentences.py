@@ -1,7 +1,12 @@
-"""Put each wait into one sentence: why letters wait and, if they need attention, what to do.
+"""Explain to the operator why a letter is waiting and, if it needs attention, what to do.
 
-Pages, notifications and the API all show these sentences. Each must read well under one letter and after "3 letters of
-shop.send_mail.", so none says "this letter". None contains a time.
+The input is a `LetterDecision`, here called a *wait*. Its `decision` is the reason for waiting, and its `kind` says
+whether automation or an operator ends the wait. Each `Decision` has a `general_sentence`. This module replaces that
+with a more specific sentence where it can, for example by naming the policy or quoting a warning. Such a quoted text is
+called a *fact*.
+
+Pages, notifications and the API all show these sentences, either for one letter or after a text such as "3 letters of
+shop.send_mail." A sentence must therefore not say "this letter". It must not contain a time either.
 """
 
 from collections.abc import Mapping, Sequence
@@ -42,28 +47,38 @@ QUOTING_SENTENCES: Mapping[tuple[Decision, DecisionKind], Any] = {
         "Recovery waits until an earlier letter of “%(fact)s” in the same stream is sent or given up."
     ),
 }
-"""`fact` is the result of `_FACTS_SQL`."""
+"""The sentences that quote a stored text, by decision and kind. `_FACTS_SQL` loads that text as `fact`."""
 
 _QUOTING = {decision for decision, _kind in QUOTING_SENTENCES}
 _NAMING = (Decision.LINKED_TASK, Decision.STREAM_BLOCKED)
+"""The decisions whose fact is a task name. Every other fact is free text, which could quote a letter's secrets."""
 
+# Sentences that come before the main sentence, and say why the system has held the letter.
 _HOLD_NOTES: Mapping[str | None, Any] = {
     HoldReason.RESTORED: _("The database was restored from a backup."),
     HoldReason.UPGRADED: _("An upgrade held the message, so that the new version would not send it by itself."),
     HoldReason.NO_OUTCOME: _("No result of the last recovery has arrived."),
     HoldReason.NEEDS_BUILD: _("A worker could not run the task. Deploying another build to all workers ends the hold."),
 }
+# The sentence for a letter that no policy recovers, by whether a deploy would retry the letter.
 _MANUAL_SENTENCES = {
     DeployRetry.ON: _("Deploy a fix or roll back. Each other build can retry the message once."),
     DeployRetry.NO_BUILD: _(
         "No build is named, so a deploy does not send the task again: fix the cause and recover, or give up."
     ),
 }
+# Sentences that follow the policy's limit of recoveries, and say whether a deploy would retry the letter anyway.
 _LIMIT_NOTES = {
     DeployRetry.ON: _("A deploy or a rollback can send it once more."),
     DeployRetry.NO_BUILD: _("No build is named, so a deploy does not send the task again."),
 }
 
+# Returns the fact to quote for each pair of a letter and its decision:
+# - has_warnings, in_flight: the most restrictive warning.
+# - inspect: the reason why the last recovery was skipped.
+# - linked_task: the name of a task in the letter's workflow that no policy recovers, ignoring the wildcard '*'.
+# - stream_blocked: the message type of the earlier letter in the stream.
+# - refused: the reason why the last recovery was refused.
 _FACTS_SQL = """
 SELECT w.letter_id, w.decision, CASE
        WHEN w.decision IN ('has_warnings', 'in_flight') THEN (
@@ -82,16 +97,17 @@ SELECT w.letter_id, w.decision, CASE
 
 
 def describe_waits(decisions: Sequence[LetterDecision]) -> dict[UUID, str]:
-    """Return the sentence of each letter, as masked plain text.
+    """Return a masked plain-text explanation of why each letter is waiting, by the letter's ID.
 
-    Makes one query if a sentence quotes something that is stored, such as a warning, and otherwise none. Hiding the
-    letter's secrets in a quote takes the queries of `hide_in_letter_errors`.
+    This needs no query unless an explanation quotes a stored text, such as a warning. One query then loads all quotes,
+    and `hide_in_letter_errors` makes further queries to hide the letters' secrets in them.
     """
     facts = _load_facts([wait for wait in decisions if wait.decision in _QUOTING])
     return {wait.letter_id: _describe(wait, facts.get(wait.letter_id, "")) for wait in decisions}
 
 
 def _load_facts(waits: Sequence[LetterDecision]) -> dict[UUID, str]:
+    """Return the masked, single-line text that each letter's sentence quotes, by the letter's ID."""
     if not waits:
         return {}
     arguments = [uuid_array([wait.letter_id for wait in waits]), [str(wait.decision) for wait in waits]]
@@ -104,6 +120,8 @@ def _load_facts(waits: Sequence[LetterDecision]) -> dict[UUID, str]:
 
 
 def _describe(wait: LetterDecision, fact: str) -> str:
+    """Return the full explanation for one letter: its main sentence, after a remark on any mute or hold."""
+    # If the letter is suspended although its decision does not suspend it, an operator has muted it.
     if wait.kind is DecisionKind.SUSPENDED and wait.decision.kind is not DecisionKind.SUSPENDED:
         unmuted_sentence = _describe(wait._replace(kind=wait.decision.kind), fact)
         return gettext("Muted, so nobody is asked to act on this yet: %(wait)s") % {"wait": unmuted_sentence}
@@ -113,6 +131,7 @@ def _describe(wait: LetterDecision, fact: str) -> str:
 
 
 def _describe_decision(wait: LetterDecision, fact: str) -> str:
+    """Return the most specific sentence that explains a letter's decision."""
     template = QUOTING_SENTENCES.get((wait.decision, wait.kind))
     if fact and template:
         return str(template % {"fact": fact})
@@ -121,6 +140,7 @@ def _describe_decision(wait: LetterDecision, fact: str) -> str:
             "The run has paused itself because another failure might not come back as a letter, so check the "
             "consumer, then resume or stop the run."
         )
+    # The policy allows automatic recoveries, but has not scheduled any for this letter.
     if wait.decision is Decision.MANUAL and wait.max_recoveries:
         return gettext("The policy has set no time, so recover manually, or hold and release to start the policy.")
     if wait.decision is Decision.MANUAL or (wait.decision is Decision.EXHAUSTED and wait.max_recoveries == 0):
@@ -147,7 +167,7 @@ def _describe_age_limit() -> str:
 
 
 def _describe_policy(wait: LetterDecision) -> str:
-    """Return a sentence that names the policy and its limit, or "" if they do not explain the wait."""
+    """Return a sentence that names the letter's policy and its limit, or "" if they do not explain the wait."""
     limit = wait.max_recoveries
     if not limit or wait.policy_name is None:
         return ""
@@ -158,8 +178,9 @@ def _describe_policy(wait: LetterDecision) -> str:
             limit,
         )
     elif wait.decision is not Decision.EXHAUSTED or (wait.sends_left and not wait.is_near_max_wait):
-        return ""  # A letter with sends and time left was held under an earlier policy.
-    elif wait.sends_left:
+        # An exhausted letter that has both recoveries and time left was held by an earlier policy, not by this one.
+        return ""
+    elif wait.sends_left:  # The policy has run out of time, rather than out of recoveries.
         sentence = gettext(
             "The policy “%(policy)s” sends no more after a day without success, so fix the cause and recover, "
             "or give up."

@@ -1,4 +1,11 @@
-"""The sources by which pages and alert rules can be filtered."""
+"""List and validate the sources by which pages and alert rules can be filtered.
+
+A letter stores its source as `source_table`, whereas a filter names it with a *filter value*, as in `?source=inbox`.
+The two differ for the built-in queues, whose table names have short aliases (`SOURCES`). For connectors and for
+services that report over HTTP (`RemoteSource`), both are the source's name.
+
+The sources that have had letters are read from `SourceCount` and `GroupDelta`, the tables that count letters.
+"""
 
 from django.core.exceptions import ValidationError
 from django.utils.translation import gettext as _
@@ -15,7 +22,7 @@ _NAMES = {table: name for name, table in SOURCES.items()}
 
 
 def list_sources() -> list[str]:
-    """Return the filter values of the connectors, the remote sources and every source that has had a letter."""
+    """Return the sorted filter values of all connectors, remote sources and other sources that have had a letter."""
     stored = RemoteSource.objects.values_list("name", flat=True).union(
         SourceCount.objects.values("source_table"), GroupDelta.objects.values("source_table")
     )
@@ -24,7 +31,10 @@ def list_sources() -> list[str]:
 
 
 def get_source_choices(current: str) -> list[tuple[str | None, str]]:
-    """Return the choices for a `source` column. They include `current`, whose source may have been removed."""
+    """Return the (stored value, label) choices for a form field that selects a source.
+
+    `current`, the field's saved value, is always included, even if that source has since been removed.
+    """
     names = {get_source_table(name): name for name in sorted({*SOURCES, *list_sources()})}
     if current:
         names.setdefault(current, current)
@@ -32,7 +42,11 @@ def get_source_choices(current: str) -> list[tuple[str | None, str]]:
 
 
 def get_filter_value(source_table: str) -> str:
-    """Return the `source` parameter for a stored source, or "" if no filter selects it or its name has a secret."""
+    """Return the value of the `source` filter that selects a stored `source_table`, or "" if there is none.
+
+    There is none if the name contains a secret, is too long, has surrounding spaces or is reserved for another filter
+    value.
+    """
     if source_table in _NAMES:
         return _NAMES[source_table]
     is_usable = source_table == mask_text(source_table).strip()[:MAX_TEXT]
@@ -45,6 +59,7 @@ def check_source(source: str) -> None:
         return
     stored = (model.objects.filter(source_table=source).values("source_table") for model in (SourceCount, GroupDelta))
     known = RemoteSource.objects.filter(name=source).values("name").union(*stored, all=True)
-    if mask_text(source) != source or not known.exists():  # The answer must not confirm a guess at a masked name.
+    # A name that contains a secret is always reported as unknown. Otherwise a user could confirm a guess at it.
+    if mask_text(source) != source or not known.exists():
         params = {"source": source, "sources": ", ".join(list_sources()[:20] or SOURCES)}
         raise ValidationError(_("Unknown source “%(source)s”. Try one of %(sources)s."), code="invalid", params=params)

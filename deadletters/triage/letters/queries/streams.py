@@ -1,4 +1,9 @@
-"""Describe a letter's position in its stream and the messages around it."""
+"""Describe a letter's position in its stream, and the messages before and after it.
+
+A stream is a sequence of messages that are processed in order, so a dead letter can block the later ones. In the inbox
+and the outbox, messages are ordered by their queue position. A perspective processes stored events instead, which are
+ordered by their version.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -22,7 +27,10 @@ SCAN_LIMIT = 500
 
 @dataclass(frozen=True, kw_only=True)
 class StreamEntry:
-    """A message or event. `letter` is set if it is dead-lettered, and `message` if it is still queued."""
+    """One message or event in a stream.
+
+    `letter` is the ID of its dead letter, if it has one. `message` is the ID of its queue row, if it is still queued.
+    """
 
     position: int
     state: Literal["dead-lettered", "waiting", "applied"]
@@ -59,7 +67,7 @@ class StreamContext:
 
 
 def get_stream_context(letter: DeadLetter) -> StreamContext | None:
-    """Return the letter's surroundings, or None if it has no stream or did not come from a queue."""
+    """Return the part of the stream around a letter, or None if it has no stream or is not from a built-in queue."""
     if letter.stream_id is None or letter.source_table not in (INBOX, OUTBOX, PERSPECTIVES):
         return None
     queue = ":".join(filter(None, (letter.source_table, letter.perspective_name)))
@@ -67,6 +75,7 @@ def get_stream_context(letter: DeadLetter) -> StreamContext | None:
         Stream.objects.filter(queue=queue, stream_id=letter.stream_id).values_list("held_by", flat=True).first()
     )
 
+    # Load the letters of the same stream and queue. Their positions are in `source_row`, the copy of the queue row.
     newest = DeadLetter.objects.filter(stream_id=letter.stream_id).order_by("-dead_lettered_at")
     siblings: Any = (
         DeadLetter.objects.filter(pk__in=[letter.pk, *newest.values_list("pk", flat=True)[:SCAN_LIMIT]])
@@ -78,6 +87,8 @@ def get_stream_context(letter: DeadLetter) -> StreamContext | None:
     if letter.source_table != PERSPECTIVES:
         return _get_message_context(letter, letter.stream_id, positions, blocked_by)
 
+    # For a perspective, look up the version of each letter's event. A sequential perspective queues all events under
+    # one `stream_id`, so the event's real stream is `own_stream_id`.
     event_ids = {sibling: UUID(sibling.event_id) for sibling in siblings if sibling.event_id}
     events = StoredEvent.objects.filter(Q(stream_id=letter.own_stream_id), event_id__in=event_ids.values())
     stored = dict(events.values_list("event_id", "version"))
@@ -90,6 +101,7 @@ def get_stream_context(letter: DeadLetter) -> StreamContext | None:
 def _get_message_context(
     letter: DeadLetter, stream_id: UUID, positions: dict[DeadLetter, int], blocked_by: UUID | None
 ) -> StreamContext:
+    """Return the context of an inbox or outbox letter. `positions` has the queue positions of the stream's letters."""
     position = positions.get(letter)
     if position is None:
         return StreamContext(blocked_by=blocked_by)
@@ -119,6 +131,7 @@ def _get_message_context(
 def _get_event_context(
     letter: DeadLetter, versions: dict[DeadLetter, int], queue_position: int | None, blocked_by: UUID | None
 ) -> StreamContext:
+    """Return the context of a perspective's letter. `versions` has the event versions of the stream's letters."""
     version = versions.get(letter)
     if version is None:
         return StreamContext(blocked_by=blocked_by)

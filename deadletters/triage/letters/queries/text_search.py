@@ -1,4 +1,8 @@
-"""Search the masked error lines, message types and identifiers of letters, with a trigram index where possible."""
+"""Filter letters by a free-text search term.
+
+The search reads `LetterSearchEntry.text`, which has a letter's masked error lines, its message type and the identifiers
+in its headers, such as trace IDs. `letters.search` builds that text, and a trigram index covers it.
+"""
 
 import re
 from functools import reduce
@@ -30,7 +34,10 @@ class EqualsAny(Func):
 
 
 def is_among(keys: QuerySet[Any]) -> EqualsAny:
-    """Match the primary keys that a query returns. Unlike with `pk__in`, that query is planned alone and runs first."""
+    """Return a condition like `pk__in=keys`, in the form `pk = ANY(ARRAY(subquery))`.
+
+    With this form, PostgreSQL plans the subquery separately and runs it first, instead of turning it into a join.
+    """
     return EqualsAny(F("pk"), ArraySubquery(keys))
 
 
@@ -40,7 +47,11 @@ def can_use_index(term: str) -> bool:
 
 
 def get_needles(term: str) -> list[str]:
-    """Return the texts of which an entry must contain one. A UUID is searched for only as an identifier."""
+    """Return the substrings to look for in a letter's search text. The letter matches if it contains any of them.
+
+    They are the case-folded term and, if the term could be an identifier such as a trace ID, the hashes under which
+    that identifier is indexed. For a UUID, only the hashes are returned.
+    """
     words = [encode_identifier(identifier) for identifier in parse_search_term(term)]
     if words and parse_uuid(term):
         return words
@@ -48,7 +59,7 @@ def get_needles(term: str) -> list[str]:
 
 
 def filter_letters(letters: QuerySet[DeadLetter], term: str) -> QuerySet[DeadLetter]:
-    """Keep the letters with the term in their masked error line or message type, or as an identifier, in any case."""
+    """Keep the letters whose error lines, message type or identifiers match `term`. The search ignores case."""
     has_term = reduce(or_, (Q(text__contains=needle) for needle in get_needles(term)))
     matches = get_current_entries().filter(has_term).values("pk")
     if not can_use_index(fold(term)) or _is_common(has_term):
@@ -60,7 +71,10 @@ def filter_letters(letters: QuerySet[DeadLetter], term: str) -> QuerySet[DeadLet
 
 
 def _is_common(has_term: Q) -> bool:
-    """Return True if reading the newest letters fills a page sooner than sorting every match would."""
+    """Return True if many letters match a search term, including enough recent letters to fill a page.
+
+    Reading the letters from newest to oldest is then faster than finding and sorting all matches.
+    """
     if get_current_entries().filter(has_term)[: FEW_MATCHES + 1].count() <= FEW_MATCHES:
         return False
     recent = DeadLetter.objects.newest_first()

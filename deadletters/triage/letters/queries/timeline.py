@@ -1,4 +1,9 @@
-"""Build activity timelines for letters, queued messages, groups and recovery runs."""
+"""Build activity timelines for letters, queued messages, groups and recovery runs.
+
+Each `for_*` function reads the relevant rows, converts them to `Event` objects and returns them newest first.
+Attempts come from the delivery log, and operator actions from the audit log. A letter's failures and recoveries come
+from its occurrences: an `Occurrence` records one failure, and the latest recovery that followed it.
+"""
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -31,7 +36,7 @@ from queues.models import DeliveryLogEntry
 PAGE_SIZE = 50
 """Events per page of a letter's timeline, before repeated attempts are collapsed."""
 MAX_EVENTS = 100
-"""Events of each kind in the other timelines, which are not paginated."""
+"""The maximum number of rows that a timeline reads from each table. Only a letter's timeline has further pages."""
 MAX_LOG_DELAY = timedelta(minutes=1)
 """The longest expected gap between the end of an attempt and its delivery log entry."""
 
@@ -53,7 +58,7 @@ class Event:
 
     Attributes:
         at: When it happened.
-        kind: Selects the icon.
+        kind: The type of event, such as "note", "sent" or the outcome of an attempt. It selects the icon.
         title: A translated summary.
         text: The error, note or comment. Mask it before display.
         by: The name of the acting user, if any.
@@ -74,7 +79,13 @@ class Event:
 
 @dataclass(frozen=True, kw_only=True)
 class Timeline:
-    """Events, newest first. `older_than` is the `before` argument for the next page, if there is one."""
+    """One page of a timeline.
+
+    Attributes:
+        events: The events, newest first.
+        truncated: There are older events that are not included.
+        older_than: The `before` argument with which `for_letter` returns the next page, or None.
+    """
 
     events: Sequence[Event] = ()
     truncated: bool = False
@@ -82,7 +93,15 @@ class Timeline:
 
 
 def for_letter(letter: DeadLetter, before: datetime | None = None, *, with_errors: bool = True) -> Timeline:
-    """Return a page of the letter's attempts, occurrences, notes and operator actions. Errors need the payload."""
+    """Return one page of a letter's timeline: its attempts, failures, recoveries, notes and operator actions.
+
+    Args:
+        letter: The letter to describe.
+        before: Return only events before this time. Pass `Timeline.older_than` to get the next page.
+        with_errors: If False, error texts are replaced by a placeholder. That avoids loading the payload, which is
+            needed to hide the letter's secrets in them.
+    """
+    # An edited payload is sent under a new message ID, so a letter can have several.
     message_ids = {letter.source_id}
     if letter.edited_version is not None:
         message_ids.update(letter.payloads.values_list("message_id", flat=True))
@@ -94,6 +113,7 @@ def for_letter(letter: DeadLetter, before: datetime | None = None, *, with_error
     notes = letter.notes.all()
     actions = OperatorAction.objects.filter(Q(dead_letter_id=letter.pk) | Q(message_id__in=message_ids))
     if before is not None:
+        # An attempt's event is dated by the end of the attempt, which can be slightly before it was logged.
         ended_at = ExpressionWrapper(F("started_at") + F("duration_ms") * timedelta(milliseconds=1), DateTimeField())
         attempts = attempts.alias(ended_at=ended_at).filter(
             Q(logged_at__lt=before) | Q(ended_at__lt=before), logged_at__lt=before + MAX_LOG_DELAY
@@ -102,13 +122,14 @@ def for_letter(letter: DeadLetter, before: datetime | None = None, *, with_error
         notes = notes.filter(written_at__lt=before)
         actions = actions.filter(at__lt=before)
 
-    # Read more than a page of each kind: events that share a timestamp must stay on the same page.
     secrets = get_secrets(letter) if with_errors else UNKNOWN_SECRETS
+    # Read more than a page from each table, because events that share a timestamp must stay on the same page.
     events = [_build_attempt_event(entry, secrets) for entry in attempts.order_by("-logged_at", "-id")[:MAX_EVENTS]]
     for occurrence in occurrences.order_by("-number")[: PAGE_SIZE + 1]:
         occurrence.error_text = secrets.hide(occurrence.error_text or "")
         events += _build_occurrence_events(letter, occurrence, occurrence.run_id)
     if letter.reopened_at:
+        # A reopened letter has recoveries that its occurrences no longer show. Add them without duplicating any.
         earlier = {(event.kind, event.at): event for event in _build_earlier_recoveries(letter, secrets)}
         events = [event for event in events if (event.kind, event.at) not in earlier]
         events += earlier.values()
@@ -124,7 +145,10 @@ def for_letter(letter: DeadLetter, before: datetime | None = None, *, with_error
 
 
 def _hide_repeated_errors(events: Iterable[Event], current_error: str) -> Iterator[Event]:
-    """Keep an error only where it changes, because the page shows the current error at the top."""
+    """Yield the events, with the error text removed wherever it repeats the previous error in the list.
+
+    The first error is compared with `current_error`, which the page already shows at the top.
+    """
     previous_error = mask_error_line(current_error)
     for event in events:
         if event.text and (event.attempts or event.kind == "dead-lettered"):
@@ -148,7 +172,10 @@ def for_message(message_id: UUID) -> Timeline:
 
 
 def for_group(group_ids: Sequence[UUID]) -> Timeline:
-    """Return the actions on a group and those merged into it, except notes, which its page lists separately."""
+    """Return the timeline of operator actions on a group. `group_ids` also includes the groups merged into it.
+
+    Notes are left out, because the group's page lists them separately.
+    """
     queryset = OperatorAction.objects.filter(group_id__in=group_ids).exclude(action="note").order_by("-at", "-id")
     actions = list(queryset[: MAX_EVENTS + 1])
     events = []
@@ -161,7 +188,7 @@ def for_group(group_ids: Sequence[UUID]) -> Timeline:
 
 
 def for_run(run: RecoveryRun) -> Timeline:
-    """Return a recovery run's operator actions, preceded by its end if it has finished."""
+    """Return the timeline of a recovery run: the operators' actions on it and, if it has finished, its end."""
     actions = list(OperatorAction.objects.filter(run_id=run.pk).order_by("-at", "-id")[: MAX_EVENTS + 1])
     events = list(_build_action_events(actions[:MAX_EVENTS]))
     if run.finished_at is not None:
@@ -170,12 +197,15 @@ def for_run(run: RecoveryRun) -> Timeline:
 
 
 def _sort_events(events: Iterable[Event]) -> list[Event]:
-    # A dead-lettering can share its timestamp with the attempt that caused it, but counts as later.
+    # An attempt and the dead letter that it caused can have the same timestamp. The letter then counts as newer.
     return sorted(events, key=lambda event: (event.at, event.kind == "dead-lettered"), reverse=True)
 
 
 def _collapse_attempts(events: Iterable[Event]) -> list[Event]:
-    """Merge consecutive attempts that have the same outcome, error, cycle and build."""
+    """Merge consecutive similar attempts into one event, such as "Failed 3 times".
+
+    Attempts are similar if they have the same outcome, error and build, and no recovery lies between them.
+    """
 
     def get_key(event: Event) -> object:
         if not event.attempts:
@@ -207,6 +237,7 @@ def _build_attempt_event(entry: DeliveryLogEntry, secrets: Secrets) -> Event:
         outcome = _("%(outcome)s after %(duration)s ms") % {"outcome": outcome, "duration": f"{entry.duration_ms:,}"}
         if entry.started_at is not None:
             ended_at = min(ended_at, entry.started_at + timedelta(milliseconds=entry.duration_ms))
+    # `cycle` is 1 for the original delivery, and each recovery increments it.
     attempt = _("attempt %(attempt)s after recovery %(recovery)s") if entry.cycle > 1 else _("attempt %(attempt)s")
     parts = [outcome, attempt % {"attempt": entry.attempt, "recovery": entry.cycle - 1}]
     if entry.generation:
@@ -216,6 +247,7 @@ def _build_attempt_event(entry: DeliveryLogEntry, secrets: Secrets) -> Event:
 
 
 def _build_occurrence_events(letter: DeadLetter, occurrence: Occurrence, run_id: UUID | None) -> Iterator[Event]:
+    """Yield the event for one failure of a letter, and the events of the recovery that followed it, if any."""
     title = _("Failed again") if occurrence.number > 1 else _("Failed")
     attempts = count_failed_attempts(letter, occurrence)
     if attempts.total:
@@ -248,7 +280,10 @@ def _build_sent_event(occurrence: Occurrence, sent_at: datetime, run_id: UUID | 
 
 
 def _build_earlier_recoveries(letter: DeadLetter, secrets: Secrets) -> Iterator[Event]:
-    """Read the recoveries before a reopening from their tokens, because an occurrence keeps only its latest one."""
+    """Yield the "sent" and "recovered" events of the confirmed recoveries from before a letter was reopened.
+
+    An occurrence keeps only its latest recovery, so these are read from the `RecoveryToken` rows of the letter.
+    """
     items = RecoveryItem.objects.filter(pk=OuterRef("item_id"))
     requests = OperatorAction.objects.filter(
         dead_letter_id=letter.pk, action="recover", at__range=(OuterRef("issued_at"), OuterRef("confirmed_at"))

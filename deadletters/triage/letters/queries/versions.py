@@ -15,7 +15,10 @@ PAYLOADS_PER_QUERY = 25
 
 
 def get_versions(letter: DeadLetter) -> Sequence[DeadLetterPayload]:
-    """Return the latest versions without their bodies, newest first. An unedited letter has none."""
+    """Return the latest versions of a letter's payload, newest first, without their content.
+
+    The list is empty if the payload was never edited.
+    """
     if letter.edited_version is None:
         return []
     return list(letter.payloads.defer("envelope", "envelope_raw").order_by("-version")[:MAX_LISTED])
@@ -27,6 +30,7 @@ def get_text(dead_letter_id: UUID, version: int | None = None) -> str:
     Raises:
         ObjectDoesNotExist: There is no such letter or version.
     """
+    # `envelope_raw` is set only if jsonb cannot represent the payload's exact bytes.
     raw, text = _select(dead_letter_id, version).values_list("envelope_raw", Cast(LETTER_PAYLOAD, TextField())).get()
     return (text or "") if raw is None else bytes(raw).decode("utf-8", "replace")
 
@@ -37,14 +41,18 @@ def get_first_bytes(dead_letter_id: UUID, length: int, version: int | None = Non
 
 
 def get_parameters(dead_letter_id: UUID) -> str:
-    """Return the names with which every version of a payload must be masked, or raise `DeadLetter.DoesNotExist`."""
+    """Return the parameter names of a letter's task, as a text such as "user, password".
+
+    Masking needs them to recognize a secret in a positional argument. They apply to every version of the payload.
+    Raises `DeadLetter.DoesNotExist` if there is no such letter.
+    """
     return str(DeadLetter.objects.values_list(LETTER_PARAMETERS, flat=True).get(pk=dead_letter_id))
 
 
 def iter_first_bytes(dead_letter_ids: Sequence[UUID], length: int) -> Iterator[tuple[DeadLetter, bytes, str]]:
-    """Yield each letter that exists with the start of its payload and `get_parameters`.
+    """Yield (letter, first `length` bytes of its payload, parameter names) for each of the letters that still exists.
 
-    Only the letter's source and origin are loaded.
+    The letters have only `source_table` and `origin` loaded. See `get_parameters` for the parameter names.
     """
     payload = select_payload(LETTER_PAYLOAD, length)
     letters: Any = DeadLetter.objects.only("source_table", "origin").annotate(

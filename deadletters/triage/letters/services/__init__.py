@@ -1,6 +1,7 @@
-"""Operator actions on dead letters, shared by the dashboard, the admin and the CLI.
+"""The functions that perform an operator's actions on dead letters, for the dashboard, the API, the admin and the CLI.
 
-Each service checks the permission, makes the change and writes the audit entry in one transaction.
+Each service checks the permission, makes the change and writes the audit entry in one transaction. Start with
+`triage.change_letter`.
 """
 
 from deadletters.triage.letters.services.bulk import BulkResult, bulk_triage

@@ -1,4 +1,8 @@
-"""Apply one triage action to many letters."""
+"""Apply one triage action, such as Hold or Give up, to many letters.
+
+`resolve_selection` turns the user's selection into letter IDs. `bulk_triage` changes those letters in batches, and
+counts the letters that it has to skip.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
@@ -39,7 +43,14 @@ CONFIRM_ABOVE = 100
 
 @dataclass(frozen=True, kw_only=True)
 class BulkResult:
-    """The ids of the changed letters, the number skipped by reason (a label), and the time of the first audit entry."""
+    """The result of a bulk action.
+
+    Attributes:
+        ids: The letters that were changed.
+        skipped: The number of skipped letters for each reason. The keys are translated labels.
+        started_at: The time of the request's first audit entry, or None if no letters were selected.
+        cancellation: The recoveries that were cancelled, and those that it was too late to cancel.
+    """
 
     ids: Sequence[UUID] = ()
     skipped: Mapping[str, int] = field(default_factory=dict)
@@ -52,12 +63,25 @@ class BulkResult:
 
 
 def adds_recovering(scope: Letters | Matching, action: Action) -> bool:
-    """Return True if an action on all open letters also covers those that a recovery has just taken from the list."""
+    """Return True if a bulk action on a filter for open letters should include recovering letters too.
+
+    A recovery can take letters out of the open list at any moment. Hold and Give up can cancel a recovery, so they
+    cover those letters as well.
+    """
     return action.cancels_recovery and isinstance(scope, Matching) and scope.filters.status == "open"
 
 
 def resolve_selection(scope: Letters | Matching, *, now: datetime, with_recovering: bool = False) -> Sequence[UUID]:
-    """Return the ids of the selected letters. Raise `ValidationError` if a filter matches more than MAX_LETTERS."""
+    """Return the IDs of the selected letters.
+
+    Args:
+        scope: Either a list of letters (`Letters`), or all letters that match a filter (`Matching`).
+        now: The reference time for relative dates in the filter.
+        with_recovering: Also include the recovering letters that match the filter's other terms.
+
+    Raises:
+        ValidationError: The filter matches more than `MAX_LETTERS`, or its search would be incomplete.
+    """
     if isinstance(scope, Letters):
         return list(dict.fromkeys(scope.ids))
     ids: list[UUID] = []
@@ -81,16 +105,17 @@ def bulk_triage(
     reason: str = "",
     description: str,
 ) -> BulkResult:
-    """Apply an action to letters, skipping those whose status does not allow it or whose source the user lacks.
+    """Apply one action to many letters.
 
+    A letter is skipped if the action is not possible for it, or if the user's permission does not cover its source.
     Each batch is its own transaction. The audit log gets one entry for the request, and one for each changed letter.
 
     Args:
-        user: Needs the action's permission.
+        user: The acting user, who needs the action's permission.
         ids: At most MAX_LETTERS ids.
         action: One of `BULK_ACTIONS`.
         changes: The values of the action's fields, or the `text` of a note.
-        reason: An optional comment for the audit log.
+        reason: A comment for the audit log. It is required if the action has `needs_reason`.
         description: The selection as it was shown to the user, for the audit log.
 
     Raises:
@@ -118,7 +143,7 @@ def bulk_triage(
     for start in range(0, len(letter_ids), BATCH_ROWS):
         batch = letter_ids[start : start + BATCH_ROWS]
         with transaction.atomic():
-            if start == 0:
+            if start == 0:  # The first batch also audits the request as a whole.
                 request = {"action": action, "letters": len(letter_ids), "scope": mask_text(make_storable(description))}
                 started_at = log.record(actor=actor, action="bulk_triage", after=request, reason=reason).at
             selected = DeadLetter.objects.filter(pk__in=batch)
@@ -133,6 +158,7 @@ def bulk_triage(
             if cancellation and is_last_batch:
                 log.record(actor=actor, action="cancel_recoveries", after=cancellation.as_json(), reason=reason)
         changed_ids.extend(changed)
+        # Count the skipped letters by reason. Adding counters drops the reasons whose count is zero.
         obstacles = map(rule.get_obstacle, letters)
         skipped += Counter(filter(None, obstacles))
         skipped += Counter(
@@ -147,7 +173,9 @@ def bulk_triage(
 
 
 def revoke_and_hold(*, user: Any, name: str, token_id: int | None = None, reason: str = "") -> tuple[int, int]:
-    """Call `revoke_tokens`, and hold the source's unresolved letters, which the token's holder may have forged.
+    """Revoke the access tokens of the source `name`, and hold all its unresolved letters.
+
+    Whoever had a token may have used it to forge letters. With `token_id`, only that token is revoked.
 
     Returns:
         The numbers of revoked tokens and of newly held letters.
@@ -163,7 +191,7 @@ def revoke_and_hold(*, user: Any, name: str, token_id: int | None = None, reason
 def triage_unresolved(
     *, user: Any, action: str, source: str | None = None, changes: Mapping[str, Any] | None = None, reason: str = ""
 ) -> int:
-    """Call `bulk_triage` for every unresolved letter, or for those of one source. Return the number changed."""
+    """Apply an action to all unresolved letters, or to those of one `source`, and return the number changed."""
     letters = DeadLetter.objects.filter(recovery_status__in=get_action("hold", BULK_ACTIONS).statuses)
     if source:
         letters = letters.filter(source_table=source)
@@ -180,6 +208,7 @@ def triage_unresolved(
 
 
 def _add_notes(letters: Sequence[DeadLetter], text: str, actor: Actor, reason: str) -> dict[UUID, ChangeSet]:
+    """Add and audit the same note on each letter, unless the actor has just added it there. Return the changes."""
     duplicates = set(find_duplicates(text, actor).filter(dead_letter__in=letters).values_list("dead_letter", flat=True))
     notes = {
         letter.pk: Note(dead_letter=letter, text=text, author=actor.name)

@@ -1,4 +1,4 @@
-"""The result of a triage service, and the validation of required reasons."""
+"""Helpers that the services share: `ChangeSet` describes a change, and `clean_reason` validates the user's reason."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -18,9 +18,14 @@ from queues.masking.text import mask_text
 
 @dataclass(frozen=True, kw_only=True)
 class ChangeSet:
-    """The old and new values of the fields that changed, and the cancelled recoveries. It is false without either.
+    """The changes that a service has made to a letter or group. An instance is falsy if nothing has changed.
 
-    `released` are the queued messages that no longer wait for the letter. Only `change_letter` sets it.
+    Attributes:
+        before: The old values of the changed fields, by field name.
+        after: Their new values.
+        cancellation: The recoveries that were cancelled, and those that it was too late to cancel.
+        released: The queued messages that can run now, because the letter no longer blocks their stream. Only
+            `change_letter` sets this.
     """
 
     before: Mapping[str, Any] = field(default_factory=dict)
@@ -33,7 +38,7 @@ class ChangeSet:
 
     @classmethod
     def compare(cls, instance: object, values: Mapping[str, Any]) -> Self:
-        """Return the values that differ from those of a model instance."""
+        """Return the `ChangeSet` that assigning `values` to a model instance would make. Equal values are left out."""
         after = {name: value for name, value in values.items() if value != getattr(instance, name)}
         return cls(before={name: getattr(instance, name) for name in after}, after=after)
 

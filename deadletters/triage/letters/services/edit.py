@@ -1,4 +1,11 @@
-"""Edit a letter's payload before recovery. Every version is kept, and version 1 is the original."""
+"""Edit a letter's payload before it is recovered, without showing its secrets to the user.
+
+1. `get_draft` returns the payload as text, in which each secret is replaced by a numbered mask.
+2. `preview` validates the edited text, and shows the differences.
+3. `edit_payload` puts the secrets back in place of their masks, and saves the result as a new version.
+
+Every version is kept, and version 1 is the original. `compare` and `restore_payload` work with the saved versions.
+"""
 
 import json
 from collections.abc import Sequence
@@ -49,10 +56,10 @@ class Draft:
     Attributes:
         row_version: The letter's version, to be submitted with the edit.
         text: Indented JSON in which each secret is replaced by a numbered mask.
-        is_json: False if the payload is not JSON. `text` is then empty, and must be replaced entirely.
+        is_json: False if the payload is not JSON. `text` is then empty, and the user must enter a whole payload.
         secrets: The original values by mask number. Never send these to the client.
         parameters: The names of a task's positional arguments.
-        is_too_large: The payload was not loaded. As if it were not JSON, it must be replaced entirely.
+        is_too_large: The payload was too large to load. `text` is then empty too.
     """
 
     row_version: int
@@ -72,12 +79,19 @@ class EditPreview:
 
 
 def get_draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_PAYLOAD_BYTES, needs_text: bool = True) -> Draft:
-    """Return the current payload in editable form. Without `needs_text`, a larger payload gives an empty draft.
+    """Return a letter's current payload in editable form, with its secrets masked.
+
+    Args:
+        dead_letter_id: The letter to edit.
+        user: The acting user.
+        max_bytes: The size of the largest payload that is loaded.
+        needs_text: If False, a larger payload gives a draft with an empty text instead of an error.
 
     Raises:
         PermissionDenied: The user may not edit payloads.
         DeadLetter.DoesNotExist: There is no such letter.
-        ValidationError: The payload is larger than `max_bytes`, or is shown by a decoder.
+        ValidationError: The payload is larger than `max_bytes`, or it is an imported payload in another format than
+            JSON, which is only decoded for display.
     """
     authorize_letter(user, EDIT.permission, dead_letter_id)
     # Read the version first, so that a concurrent edit makes this draft stale instead of being overwritten.
@@ -93,7 +107,8 @@ def get_draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_PAYLOAD_B
         secrets = {}
         is_json = False
         is_too_large = True
-    # Our own handlers accept only JSON, so their other payloads can be replaced. Another system expects its format.
+    # The built-in queues accept only JSON, so any other payload of theirs may be replaced with JSON. The consumer of an
+    # imported letter expects its own format, which cannot be rebuilt from the decoded text.
     if not is_json:
         letter = get_letter(dead_letter_id)
         if letter.origin and mask_letter(letter).payload.is_decoded:
@@ -121,7 +136,7 @@ def preview(
     edited = editable_json.dump_indented(editable_json.mask_new_secrets(value, draft.parameters))
     try:
         original, _secrets, _is_json = _load_masked(dead_letter_id, 1, max_bytes, draft.parameters)
-    except DeadLetterPayload.DoesNotExist:
+    except DeadLetterPayload.DoesNotExist:  # The letter has never been edited, so the draft is the original.
         from_original = _diff_versions(draft.text, edited)
     except ValidationError as error:
         from_original = [DiffLine(kind="gap", text=error_message(error))]
@@ -132,7 +147,7 @@ def preview(
 
 @transaction.atomic
 def edit_payload(*, user: Any, dead_letter_id: UUID, text: str, reason: str, row_version: int) -> int:
-    """Save a new payload and return its version number. The letter is then recovered under a new message id.
+    """Save an edited payload and return its version number. A later recovery sends it under a new message ID.
 
     Args:
         user: The acting user.
@@ -184,7 +199,7 @@ def _diff_versions(old: str, new: str) -> Sequence[DiffLine]:
 
 
 def get_edit_restriction(letter: DeadLetter) -> str:
-    """Return the reason why the payload cannot be edited, or "" if it can."""
+    """Return the reason why a letter's payload cannot be edited, or "" if it can."""
     try:
         _check_editable(letter)
     except ValidationError as error:
@@ -193,7 +208,7 @@ def get_edit_restriction(letter: DeadLetter) -> str:
 
 
 def _check_editable(letter: DeadLetter) -> None:
-    """Raise `ValidationError` if the payload cannot be edited. Its code is an `ItemReason`."""
+    """Raise `ValidationError` if the letter's payload cannot be edited. The error's code is an `ItemReason`."""
     if letter.source_table == Source.PERSPECTIVE:
         raise field_error("payload", _("cannot be edited: stored events are immutable"), code="immutable_event")
     if letter.origin and letter.origin.get("is_read_only"):
@@ -205,18 +220,19 @@ def _check_editable(letter: DeadLetter) -> None:
 
 
 def check_task_edit(letter: DeadLetter, before: str, after: str) -> None:
-    """Raise `ValidationError` if an edit changes more of a Celery task or Dramatiq message than its arguments.
+    """Raise `ValidationError` if an edit of a Celery task or Dramatiq message changes anything but its arguments.
 
-    Check the masked texts first. Otherwise the result would confirm a correctly guessed secret.
+    `before` and `after` are the payload's texts. Call this with the masked texts before calling it with the real ones.
+    Otherwise a user could replace a mask with a guess, and learn from the result whether the guess was right.
     """
     if letter.origin is None:
         return
     metadata = typed_json.decode(json.loads(letter.metadata))
     headers, properties = metadata["headers"], metadata["properties"]
-    connector = get_connectors().get(letter.source_table)  # It may have been removed from the settings.
+    connector = get_connectors().get(letter.source_table)  # None if it was removed from the settings.
     is_for_celery = letter.is_celery_task or (connector is not None and connector.message_format == CELERY_FORMAT)
     content_type = properties.get("content_type")
-    # A recovery of Lambda's record sends only the event in it, so the event must pass too.
+    # An AWS Lambda failure record wraps the original event, and a recovery sends only that event. Check it too.
     edits = [(before, after), (aws.get_event(before), aws.get_event(after))]
     for old, new in dict.fromkeys(edits):
         if not celery_tasks.is_allowed_edit(
@@ -232,7 +248,14 @@ def check_task_edit(letter: DeadLetter, before: str, after: str) -> None:
 def _load_masked(
     dead_letter_id: UUID, version: int | None, max_bytes: int, parameters: str
 ) -> tuple[str, dict[int, Secret], bool]:
-    """Return a payload's masked text, its secrets by mask number, and whether it is JSON. If not, the text is empty."""
+    """Load and mask one version of a payload, or the current payload if `version` is None.
+
+    Returns:
+        The masked text, the secrets by mask number, and whether the payload is JSON. If it is not, the text is empty.
+
+    Raises:
+        ValidationError: The payload is larger than `max_bytes`.
+    """
     data = versions.get_first_bytes(dead_letter_id, max_bytes + 1, version)
     if len(data) > max_bytes:
         message = _("is too large; at most %(limit)s bytes can be edited or compared here")
@@ -246,7 +269,7 @@ def _load_masked(
 
 
 def _validate_edit(dead_letter_id: UUID, draft: Draft, text: str, row_version: int) -> tuple[Any, EncodedPayload]:
-    """Return the submitted JSON value, and the payload to store with its secrets restored."""
+    """Validate the edited `text`. Return its parsed value, and the payload to store, with the secrets put back."""
     fields = ("source_table", "origin", "recovery_status", "row_version")
     letter = DeadLetter.objects.only(*fields).get(pk=dead_letter_id)
     _check_editable(letter)
@@ -260,7 +283,9 @@ def _validate_edit(dead_letter_id: UUID, draft: Draft, text: str, row_version: i
     if draft.is_json and editable_json.dump_indented(value) == draft.text:
         raise field_error("payload", _("is unchanged"), code="unchanged")
     masked = draft.text
-    if draft.is_too_large:  # Refuse secrets outside a task's arguments. `save_version` compares with the original.
+    if draft.is_too_large:
+        # There is no old text, so compare the new text with its own masked form. That rejects any secret outside the
+        # task's arguments. `save_version` makes the comparison with the original.
         masked = editable_json.dump_indented(editable_json.mask_new_secrets(value, draft.parameters))
     check_task_edit(letter, masked, text)
     try:
@@ -280,7 +305,11 @@ def save_version(
     payload: EncodedPayload | None = None,
     restore: int | None = None,
 ) -> int:
-    """Store and audit either a new `payload` or a copy of version `restore`. The caller checks the permission."""
+    """Save and audit a new version of a letter's payload, and return the version's number.
+
+    Pass either `payload`, the new content, or `restore`, the number of an earlier version to copy. The caller must have
+    checked the permission.
+    """
     letters = DeadLetter.objects.filter(pk=dead_letter_id)
     fields = ("source_table", "origin", "recovery_status", "row_version", "edited_version", "envelope_bytes")
     letter = letters.locked().only(*fields).get()
@@ -301,6 +330,7 @@ def save_version(
         "SELECT deadletters_save_payload(%s, %s::jsonb, %s, %s, %s, %s, %s)",
         [dead_letter_id, *content, restore, actor.name, reason],
     )
+    # Find the letter's subjects again, because the subject rules read the payload.
     scan.apply_on_arrival([dead_letter_id])
 
     after = {"version": version, "bytes": letters.values_list("envelope_bytes", flat=True).get()}
@@ -318,7 +348,10 @@ def save_version(
 
 
 def _check_imported_version(letter: DeadLetter, payload: EncodedPayload | None, restore: int | None) -> None:
-    """Check a new `payload`, or else version `restore`, against the original of an imported letter."""
+    """Raise `ValidationError` if a new version of an imported task differs from the original outside its arguments.
+
+    The new version is `payload` or, if that is None, the earlier version with the number `restore`.
+    """
     original_version = 1 if letter.edited_version else None  # An unedited letter has only its current payload.
     original = versions.get_text(letter.pk, original_version)
     if payload:

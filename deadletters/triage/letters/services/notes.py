@@ -1,4 +1,8 @@
-"""Notes on letters, groups and subjects."""
+"""Add operators' notes to letters, groups and subjects (such as an order or a customer).
+
+Notes cannot be edited or deleted, so a form that is submitted twice must not add two. Each service locks the note's
+target, and then looks for an identical note with `find_duplicates`.
+"""
 
 from datetime import timedelta
 from typing import Any
@@ -39,6 +43,7 @@ def add_note(*, text: str, user: Any, dead_letter_id: UUID | None = None, group_
         ObjectDoesNotExist: There is no such letter or group.
         ValidationError: The text is blank or too long.
     """
+    # A user who may triage any letter of a group may add a note to that group.
     letters = select_group_letters(group_id) if group_id else DeadLetter.objects.filter(pk__in=[dead_letter_id])
     actor = authorize_selection(user, ACTIONS["note"].permission, letters)
     text = clean_note(text)
@@ -74,7 +79,8 @@ def add_subject_note(*, subject_type: str, subject_id: str, text: str, user: Any
     key = get_subject_key(subject_type, subject_id)
     # A subject has no row of its own, so an advisory lock makes the second of two concurrent submissions see the first.
     execute("SELECT pg_advisory_xact_lock(hashtext('deadletters.subject_note'), hashtext(%s))", [key.hex])
-    # This row lock delays a purge of the subject's last letter until the purge can see the note.
+    # Lock one of the rows that link the subject to its letters. A concurrent purge of the subject's last letter then
+    # waits for this transaction, and sees the new note.
     links = DeadLetterSubject.objects.filter(subject_key=key).order_by("dead_letter_id")
     links.select_for_update().only("subject_key").first()
 
@@ -91,7 +97,7 @@ def authorize_subject_note(user: Any, subject_type: str, subject_id: str) -> Act
     """Check that a user may add a note to a subject, and return the actor for the audit log.
 
     Raises:
-        PermissionDenied: The user may not triage, or `explain_subject_refusal` returns a reason.
+        PermissionDenied: The user lacks the triage permission, or has it for none of the subject's sources.
     """
     actor = authorize_ignoring_limits(user, ACTIONS["note"].permission)
     refusal = explain_subject_refusal(user, subject_type, subject_id)
@@ -101,9 +107,10 @@ def authorize_subject_note(user: Any, subject_type: str, subject_id: str) -> Act
 
 
 def explain_subject_refusal(user: Any, subject_type: str, subject_id: str) -> str:
-    """Return the reason why a user's sources do not allow a note on a subject, or "" if they do.
+    """Return the reason why a user may not add a note to a subject, or "" if they may.
 
-    A permission can be limited to some sources. One letter or queued message of the subject in such a source is enough.
+    A user's triage permission can be limited to some sources. The subject must then have at least one letter or queued
+    message in one of those sources.
     """
     permission = ACTIONS["note"].permission
     allowed = get_allowed_sources(user, permission)
@@ -119,7 +126,7 @@ def explain_subject_refusal(user: Any, subject_type: str, subject_id: str) -> st
 
 
 def select_group_letters(group_id: UUID) -> QuerySet[DeadLetter]:
-    """Return the letters of a group. A user who may triage any of them may add a note to the group."""
+    """Return the letters of a failure group."""
     fingerprints = GroupFingerprint.objects.filter(group=group_id)
     return DeadLetter.objects.filter(error_fingerprint__in=fingerprints.values("fingerprint"))
 
@@ -136,7 +143,11 @@ def clean_note(text: str) -> str:
 
 
 def find_duplicates(text: str, actor: Actor) -> QuerySet[Note]:
-    """Return the actor's recent notes with this text, unless the actor has since written another in the same place."""
+    """Return the notes that would make a new note with `text` a repeated submission.
+
+    These are the actor's notes with the same text from within `RESUBMIT_WINDOW`. A note counts only if it is still the
+    actor's latest on its letter, group or subject. The caller filters the result by that target.
+    """
     same_target = (
         Q(dead_letter=OuterRef("dead_letter")) | Q(group=OuterRef("group")) | Q(subject_key=OuterRef("subject_key"))
     )

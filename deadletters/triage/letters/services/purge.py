@@ -1,4 +1,8 @@
-"""Permanently delete letters."""
+"""Permanently delete (purge) letters at an operator's request.
+
+`purge_letters` deletes letters by ID. To delete by filter, `select_for_purge` finds the letters, and `purge_selection`
+deletes them in batches. For automatic deletion by age, see `retention`.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -35,7 +39,7 @@ SKIP_REASONS = {
     "not_permitted": gettext_noop("your permission does not cover its source"),
     "gone": gettext_noop("there is no such letter"),
 }
-"""Messages for the outcomes of `purge_letters`, most of which come from `deadletters_purge` in `purge.sql`."""
+"""The message for each reason why a letter is not purged. Most keys are results of `deadletters_purge` in SQL."""
 
 _FIELDS = (
     "source_table",
@@ -50,7 +54,7 @@ _FIELDS = (
 
 @dataclass(frozen=True, kw_only=True)
 class PurgeResult:
-    """The number of deleted letters, and a message from SKIP_REASONS for each of the others."""
+    """The result of a purge. `purged` counts the deleted letters, and `skipped` maps each other ID to the reason."""
 
     purged: int
     skipped: Mapping[UUID, str] = field(default_factory=dict)
@@ -58,7 +62,13 @@ class PurgeResult:
 
 @dataclass(frozen=True, kw_only=True)
 class PurgeSelection:
-    """A filter with its exact time range, the letters to purge and those that it keeps, as disjoint querysets."""
+    """The letters that a purge by filter would delete and keep. Each set of letters is a list of disjoint querysets.
+
+    Attributes:
+        filters: The filter, with relative times such as "30d" replaced by exact times.
+        letters: The letters to delete.
+        unresolved: The matching letters that are kept because they are open, held or recovering.
+    """
 
     filters: LetterFilter
     letters: Sequence[QuerySet[DeadLetter]]
@@ -80,7 +90,7 @@ def purge_letters(
         user: The acting user.
         dead_letter_ids: At most MAX_PURGED ids.
         reason: A required comment for the audit log.
-        unblock_streams: Also purge letters that block a stream, and unblock it.
+        unblock_streams: Also purge letters that block a stream, so that the stream's later messages run.
         row_version: For a single letter, the version that the user saw.
 
     Raises:
@@ -135,11 +145,13 @@ def purge_letters(
 
 
 def select_for_purge(filters: LetterFilter) -> PurgeSelection:
-    """Return the letters that a purge by filter covers. It covers unresolved letters only if it names their status.
+    """Return the letters that a purge with this filter would delete.
 
-    `until` is a minimum age: a letter must have been both dead-lettered and, if it is recovered or given up, resolved
-    before that time. Relative times use the database clock. Letters that fail or are resolved after this call are
-    never included.
+    Open and held letters are included only if the filter asks for their status.
+
+    The filter's `until` acts as a minimum age. A letter must have failed before that time and, if it is closed, must
+    also have been closed before that time. Relative times use the database clock. Letters that fail or are closed after
+    this call are never included.
 
     Raises:
         ValidationError: The filter's search is incomplete. See `listing.select_for_action`.
@@ -167,9 +179,10 @@ def select_for_purge(filters: LetterFilter) -> PurgeSelection:
 def purge_selection(
     querysets: Sequence[QuerySet[DeadLetter]], *, user: Any, reason: str, unblock_streams: bool = False
 ) -> Iterator[PurgeResult]:
-    """Purge the letters of `select_for_purge`, yielding after each committed batch. See `purge_letters` for errors.
+    """Delete the letters in `querysets` in batches, and yield the result of each batch after it commits.
 
-    The letters of sources that the user may not purge are left out, and are not reported.
+    `querysets` is `PurgeSelection.letters`. Letters of sources that the user may not purge are silently left out. See
+    `purge_letters` for the other arguments and the errors.
     """
     authorize_selection(user, ACTIONS["purge"].permission, *querysets)
     is_allowed = get_allowed_sources(user, ACTIONS["purge"].permission).as_filter()

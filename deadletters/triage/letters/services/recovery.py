@@ -1,4 +1,8 @@
-"""Recover a single letter, or choose the queue to which its recoveries go."""
+"""Recover a single letter at an operator's request, or choose the queue to which its recoveries are sent.
+
+These services check and audit the request. `lifecycle.transitions.recover` queues the message. To recover many letters,
+see `deadletters.recovery`.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -28,9 +32,13 @@ from queues.workers import wakeups
 
 @dataclass(frozen=True, kw_only=True)
 class RecoverResponse:
-    """The result of a recovery request. After a conflict, `by` and `at` identify the latest recovery, if any.
+    """The result of a request to recover a letter.
 
-    `warnings` are the masked warnings that the user has yet to acknowledge.
+    Attributes:
+        result: Whether the letter was sent, or else why not.
+        by: If the letter was not sent, who started its latest recovery, if it has had any.
+        at: When that recovery was sent.
+        warnings: The masked warnings that the user must acknowledge before the letter can be sent.
     """
 
     result: RecoverResult
@@ -56,24 +64,28 @@ def recover(
     by_name: bool = False,
     by_position: bool = False,
 ) -> RecoverResponse:
-    """Send a letter's message back to its queue. A request that the letter's state rejects is audited too.
+    """Send a letter's message back to its queue.
+
+    If the letter's status or warnings prevent that, the response gives the reason. The request is audited either way.
 
     Args:
         dead_letter_id: The letter to recover.
         user: The acting user.
         reason: An optional comment for the audit log.
         row_version: The version of the letter that the user saw.
-        destination: First choose this queue. See `choose_destination`.
-        ignore_eta: Send a task now that is scheduled for later, even if its recovery is already waiting for that time.
+        destination: Another queue to send an imported letter to. See `choose_destination`.
+        ignore_eta: Send the task now, even if it is scheduled for later (its ETA). This also applies to an earlier
+            recovery that is still waiting for that time.
         acknowledge_warnings: The user has read the letter's warnings. Otherwise a letter with warnings is sent only if
             all of them are notices, which need no acknowledgement.
-        by_name: Let the worker move arguments, so that they keep their stored names.
-        by_position: Send a Celery task without its parameter names, so that the worker neither binds nor refuses it.
+        by_name: For a Celery task whose parameters have changed, match the arguments to them by their stored names.
+        by_position: For such a task, keep the arguments in their positions. The stored names are not sent, so the
+            worker does not check them.
 
     Raises:
         PermissionDenied: The user may not recover letters.
         DeadLetter.DoesNotExist: There is no such letter.
-        StaleChange: The letter no longer has `row_version`, or that version had another destination.
+        StaleChange: The letter no longer has `row_version`, or its destination has changed since that version.
         ValidationError: `by_name` or `by_position` is set, but no worker has refused the task's arguments in a way
             that the option would fix.
     """
@@ -115,7 +127,7 @@ def recover(
 
 
 def _check_call_choice(letter: DeadLetter, *, by_name: bool, by_position: bool) -> None:
-    """Allow `by_name` or `by_position` only after a worker has refused the arguments of the letter's task."""
+    """Validate `by_name` and `by_position`. They are allowed only after a worker has refused the task's arguments."""
     if by_name and by_position:
         raise field_error("by_name", _("cannot be combined with a recovery by position"))
     if by_name and not letter.fits_by_name:
@@ -127,7 +139,8 @@ def _check_call_choice(letter: DeadLetter, *, by_name: bool, by_position: bool) 
 def _refresh_destination(letter: DeadLetter, row_version: int | None) -> DeadLetter:
     """Bring the destination of an imported letter up to date, and return the current letter."""
     if letter.origin and destinations.refresh(DeadLetter.objects.filter(pk=letter.pk)):
-        # The user's version is stale only if it showed another destination.
+        # The refresh has changed `row_version`. That raises `StaleChange` only if the user saw another destination, and
+        # not if the letter had none.
         expected_version = row_version if letter.destination else None
         return lock_letter(letter.pk, expected_version)
     return letter
@@ -147,7 +160,10 @@ def _send(letter: DeadLetter, actor: Actor, *, acknowledge_warnings: bool) -> tu
 
 
 def _save_call_choice(letter: DeadLetter, *, by_name: bool) -> dict[str, bool]:
-    """Mark the letter's newest token as a recovery by name or else by position, and return the changed column."""
+    """Record whether the worker should match the task's arguments by name or by position.
+
+    The choice is stored on the `RecoveryToken` of the recovery that was just queued, and returned for the audit log.
+    """
     column = "by_name" if by_name else "by_position"
     choice = {column: True}
     letter.tokens.filter(pk__in=letter.tokens.order_by("-pk")[:1]).update(**choice)
@@ -180,7 +196,9 @@ def _wake_drainer(letter: DeadLetter) -> None:
 def choose_destination(
     *, dead_letter_id: UUID, user: Any, destination: str, reason: str = "", row_version: int | None = None
 ) -> None:
-    """Make the recoveries of an imported letter go to one of its source's known queues, or remove the choice with "".
+    """Set the queue to which the recoveries of an imported letter are sent.
+
+    `destination` must be one of the known queues of the letter's source, or "" to remove an earlier choice.
 
     Raises:
         PermissionDenied: The user may not edit the letter.
@@ -189,6 +207,7 @@ def choose_destination(
     """
     actor = authorize_letter(user, ACTIONS["edit"].permission, dead_letter_id)
     letter = lock_letter(dead_letter_id, row_version)
+    # The rules are those of Edit. The label is replaced because it appears in the error message.
     replace(ACTIONS["edit"], label=_("Choose destination")).check_status(letter)
     if destination:
         if not letter.is_routable:
@@ -202,6 +221,7 @@ def choose_destination(
     action = "choose_destination" if destination else "reset_destination"
     after = {"destination": letter.destination}
     log.record(actor=actor, action=action, dead_letter_id=letter.pk, before=before, after=after, reason=reason)
+    # If the letter is held because its last recovery was refused, the new destination may have removed the cause.
     has_new_destination = letter.destination and after != before
     if has_new_destination and ACTIONS["release"].is_permitted(user, letter):
         release_rerouted([letter.pk], actor)

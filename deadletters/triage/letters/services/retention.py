@@ -56,28 +56,32 @@ ARCHIVED_MODELS = (DeadLetter, DeadLetterPayload, DeadLetterSubject, Occurrence,
 ARCHIVE_VERSION = 2
 """The version of the format. A new column needs no new version if it is nullable or has a default."""
 
-# Archives from before version 0.3.0 have the same format version, but lack a column and keep warnings in `origin`.
+# Reads the format version of one line of an archive. Archives from before Deadletters 0.3.0 also have format version 2,
+# but cannot be restored. Their letters lack `error_class`, or keep their warnings in `origin`.
 _READ_VERSION_SQL = """
 SELECT coalesce((line ->> 'version')::integer, 1) AS version,
        letter ? 'error_class' AND letter #> '{origin, warnings}' IS NULL AS is_supported
   FROM (SELECT %s::jsonb AS line) archive, LATERAL (SELECT line #> '{wh_dead_letters,0}' AS letter) first_row
 """
 
+# True for a letter that is covered by a hold on its group.
 _IS_GROUP_HELD = RawSQL(
     "(SELECT holding_group FROM deadletters_get_restriction(wh_dead_letters.dead_letter_id, now())) IS NOT NULL",
     [],
     output_field=BooleanField(),
 )
-# “Reopen and hold” sets a hold that lasts only until the next recovery, unlike one that an operator sets later.
+# True for a letter whose hold comes from the action “Reopen and hold”. That hold is meant to last only until the next
+# recovery. Unlike other holds, it therefore does not protect the letter from deletion.
 _IS_HELD_BY_REOPENING = Q(
     Q(decided_at=None) | Q(decided_at__lt=F("reopened_at")), reopened_at__isnull=False, held_by_group=None
 )
 
 
 def get_expired_letters() -> Mapping[str, QuerySet[DeadLetter]]:
-    """Return the letters that retention may delete, by the status names in RETENTION_DAYS.
+    """Return the letters whose retention period has ended, as a queryset for each status in `RETENTION_DAYS`.
 
-    The period starts when a letter was closed, or when it was restored from an archive, on the database clock.
+    The period starts when a letter is closed, or when it is restored from an archive. It is measured on the database
+    clock. Letters under an operator's hold or a legal hold do not expire.
     """
     now = database_now()
     expired = {}
@@ -100,21 +104,23 @@ def get_expired_letters() -> Mapping[str, QuerySet[DeadLetter]]:
 
 
 def delete_expired(*, seconds: float, actor: log.Actor = ACTOR) -> Iterator[tuple[str, int]]:
-    """Delete expired letters, oldest first, and yield the status and size of each batch after it commits.
+    """Delete expired letters in batches, oldest first. After each commit, yield (status name, number deleted).
 
-    The statuses take turns, and no batch starts after `seconds`. If an archive cannot be saved, the storage's error is
-    raised and the batch is not deleted.
+    The batches alternate between the statuses, and no batch starts after `seconds` have passed. If an archive cannot be
+    saved, the storage's error is raised and the batch is not deleted.
     """
     deadline = time.monotonic() + seconds
     expired = get_expired_letters()
     pending = dict(expired)
     while pending and time.monotonic() < deadline:
+        # `pending` is a round-robin queue: take the first status, and add it again at the end unless it is finished.
         status = next(iter(pending))
         letters = pending.pop(status)
         oldest = letters.order_by("dead_lettered_at", "pk")
         rows = list(oldest.values_list("dead_lettered_at", "pk", "envelope_bytes", named=True)[:BATCH_SIZE])
         if not rows:
             continue
+        # Cut the batch after the letter with which its payloads reach `BATCH_BYTES`.
         bytes_before = accumulate((row.envelope_bytes or 0 for row in rows[:-1]), initial=0)
         rows = [row for row, total in zip(rows, bytes_before, strict=True) if total < BATCH_BYTES]
         last = rows[-1]
@@ -122,20 +128,26 @@ def delete_expired(*, seconds: float, actor: log.Actor = ACTOR) -> Iterator[tupl
             batch = oldest.filter(pk__in=[row.pk for row in rows], dead_lettered_at__lte=last.dead_lettered_at)
             letter_ids = list(batch.select_for_update(skip_locked=True).values_list("pk", flat=True))
             count = _archive_and_delete(letter_ids, status, actor) if letter_ids else 0
+        # The next batch starts after this one, so that letters that could not be deleted are not read again.
         is_later = Q(dead_lettered_at__gt=last.dead_lettered_at) | Q(pk__gt=last.pk)
         pending[status] = expired[status].filter(is_later, dead_lettered_at__gte=last.dead_lettered_at)
         yield status, count
 
 
 def _archive_and_delete(letter_ids: Sequence[UUID], status: str, actor: log.Actor) -> int:
-    """Delete locked letters. The archive is saved before the commit, so a crash can only duplicate it."""
+    """Delete locked letters, and return the number deleted. If `RETENTION_STORAGE` is set, also archive them there.
+
+    The archive is saved before the commit, so a crash can archive a letter twice, but cannot lose it.
+    """
     storage_alias = conf().retention_storage
     sql = "SELECT * FROM deadletters_archive_letters(%s, %s)"
     lines: dict[UUID, bytes] = {}
     if storage_alias:
         lines = {pk: f"{line}\n".encode() for pk, line in fetch_all(sql, [letter_ids, ARCHIVE_VERSION])}
+    # A line's cost estimates the memory needed to parse it. `restore_archive` rejects a line above `MAX_COST`, so such
+    # a letter is kept instead of being deleted.
     costs = {pk: estimate_cost(line) for pk, line in lines.items()}
-    letter_ids = [pk for pk in letter_ids if costs.get(pk, 0) <= MAX_COST]  # The others could not be restored.
+    letter_ids = [pk for pk in letter_ids if costs.get(pk, 0) <= MAX_COST]
     deleted = [letter_id for letter_id, outcome in purge_unless_held(letter_ids).items() if outcome == "purged"]
     if not deleted:
         return 0
@@ -144,7 +156,8 @@ def _archive_and_delete(letter_ids: Sequence[UUID], status: str, actor: log.Acto
         text = b"".join(lines[letter_id] for letter_id in deleted)
         content = gzip.compress(text, compresslevel=6)
         if max(costs[letter_id] for letter_id in deleted) > get_cost_limit(len(content)):
-            content = gzip.compress(text, compresslevel=0)  # Otherwise it would be refused as a decompression bomb.
+            # `restore_archive` would reject a file that compresses this well as a decompression bomb.
+            content = gzip.compress(text, compresslevel=0)
         name = f"deadletters/{database_now():%Y/%m/%d}/{status}-{uuid7()}.jsonl.gz"
         details["archive"] = storages[storage_alias].save(name, ContentFile(content))
     log.record(actor=actor, action="retention", after=details)
@@ -160,12 +173,13 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
         their subject has been erased.
 
     Raises:
-        PermissionDenied: The user may not purge, which is also the permission to undo a deletion.
-        ValidationError: The file is not an archive, its format is unsupported, or the key of an erasure is missing.
-            Nothing is restored.
+        PermissionDenied: The user lacks the purge permission, which also covers restoring.
+        ValidationError: The file is not an archive, or its format is unsupported, or the settings lack the key that is
+            needed to recognize an erased subject. Nothing is restored.
     """
     actor = log.authorize(user, permissions.PURGE)
     counts = Counter(restored=0, skipped=0)
+    # An erasure deletes a subject's personal data. Keep erasures from running while letters are restored.
     erased.lock_erasures(is_shared=True)
     rules, rules_version = load_rules()
     try:
@@ -191,6 +205,7 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
 
 
 def _check_version(line: str) -> None:
+    """Raise `ValidationError` unless a line of an archive has a format that can be restored."""
     (archive,) = fetch_all(_READ_VERSION_SQL, [line])
     if archive.version > ARCHIVE_VERSION:
         message = f"The archive has the newer format version {archive.version}. Upgrade Deadletters to restore it."
@@ -206,7 +221,12 @@ def _check_version(line: str) -> None:
 
 @transaction.atomic
 def _restore_letter(line: str) -> tuple[str, UUID | None]:
-    """Return "restored" with the letter's ID, or "skipped" or "erased" with None."""
+    """Restore the letter in one line of an archive.
+
+    Returns:
+        ("restored", the letter's ID), ("skipped", None) if its message already has a letter, or ("erased", None) if the
+        personal data of one of its subjects has been erased since.
+    """
     defaults = json.dumps(_get_defaults(), default=str)
     ((letter_id,),) = fetch_all("SELECT deadletters_restore_letter(%s, %s)", [line, defaults])
     if letter_id is None:
@@ -214,13 +234,18 @@ def _restore_letter(line: str) -> tuple[str, UUID | None]:
     if _was_erased(letter_id):
         transaction.set_rollback(True)
         return "erased", None
-    # A retired fingerprint would escape the triage of the error's group. Without one, the letter is grouped again.
+    # A fingerprint from an algorithm that is no longer used would keep the letter out of its error's current group, and
+    # so out of that group's holds. Clear the fingerprint, so that the letter is grouped again.
     retired = DeadLetter.objects.filter(pk=letter_id).exclude(error_fingerprint_version__in=VERSIONS_IN_USE)
     retired.update(error_fingerprint=None, error_fingerprint_version=None)
     return "restored", letter_id
 
 
 def _was_erased(letter_id: UUID) -> bool:
+    """Return True if a restored letter belongs to a subject whose personal data has been erased.
+
+    Raises `ValidationError` if that cannot be checked, because the erasure's secret key is no longer in the settings.
+    """
     erasure = erased.find_erased_letters([letter_id]).get(letter_id)
     if erasure and not erased.is_verifiable(erasure):
         message = (
@@ -233,7 +258,10 @@ def _was_erased(letter_id: UUID) -> bool:
 
 
 def _get_defaults() -> dict[str, dict[str, Any]]:
-    """Return the values that Django, rather than the database, gives to a new row, by table and column."""
+    """Return the Django-side default values of the archived models, by table and column.
+
+    They fill in the columns that were added after an archive was written, and that have no default in the database.
+    """
     return {
         model._meta.db_table: {
             str(field.column): field.pre_save(model(), add=True)

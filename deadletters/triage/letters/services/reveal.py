@@ -38,13 +38,18 @@ class RevealedValue:
 
 @transaction.atomic
 def reveal_value(*, dead_letter_id: UUID, user: Any, field: str, reason: str) -> RevealedValue:
-    """Return one unmasked value. The audit entry names the field but does not contain the value.
+    """Return the original of one masked value in a letter. The audit entry names the field, but not the value.
 
     Args:
         dead_letter_id: The letter to read.
         user: The acting user.
-        field: "payload:<JSON pointer>", "header:/<name>", "detail:<JSON pointer>" for the failure's detail, "error",
-            "occurrence:<number>" for its errors and detail, or "bytes" for the start of the raw payload.
+        field: The value to reveal, in one of these forms:
+            - "payload:<JSON pointer>": a value in the payload, such as "payload:/card/number".
+            - "header:/<name>": a header.
+            - "detail:<JSON pointer>": a value in the letter's `failure_detail`.
+            - "error": the error text.
+            - "occurrence:<number>": the errors and the detail of one of the letter's failures.
+            - "bytes": the start of the raw payload, as a hex dump.
         reason: A required comment for the audit log.
 
     Raises:
@@ -96,6 +101,7 @@ def _read_value(letter: DeadLetter, field: str) -> RevealedValue:
 
 
 def _read_occurrence(letter: DeadLetter, number: str) -> RevealedValue:
+    """Return the unmasked errors and detail of one failure of the letter. `number` is unvalidated user input."""
     occurrences = letter.occurrences.values_list("error_text", "last_reported_error", select_json(F("failure_detail")))
     texts = occurrences.filter(number=number).first() if re.fullmatch("[0-9]{1,9}", number) else None
     if texts is None:

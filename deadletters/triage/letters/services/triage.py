@@ -1,4 +1,11 @@
-"""Apply triage actions, such as Hold, Give up and Assign, to letters."""
+"""Apply triage actions, such as Hold, Give up and Assign, to letters.
+
+`change_letter` validates a request for one letter against the rules in `letters.actions`. `save_values` then writes the
+new column values and handles their consequences, such as cancelling a recovery or unblocking a stream.
+
+Most actions set two columns: the letter's status (`recovery_status`), and its *disposition* (`operator_disposition`),
+which is the operator's decision and overrides the recovery policies.
+"""
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
@@ -43,7 +50,7 @@ _ACTION_BY_DISPOSITION: Mapping[object, str] = {
     for name, action in reversed(TRIAGE_ACTIONS.items())
     if "operator_disposition" in action.values
 }
-"""The first action in the table that sets each disposition."""
+"""The name of the action that sets each disposition. If several do, the first in `TRIAGE_ACTIONS` is used."""
 _EVENT_BY_STATUS = {OPEN: Event.RELEASE, HELD: Event.HOLD, GIVEN_UP: Event.GIVE_UP}
 _REOPENABLE = get_statuses(Event.REOPEN)
 
@@ -58,16 +65,17 @@ def change_letter(
     reason: str = "",
     row_version: int | None = None,
 ) -> ChangeSet:
-    """Apply triage actions to a letter. Nothing is written or audited if no value differs.
+    """Apply triage actions to a letter, and return the changes. Nothing is written or audited if no value differs.
 
     Args:
         dead_letter_id: The letter to change.
-        user: Needs the permission of each action that `action` and `changes` involve.
-        action: One of `TRIAGE_ACTIONS`.
-        changes: Values for `LetterTriageForm`. Each involves the action that has that field. In place of `action`, it
-            can hold an `operator_disposition`, which stands for the action that sets it.
-        reason: An optional comment for the audit log.
-        row_version: The version of the letter that the user saw.
+        user: The acting user, who needs the permission of every action that is applied.
+        action: The name of one of `TRIAGE_ACTIONS`, or "" if `changes` implies the actions.
+        changes: New values for the fields of `LetterTriageForm`. A field implies the action that sets it, so
+            `{"owner": "ann"}` applies Assign. If `action` is empty, the key `operator_disposition` can select the
+            action that sets that disposition.
+        reason: A comment for the audit log. It is required if the action has `needs_reason`.
+        row_version: The version of the letter that the user saw, or None to skip that check.
 
     Raises:
         PermissionDenied: The user lacks a permission.
@@ -88,6 +96,7 @@ def change_letter(
         actor = authorize_letter(user, permission, dead_letter_id)
 
     letter = lock_letter(dead_letter_id, row_version)
+    # Clearing the disposition normally means Release, but for a given-up or unconfirmed letter it means Reopen.
     if disposition == Disposition.NONE and ACTIONS["reopen"].applies_to(letter):
         authorize_letter(user, ACTIONS["reopen"].permission, dead_letter_id)
         requested[action] = ACTIONS["reopen"]
@@ -107,7 +116,10 @@ def change_letter(
 
 
 def _collect_actions(action: str, entered: Mapping[str, object]) -> dict[str, Action]:
-    """Return, by name, `action` and the actions that set the other entered fields."""
+    """Return the actions that a request involves, by name: `action`, and the action that sets each entered field.
+
+    Raises `ValidationError` if `action` is unknown, or if no action sets one of the fields.
+    """
     requested = {action: get_action(action, TRIAGE_ACTIONS)} if action else {}
     covered_fields = requested[action].fields if action else ()
     for name in entered.keys() - covered_fields:
@@ -128,7 +140,10 @@ def get_action(name: str, choices: Mapping[str, Action]) -> Action:
 
 
 def find_refused_retries(letters: Sequence[DeadLetter], values: Mapping[str, Any]) -> set[UUID]:
-    """Return the ids of the letters for which `values` would request a retry that their warnings prevent."""
+    """Return the IDs of the letters whose warnings forbid the action Retry now.
+
+    The result is empty if `values`, the new column values, belong to any other action.
+    """
     if values.get("operator_disposition") != Disposition.RETRY_NOW:
         return set()
     sql = "SELECT id FROM unnest(%s::uuid[]) AS id WHERE deadletters_get_warning_restriction(id) IS NOT NULL"
@@ -138,10 +153,14 @@ def find_refused_retries(letters: Sequence[DeadLetter], values: Mapping[str, Any
 def save_values(
     letters: Sequence[DeadLetter], values: Mapping[str, Any], actor: Actor, reason: str
 ) -> dict[UUID, ChangeSet]:
-    """Write and audit validated values, and return the changes by the id of each letter that changed.
+    """Write validated column values to letters, handle the consequences, and record the changes in the audit log.
 
-    The caller checks the permission and the statuses, and locks the letters.
+    The caller must have checked the permission and the statuses, and must have locked the letters.
+
+    Returns:
+        A `ChangeSet` for each letter that has changed, by the letter's ID.
     """
+    # The update depends on each letter's current state. Letters that need the same update share one query.
     changes = {}
     ids_by_update = defaultdict(list)
     for letter in letters:
@@ -162,7 +181,8 @@ def save_values(
     if cancels_recovery(values):
         changes |= _cancel_recoveries(letters, changes)
         if any(change.cancellation for change in changes.values()):
-            cancel_unwanted_recoveries()  # Later letters of their streams must not overtake them.
+            # Also cancel the automatic recoveries of later letters in the same streams, to keep their order.
+            cancel_unwanted_recoveries()
     if changes and values.get("operator_disposition") == Disposition.RETRY_NOW:
         wake_scheduler()
     DeadLetter.objects.filter(pk__in=changes).record_operator(actor.name, reason)
@@ -171,17 +191,24 @@ def save_values(
 
 
 def _update_letters(ids: list[UUID], updates: dict[str, Any], values: Mapping[str, Any], *, is_reopened: bool) -> None:
-    """Write `updates` and the columns that follow from them. `values` has all that the user asked for."""
+    """Write the same `updates` to several letters, together with the columns that depend on them.
+
+    `updates` has only the values that differ from the stored ones, whereas `values` has all that the action sets.
+    """
     if updates.keys() & {"operator_disposition", "recovery_status"}:
         updates |= _get_decision_columns(values, is_reopened=is_reopened)
     if "recovery_status" not in updates:
-        updates.pop("last_event", None)  # A recovery stays cancelled.
+        # The status does not change, so keep its last event. That event may record a cancelled recovery.
+        updates.pop("last_event", None)
     if is_reopened:
         _copy_group_holds(ids)
         mark_done_before(ids)
-    if updates.keys() == {"owner"}:  # Runs skip a letter that has changed, but its owner does not affect a recovery.
+    if updates.keys() == {"owner"}:
+        # A recovery run skips a letter whose `row_version` differs from the copy in the run's item. A new owner is no
+        # reason to skip the letter, so increment that copy too.
         items = RecoveryItem.objects.filter(dead_letter_id__in=ids, state=ItemState.WAITING)
-        unlocked = items.select_for_update(skip_locked=True)  # A run can hold an item while it waits for the letter.
+        # Waiting for a locked item could deadlock, because its run may be waiting for our lock on the letter.
+        unlocked = items.select_for_update(skip_locked=True)
         RecoveryItem.objects.filter(pk__in=unlocked.values("pk")).update(row_version=F("row_version") + 1)
     DeadLetter.objects.filter(pk__in=ids).update(**updates, row_version=F("row_version") + 1)
     if updates.get("recovery_status") == RecoveryStatus.PERMANENTLY_FAILED:
@@ -189,7 +216,11 @@ def _update_letters(ids: list[UUID], updates: dict[str, Any], values: Mapping[st
 
 
 def _renew_holds(ids: list[UUID]) -> dict[UUID, ChangeSet]:
-    """Give a new version to those of the held letters that a run is going to send, so that the run skips them."""
+    """Make Hold take effect on letters that are already held, but that a recovery run is about to send.
+
+    A run can include held letters, but skips any whose `row_version` has changed. This function therefore increments
+    the version of each letter that waits in a run, and returns a `ChangeSet` for each of them.
+    """
     if not ids:
         return {}
     sql = "SELECT id FROM unnest(%s::uuid[]) AS id, deadletters_get_waiting_run(id, clock_timestamp())"
@@ -199,7 +230,7 @@ def _renew_holds(ids: list[UUID]) -> dict[UUID, ChangeSet]:
 
 
 def _cancel_recoveries(letters: Sequence[DeadLetter], changes: Mapping[UUID, ChangeSet]) -> dict[UUID, ChangeSet]:
-    """Cancel the recoveries of locked letters, and return the changes of those letters with the result added."""
+    """Cancel the recoveries of the recovering `letters`, and return their `changes` with `cancellation` filled in."""
     ids = [letter.pk for letter in letters if letter.recovery_status == RecoveryStatus.RECOVERING]
     cancellation = transitions.cancel_recoveries(DeadLetter.objects.filter(pk__in=ids))
     return {pk: replace(changes.get(pk, ChangeSet()), cancellation=cancellation.for_letter(pk)) for pk in ids}
@@ -208,11 +239,11 @@ def _cancel_recoveries(letters: Sequence[DeadLetter], changes: Mapping[UUID, Cha
 def _get_decision_columns(values: Mapping[str, Any], *, is_reopened: bool) -> dict[str, Any]:
     """Return the columns that change together with a letter's status or disposition."""
     disposition = values.get("operator_disposition")
-    # `apply_policies` schedules any other open letter.
+    # Retry now makes the letter due at once. For any other open letter, `apply_policies` sets the time afterwards.
     columns: dict[str, Any] = {"next_recovery_at": Now() if disposition == Disposition.RETRY_NOW else None}
     if disposition == Disposition.NONE:
         columns |= {"decided_at": Now(), "due_since": None}
-    if disposition == Disposition.NONE and not is_reopened:  # Release starts automatic recovery again.
+    if disposition == Disposition.NONE and not is_reopened:  # Release restarts the policy's count of recoveries.
         columns["recovery_attempts"] = 0
     if "recovery_status" in values:
         columns["last_event"] = Event.REOPEN if is_reopened else _EVENT_BY_STATUS[values["recovery_status"]]
@@ -224,7 +255,7 @@ def _get_decision_columns(values: Mapping[str, Any], *, is_reopened: bool) -> di
 
 
 def record_changes(code: str, changes: Mapping[UUID, ChangeSet], actor: Actor, reason: str) -> None:
-    """Write one audit entry for each changed letter."""
+    """Write one audit entry for each changed letter. `code` is the entry's action, such as "triage" or "note"."""
     entries = []
     for letter_id, change in changes.items():
         before, after = change.as_json()
@@ -234,7 +265,11 @@ def record_changes(code: str, changes: Mapping[UUID, ChangeSet], actor: Actor, r
 
 
 def _copy_group_holds(ids: Sequence[UUID]) -> None:
-    """Attach letters to the hold of their group, if any. Otherwise their `decided_at` would count as a release."""
+    """Make letters that are being reopened inherit the hold of their group, if the group is held.
+
+    Reopening sets `decided_at`, which would otherwise be taken to mean that an operator has released the letter from
+    the group's hold. Letters that are held individually are left unchanged.
+    """
     held_groups = FailureGroup.objects.filter(
         Q(held_sources=None) | Q(held_sources__contains=[OuterRef("source_table")]),
         held_at__isnull=False,
