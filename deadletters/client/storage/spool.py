@@ -196,12 +196,16 @@ class Spool:
         if count <= MAX_LOGGED:
             note = " For up to a minute, further losses are only counted." if count == MAX_LOGGED else ""
             log.error("A record (%s) is lost, because %s.%s", describe(record), reason, note)
+        self._add_dropped(1)
+
+    def _add_dropped(self, count: int) -> None:
+        """Add to the count of lost records. The count is the size of a file, or is in memory if writing fails."""
         try:
             self.prepare_directory()
             with open(self.directory / _DROPPED, "ab", opener=open_own) as file:
-                file.write(b".")
+                file.write(b"." * count)
         except OSError:
-            self._dropped_count += 1
+            self._dropped_count += count
 
     def read_id(self) -> str:
         """Return the random ID of this spool, creating it on first use. Return "" if the directory is unusable."""
@@ -423,7 +427,10 @@ class Spool:
                         path.rename(self.directory / (name + _WAITING))
                         has_moved = True
             with suppress(FileNotFoundError):
-                (directory / _DROPPED).rename(self.directory / _DROPPED)
+                # Renaming the file first ensures that only one worker adds its count.
+                path = (directory / _DROPPED).rename(self.directory / uuid4().hex)
+                self._add_dropped(path.lstat().st_size)
+                path.unlink()
             # Taking the other spool's ID tells the dashboard that its records have a worker again.
             if has_moved:
                 (directory / _ID).rename(self.directory / _ID)

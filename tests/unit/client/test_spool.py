@@ -214,6 +214,23 @@ def test_taking_over_includes_refused_records_losses_and_the_id(tmp_path):
     assert (list_ids(new), new.count_dropped(), new.read_id()) == (["refused"], 1, spool_id)
 
 
+@pytest.mark.parametrize(("own", "taken_over"), [(5, 2), (0, 2), (3, 0)])
+def test_taking_over_adds_the_losses_of_both_spools(tmp_path, own, taken_over):
+    old, new = Spool(tmp_path / "old", 1), Spool(tmp_path / "new", 1)
+    old.prepare_directory()
+    for number in range(taken_over):
+        old.add(build_failure(number))
+    for number in range(own):
+        new.add(build_failure(number))
+
+    new.take_over(old.directory, before=time.time())
+    new.take_over(old.directory, before=time.time())
+
+    next_worker = Spool(new.directory, 1)
+    assert next_worker.count_dropped() == own + taken_over
+    assert old.count_dropped() == 0
+
+
 def test_id_lasts_as_long_as_the_directory(tmp_path):
     directory = tmp_path / "spool"
     first = Spool(directory, 1_000).read_id()
