@@ -39,7 +39,9 @@ class BrokerConnector(Connector):
             raise ValueError("known_queues must be a list of the names of queues that are not imported.")
         if not isinstance(destinations, Mapping | None) or set(destinations or ()) - set(queues):
             raise ValueError("destinations must map names in queues to the queues that their messages came from.")
-        self.queues, self.known_queues, self.custom_format = queues, known_queues, custom_format
+        self.queues = queues
+        self.known_queues = known_queues
+        self.custom_format = custom_format
         self.rules = {queue: _parse_rules(value) for queue, value in (destinations or {}).items()}
         self.rules_digest = get_digest(self.rules)
 
@@ -50,9 +52,9 @@ class BrokerConnector(Connector):
         """Return the route with the queue that `destinations` now gives for its message."""
         route = route._replace(configured="", rules_digest=self.rules_digest)
         for rule in self.rules.get(dead_letter_queue, ()):
-            tests = [(headers.get(name), pattern) for name, pattern in rule.get("headers", {}).items()]
-            tests += [(route.type, rule.get("type", "*")), (route.routing_key, rule.get("routing_key", "*"))]
-            if all(_matches(value, pattern) for value, pattern in tests):
+            comparisons = [(headers.get(name), pattern) for name, pattern in rule.get("headers", {}).items()]
+            comparisons += [(route.type, rule.get("type", "*")), (route.routing_key, rule.get("routing_key", "*"))]
+            if all(_matches(value, pattern) for value, pattern in comparisons):
                 return route._replace(configured=rule["queue"])
         return route
 

@@ -64,9 +64,11 @@ def decide(letter: DeadLetter, choice: str | None = None) -> None:
     route = Route.load(letter.origin.get("route"), letter.destination)
     warnings = letter.warnings or []
     if isinstance(connector, BrokerConnector) and route.rules_digest != connector.rules_digest:
-        metadata, queue = json.loads(letter.metadata), letter.origin.get("imported_from", "")
+        metadata = json.loads(letter.metadata)
+        dead_letter_queue = letter.origin.get("imported_from", "")
         headers, properties = (typed_json.decode(metadata.get(name, {})) for name in ("headers", "properties"))
-        previous_doubt, route = route.doubt, connector.update_route(route, queue, headers, properties)
+        previous_doubt = route.doubt
+        route = connector.update_route(route, dead_letter_queue, headers, properties)
         if route.doubt != previous_doubt:
             warnings = _remove_route_warnings(warnings)
     elif choice is None:
@@ -101,16 +103,18 @@ def warn_of_rerouting(letters: QuerySet[DeadLetter]) -> None:
 
 def _update_route_warnings(warnings: list[dict[str, Any]], route: Route) -> list[dict[str, Any]]:
     """Remove the warning about a doubt that is settled, or add the warning about a doubt that is not."""
-    others = _remove_route_warnings(warnings)
+    other_warnings = _remove_route_warnings(warnings)
     if route.doubt and not route.warnings:
-        return others
-    if warnings != others:
+        return other_warnings
+    has_route_warning = warnings != other_warnings
+    if has_route_warning:
         return warnings
-    return [*(each._asdict() | {"since": timezone.now().isoformat()} for each in route.warnings), *others]
+    route_warnings = [warning._asdict() | {"since": timezone.now().isoformat()} for warning in route.warnings]
+    return [*route_warnings, *other_warnings]
 
 
 def _remove_route_warnings(warnings: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    return [each for each in warnings if each["code"] != WarningCode.ROUTE]
+    return [warning for warning in warnings if warning["code"] != WarningCode.ROUTE]
 
 
 def refresh(letters: QuerySet[DeadLetter], limit: int | None = None) -> int:
@@ -137,18 +141,19 @@ def refresh(letters: QuerySet[DeadLetter], limit: int | None = None) -> int:
 @transaction.atomic
 def _refresh_batch(letter_ids: list[UUID]) -> None:
     batch = DeadLetter.objects.filter(pk__in=letter_ids).only(*COLUMNS, "source_table", "recovery_status", "metadata")
-    letters, changed_ids = list(batch.select_for_update(skip_locked=True)), []
-    previous = {letter.pk: letter.destination for letter in letters}
+    letters = list(batch.select_for_update(skip_locked=True))
+    changed_ids: list[UUID] = []
+    old_destinations = {letter.pk: letter.destination for letter in letters}
     for letter in letters:
-        shown = letter.destination, letter.warnings
+        before = letter.destination, letter.warnings
         decide(letter)
-        if shown != (letter.destination, letter.warnings):
+        if before != (letter.destination, letter.warnings):
             letter.row_version += 1
             changed_ids.append(letter.pk)
     DeadLetter.objects.bulk_update(letters, ["destination", "origin"])
     save_warnings(letters)
     apply_policies(changed_ids)
-    rerouted_ids = [letter.pk for letter in letters if letter.destination not in (None, previous[letter.pk])]
+    rerouted_ids = [letter.pk for letter in letters if letter.destination not in (None, old_destinations[letter.pk])]
     release_rerouted(rerouted_ids, Actor(name="configuration"))
 
 
@@ -159,7 +164,8 @@ def refresh_source(connector: Connector) -> None:
         letters = DeadLetter.objects.filter(source_table=connector.name)
         if state.exists():
             # Until all are done, the letters match no version of the option, not even one that is rolled back to.
-            state.update(rules_digest="" if refresh(letters, MAX_REFRESHED_PER_IMPORT) else connector.rules_digest)
+            outdated_count = refresh(letters, MAX_REFRESHED_PER_IMPORT)
+            state.update(rules_digest="" if outdated_count else connector.rules_digest)
 
 
 def list_known_queues(source: str, wanted: str = "") -> list[str]:
@@ -183,16 +189,21 @@ def check_choice(sources: Collection[str] | None, destination: str) -> None:
     """Raise `ValidationError` unless there is one source, and the destination is among its known queues."""
     if not sources or len(sources) > 1:
         raise field_error("destination", _("can be chosen only for letters of one source"))
-    if destination not in (known := list_known_queues(next(iter(sources)), destination)):
-        names = ", ".join(map(mask_text, known[:MAX_NAMED_QUEUES])) or _("none")
+    known_queues = list_known_queues(next(iter(sources)), destination)
+    if destination not in known_queues:
+        names = ", ".join(map(mask_text, known_queues[:MAX_NAMED_QUEUES])) or _("none")
         raise field_error("destination", _("must be a known queue of the source (%(names)s)") % {"names": names})
 
 
 def get_notices(letter: DeadLetter) -> list[str]:
     """Return masked sentences about sending a letter now. Unlike warnings, they do not stop automatic recovery."""
-    if not (letter.origin and letter.destination and (connector := load_all_connectors().get(letter.source_table))):
+    if not (letter.origin and letter.destination):
         return []
-    notices, is_recovering = [], letter.recovery_status == RecoveryStatus.RECOVERING
+    connector = load_all_connectors().get(letter.source_table)
+    if not connector:
+        return []
+    notices: list[str] = []
+    is_recovering = letter.recovery_status == RecoveryStatus.RECOVERING
     try:
         if connector.find_unconsumed([letter.destination]):
             notices.append(

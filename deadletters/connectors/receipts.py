@@ -143,7 +143,7 @@ def store_retries(connector: Connector, retries: Sequence[Retry]) -> None:
     """Postpone the deadlines of recoveries that are retrying. Invalid tokens are ignored. See `progress.sql`."""
     if not (tokens := find_tokens((retry.token for retry in retries), connector)):
         return
-    with_receipts = {name for name, each in get_connectors().items() if each.sends_receipts}
+    with_receipts = {name for name, configured in get_connectors().items() if configured.sends_receipts}
     rows = [
         {
             "token_id": token.id,
@@ -162,10 +162,10 @@ def _confirm(times: Mapping[int, datetime | None], warnings: Mapping[int, str]) 
     rows = [
         {
             "id": token_id,
-            "succeeded_at": at and at.astimezone(UTC).isoformat(),
+            "succeeded_at": time.astimezone(UTC).isoformat() if time else None,
             "logged_warning": warnings.get(token_id),
         }
-        for token_id, at in times.items()
+        for token_id, time in times.items()
     ]
     ended_items = fetch_value("SELECT deadletters_confirm(%s)", [json.dumps(rows)])
     if ended_items:

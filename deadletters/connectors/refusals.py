@@ -73,7 +73,8 @@ SELECT l.dead_letter_id FROM wh_dead_letters l
 def store_refusals(connector: Connector, refusals: Sequence[Refusal]) -> None:
     """Hold the letters whose recoveries were refused, with their errors unchanged. Invalid tokens are ignored."""
     tokens = find_tokens((refusal.token for refusal in refusals), connector)
-    rows, ids_with_new_names = [], []
+    rows: list[dict[str, object]] = []
+    ids_with_new_names: list[UUID] = []
     for refusal in refusals:
         if not (token := tokens.get(parse_token(refusal.token))):
             continue

@@ -87,7 +87,9 @@ class _Letter(NamedTuple):
 
 def find_token_secrets(cycles: Sequence[tuple[UUID | None, int]]) -> dict[tuple[Any, int], UUID]:
     """Return the secret of the token for each pair of a letter's id and a delivery cycle that has one."""
-    rows = fetch_all(_SECRETS_SQL, [uuid_array([pk for pk, _ in cycles if pk]), [cycle for pk, cycle in cycles if pk]])
+    letter_ids = [pk for pk, _ in cycles if pk]
+    cycle_numbers = [cycle for pk, cycle in cycles if pk]
+    rows = fetch_all(_SECRETS_SQL, [uuid_array(letter_ids), cycle_numbers])
     return {(pk, cycle): secret for pk, cycle, secret in rows}
 
 

@@ -18,7 +18,10 @@ def identify_task(headers: Mapping[str, Any], body: bytes, content_type: object)
     """Return the name and ID of a task of either protocol, or None for any other message."""
     if is_task(headers):
         return headers["task"], headers["id"]
-    if content_type == "application/json" and b'"kwargs"' in (body := decompress(headers, body)):
+    if content_type != "application/json":
+        return None
+    body = decompress(headers, body)
+    if b'"kwargs"' in body:
         with suppress(ValueError, RecursionError):
             match json.loads(body):
                 case {"task": str(name), "id": str(task_id), "args": _, "kwargs": _}:
@@ -32,7 +35,8 @@ def get_task_id(headers: Mapping[str, Any], body: bytes, properties: Mapping[str
     if is_task(headers) and not ("lang" in headers or "root_id" in headers or body.startswith(b"[[")):
         return None  # Other applications also have headers named `task` and `id`.
     if task := identify_task(headers, body, content_type):
-        return task[1]
+        _name, task_id = task
+        return task_id
     if content_type in OPAQUE_TYPES and correlation_id and isinstance(correlation_id, str):
         content = decompress(headers, body)
         if all(word.encode() in content for word in (correlation_id, "task", "kwargs", "retries")):

@@ -75,9 +75,9 @@ class CeleryConnector(WorkerConnector):
     def find_spools(self) -> Iterator[tuple[Path, bool]]:
         """Yield each spool with this connector's name or database, and whether the connector may take it over."""
         own = self.capture.spool.directory
-        yield from (
-            (path, False) for path in own.parent.iterdir() if path.stem == own.stem or path.suffix == own.suffix
-        )
+        for path in own.parent.iterdir():
+            if path.stem == own.stem or path.suffix == own.suffix:
+                yield path, False
         yield own.parent, False  # Nothing says whose records these are, so they are only reported.
 
     def fetch(self, cursor: Any) -> Generator[Batch, None, None]:  # noqa: ARG002
@@ -109,7 +109,8 @@ class LocalDashboard:
     next_upload = 0.0
 
     def __init__(self, connector: CeleryConnector, app: Celery) -> None:
-        self.connector, self.app = connector, app
+        self.connector = connector
+        self.app = app
         self.has_reported_tasks = False
 
     def runs_application_tasks(self) -> bool:

@@ -146,13 +146,14 @@ def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_
         if is_new and worker.pk % PRUNE_EVERY == 0:
             _prune_workers()
 
-    if (
-        "counts_sequence" in status
-        and (sequence := min(max(status["counts_sequence"], 0), _MAX_SEQUENCE)) > last_sequence
-    ):
+    if "counts_sequence" not in status:
+        return description_id
+    sequence = min(max(status["counts_sequence"], 0), _MAX_SEQUENCE)
+    if sequence > last_sequence:
         execute(_SEQUENCE_SQL, [sequence, source, worker_id])
         if counts := status.get("task_counts"):
-            add_counts(source, counts, max(status.get("counts_age", WORKER_TIMEOUT.seconds), 0) + TRANSIT_SECONDS)
+            age = max(status.get("counts_age", WORKER_TIMEOUT.seconds), 0) + TRANSIT_SECONDS
+            add_counts(source, counts, age)
     return description_id
 
 

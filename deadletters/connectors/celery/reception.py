@@ -62,15 +62,15 @@ next_writes: dict[tuple[str, str], float] = {}
 
 def record_url(source: str, url: str) -> None:
     """Remember where a worker has reached the dashboard. Nearly all calls make no query."""
-    _write(URL_SECONDS, _URL_SQL, source, url, MAX_URLS)
+    _write_throttled(URL_SECONDS, _URL_SQL, source, url, MAX_URLS)
 
 
 def record_overload(source: str) -> None:
     """Remember that a worker's request has failed because of load. Nearly all calls make no query."""
-    _write(OVERLOAD_SECONDS, _OVERLOAD_SQL, source)
+    _write_throttled(OVERLOAD_SECONDS, _OVERLOAD_SQL, source)
 
 
-def _write(interval: float, sql: str, source: str, *params: Any) -> None:
+def _write_throttled(interval: float, sql: str, source: str, *params: Any) -> None:
     if time.monotonic() < next_writes.get((sql, source), 0):
         return
     next_writes[sql, source] = time.monotonic() + interval
@@ -93,7 +93,8 @@ def check_if_late() -> None:
 
 def check() -> set[str]:
     """Advance each `heard_until`. Return the remote sources with evidence that a live worker would be heard now."""
-    now, sources = database_now(), list(RemoteSource.objects.values_list("name", flat=True))
+    now = database_now()
+    sources = list(RemoteSource.objects.values_list("name", flat=True))
     Reception.objects.exclude(source=DATABASE).exclude(source__in=RemoteSource.objects.values("name")).delete()
     Reception.objects.bulk_create([Reception(source=name) for name in [DATABASE, *sources]], ignore_conflicts=True)
     _advance(DATABASE, now, reached_at=now)
@@ -170,7 +171,8 @@ def _advance(
         return
     previous_check = reception.checked_at or now
     if has_failed:  # The URL may stay down until just before the next check, and only then can its workers return.
-        reception.failing_since, reception.failed_at = reception.failing_since or now, now + CHECK_INTERVAL
+        reception.failing_since = reception.failing_since or now
+        reception.failed_at = now + CHECK_INTERVAL
     elif reception.failed_at and reception.failed_at < min(now, previous_check + MAX_GAP) - RETURN_TIME:
         reception.failing_since = reception.failed_at = None
     excused = MAX_DELAY if reception.failed_at else timedelta(0)
@@ -186,6 +188,7 @@ def _advance(
         heard_until = max(heard_until, previous_check - excused)
     elif now >= reception.reachable_since + max(RETURN_TIME, excused):
         heard_until = max(heard_until, reached_at + MAX_GAP - excused)
-    reception.heard_until, reception.checked_at = heard_until, now
+    reception.heard_until = heard_until
+    reception.checked_at = now
     reception.answered_urls = sorted(reception.urls.keys() & {*reception.answered_urls, *answered})
     reception.save()

@@ -47,9 +47,9 @@ LOST_TASKS_SECONDS = 5
 """How long one call of `find_lost_tasks` goes on making letters."""
 
 _WORKER = SourceWorker.objects.filter(source=OuterRef("source"), worker_id=OuterRef("worker_id"))
-_SENDERS = SourceWorker.objects.live().filter(spooled__gt=0).exclude(spool_id="")
-_HAS_SENDER = Exists(_SENDERS.filter(source=OuterRef("source"), spool_id=OuterRef("spool_id")))
-_MAY_HAVE_ENDED = Exists(_WORKER.filter(Q(is_stopped=True, spooled__gt=0) | _HAS_SENDER))
+_WORKERS_WITH_BACKLOG = SourceWorker.objects.live().filter(spooled__gt=0).exclude(spool_id="")
+_SPOOL_HAS_BACKLOG = Exists(_WORKERS_WITH_BACKLOG.filter(source=OuterRef("source"), spool_id=OuterRef("spool_id")))
+_MAY_HAVE_ENDED = Exists(_WORKER.filter(Q(is_stopped=True, spooled__gt=0) | _SPOOL_HAS_BACKLOG))
 
 _SAVE_SQL = """
 INSERT INTO deadletters_task_deliveries (source, url, key, worker_id, record)
@@ -80,12 +80,14 @@ def save_running(source: str, tasks: Sequence[RunningTask], url: str = "") -> se
 
     `url` is where to probe the worker's web server, if the worker reports over HTTP.
     """
-    usage, now = _usages.get(source), time.monotonic()
+    usage = _usages.get(source)
+    now = time.monotonic()
     # Measuring reads every running record. The estimate misses the tasks that have ended, so it never refuses one.
     if usage is None or now - usage.measured_at > USAGE_SECONDS or not usage.add(*tasks).is_within_limits():
         stored = TaskDelivery.objects.running().filter(source=source)
         usage = _Usage(**stored.aggregate(records=Count("*"), size=Sum(Length("record"), default=0)), measured_at=now)
-    accepted, refused = [], set()
+    accepted: list[RunningTask] = []
+    refused: set[str] = set()
     for task in tasks:
         if usage.add(task).is_within_limits():
             usage = usage.add(task)

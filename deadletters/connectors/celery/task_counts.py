@@ -29,8 +29,10 @@ def get_task_name(name: str) -> str:
 
 def add_counts(source: str, counts: Mapping[str, Mapping[str, int]], age: float = 0) -> None:
     """Add a batch to the hour in which it began, `age` seconds ago. It has any of the counts for each task."""
-    rows, fields = {}, (*COUNT_FIELDS, "failed_attempts")
-    for name in sorted(counts, key=lambda name: -counts[name].get("logged_error", 0))[:MAX_TASKS]:
+    rows: dict[str, dict[str, int]] = {}
+    fields = (*COUNT_FIELDS, "failed_attempts")
+    names_by_logged_errors = sorted(counts, key=lambda name: -counts[name].get("logged_error", 0))
+    for name in names_by_logged_errors[:MAX_TASKS]:
         rows[get_task_name(name)] = {field: min(max(counts[name].get(field, 0), 0), _MAX_COUNT) for field in fields}
     text = json.dumps([{"task": task, **values} for task, values in rows.items()])
     interval = timedelta(seconds=min(max(age, 0), RETENTION.total_seconds()))

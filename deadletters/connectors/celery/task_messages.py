@@ -80,7 +80,8 @@ def read_task(
         return None
 
     name = _as_text(fields.get("task"))
-    match trusted_view if payload is None else payload:
+    decoded = trusted_view if payload is None else payload
+    match decoded:
         case [args, kwargs, options]:
             pass
         case dict(options):
@@ -119,11 +120,14 @@ def _is_task(
 
 def _decode(body: bytes, headers: Mapping[str, Any], properties: Mapping[str, Any]) -> Any:
     """Return the body as kombu decodes it, or None if that is not certain."""
-    data, original = body, properties.get(ORIGINAL_PROPERTY)
+    data = body
+    original = properties.get(ORIGINAL_PROPERTY)
     # If the worker has decompressed the body, recovery compresses it again and replaces the header.
     is_compressed = headers.get("compression") and not (isinstance(original, dict) and original.get("compression"))
-    if is_compressed and (data := decompress(headers, body, decoders.MAX_BYTES)) == body:
-        return None
+    if is_compressed:
+        data = decompress(headers, body, decoders.MAX_BYTES)
+        if data == body:
+            return None
     # The AMQP client applies any codec, and UTF-7 or unicode_escape would give other JSON.
     if str(properties.get("content_encoding") or "utf-8").lower() not in ("utf-8", "utf8", "binary"):
         return None
@@ -156,10 +160,10 @@ def _list_linked_tasks(name: str, kwargs: Any, options: Any, headers: Mapping[st
     # Celery merges the headers and the body into one request, so either can have a workflow.
     request = {key: headers.get(key) for key in (*_WORKFLOW_KEYS, "headers", "stamps")}
     try:
-        found = [*_find_in_options(options), *_find_in_options(request), *_find_in_built_in(name, kwargs, "")]
+        all_links = [*_find_in_options(options), *_find_in_options(request), *_find_in_built_in(name, kwargs, "")]
     except RecursionError:
         return [_UNKNOWN]
-    links = list(dict.fromkeys(found))
+    links = list(dict.fromkeys(all_links))
     if len(links) > MAX_LINKED_TASKS:
         return list(dict.fromkeys([*links[:MAX_LINKED_TASKS], _UNKNOWN]))
     return links
@@ -194,7 +198,8 @@ def _find_in_signatures(value: Any, queue: str) -> Iterator[tuple[str, str]]:
             elif kind and (kind, name) != ("chunks", "celery.chunks"):
                 yield _UNKNOWN
             elif name.startswith("celery."):  # A chord can replace the arguments of a mutable signature.
-                yield from _find_in_built_in(name, kwargs if value.get("immutable") is True else None, queue)
+                fixed_kwargs = kwargs if value.get("immutable") is True else None
+                yield from _find_in_built_in(name, fixed_kwargs, queue)
             else:
                 yield name, queue
             yield from _find_in_options(value)  # A chord also takes its other keys as options.

@@ -90,7 +90,8 @@ def find_new_route(letter: DeadLetter) -> str | None:
     """Return the queue to which a letter's task has moved, unless that is its destination."""
     queue = load_routes([letter.source_table], [letter.message_type]).get((letter.source_table, letter.message_type))
     sql = f"SELECT {FAILED_ROUTE_SQL} FROM wh_dead_letters l WHERE dead_letter_id = %s"  # noqa: S608 - a constant
-    return None if queue in (letter.destination, fetch_value(sql, [letter.pk])) else queue
+    route_at_failure = fetch_value(sql, [letter.pk])
+    return None if queue in (letter.destination, route_at_failure) else queue
 
 
 def describe_check(source: str, task_id: UUID) -> dict[str, Any]:

@@ -57,10 +57,10 @@ def update_deliveries(source: str, batch: Batch) -> tuple[list[ImportedMessage],
     rows = list(TaskDelivery.objects.filter(key__in=crashes))
     letter_ids += _save_crashes(rows, crashes, is_inferred=batch.is_inferred)
 
-    unknown = [row.key for row in rows if row.state in ("", LOGGED_PROBLEM) and not row.dead_letter_id]
-    new_ids = _find_unsettled(source, [crashes[key] for key in unknown])
-    messages = [message for message in batch.messages if not message.is_crash or message.failure_id in new_ids]
-    if tasks := [crash.type for crash in crashes.values() if crash.failure_id in new_ids]:
+    unresolved_keys = [row.key for row in rows if row.state in ("", LOGGED_PROBLEM) and not row.dead_letter_id]
+    new_crash_ids = _find_unsettled(source, [crashes[key] for key in unresolved_keys])
+    messages = [message for message in batch.messages if not message.is_crash or message.failure_id in new_crash_ids]
+    if tasks := [crash.type for crash in crashes.values() if crash.failure_id in new_crash_ids]:
         transaction.on_commit(lambda: count_crashes(source, tasks), robust=True)  # Without the import's locks.
     return messages, letter_ids
 
@@ -78,7 +78,8 @@ def _save_crashes(
     letter_ids = []
     for delivery in deliveries:
         crash = crashes[delivery.key]
-        delivery.source_id, delivery.started_at = get_source_id(crash.identity or ""), crash.failed_at
+        delivery.source_id = get_source_id(crash.identity or "")
+        delivery.started_at = crash.failed_at
         if delivery.missed_checks and not is_inferred:
             delivery.missed_checks = 0
             if delivery.dead_letter_id:

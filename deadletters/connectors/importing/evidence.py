@@ -27,7 +27,7 @@ from deadletters.common.failures.warnings import (
 )
 from deadletters.connectors.importing.crashes import LOGGED_PROBLEM
 from deadletters.connectors.importing.matching import get_fallback_id
-from deadletters.connectors.importing.sightings import Side, read_tallies
+from deadletters.connectors.importing.sightings import Side, read_delivery_counts
 from deadletters.connectors.importing.successes import SuccessTimes, find_successes
 from deadletters.lifecycle.policies.decisions import apply_policies
 from deadletters.lifecycle.rules import RECOVERING, Event
@@ -50,7 +50,12 @@ SUCCESS_WARNING = LetterWarning(
 MAX_EXAMINED = 1_000
 """The most crashes of one letter that are examined."""
 
-_EVENTS = {"SUCCESS": Event.SUCCEED, "RETRY": Event.REDELIVER, "REVOKED": Event.DISCARD, "IGNORED": Event.DISCARD}
+_EVENT_BY_STATE = {
+    "SUCCESS": Event.SUCCEED,
+    "RETRY": Event.REDELIVER,
+    "REVOKED": Event.DISCARD,
+    "IGNORED": Event.DISCARD,
+}
 """By the state in which a delivery has ended. After a FAILURE, the letter stays open for the real error."""
 _COLUMNS = (
     "source_table", "source_id", "original_id", "origin", "warnings", "recovery_status", "source_reason", "row_version",
@@ -59,7 +64,7 @@ _COLUMNS = (
 
 
 @dataclass
-class _Evidence:
+class _LetterFacts:
     """The facts about one letter.
 
     Attributes:
@@ -79,13 +84,15 @@ class _Evidence:
         """Return how each crash has ended after all, or "". A success settles the earlier crashes too."""
         states: list[str] = []
         for crash in self.crashes:
-            has_succeeded = states[-1:] == ["SUCCESS"] or self.successes.settles_crash(crash.started_at)
+            has_later_success = bool(states) and states[-1] == "SUCCESS"
+            has_succeeded = has_later_success or self.successes.settles_crash(crash.started_at)
             states.append("SUCCESS" if has_succeeded else crash.state)
         return states
 
     def find_final_state(self) -> str:
         """Return the state in which the letter's call is known to have ended, or ""."""
-        letter, succeeded_at = self.letter, self.successes.same_call
+        letter = self.letter
+        succeeded_at = self.successes.same_call
         if letter.edited_version is not None:
             return ""
         failed_at = letter.last_failed_at or letter.dead_lettered_at
@@ -95,14 +102,15 @@ class _Evidence:
         if not states or not all(states):
             return ""
         # Only the reopening of finished work sets `reopened_at`.
-        reopened_at = letter.reopened_at if states[0] == "SUCCESS" else letter.decided_at or letter.reopened_at
+        latest_state = states[0]
+        reopened_at = letter.reopened_at if latest_state == "SUCCESS" else (letter.decided_at or letter.reopened_at)
         if reopened_at and (self.crashes[0].started_at or failed_at) < reopened_at:
             return ""
-        recovered = letter.occurrences.filter(outcome=RecoveryOutcome.RECOVERED).aggregate(
-            last=Max("number", default=0)
-        )
-        failures = letter.occurrences.filter(number__gt=recovered["last"])
-        return "" if failures.exclude(source_reason=SourceReason.WORKER_DIED).exists() else states[0]
+        recovered = letter.occurrences.filter(outcome=RecoveryOutcome.RECOVERED)
+        last_recovered_number = recovered.aggregate(last=Max("number", default=0))["last"]
+        failures = letter.occurrences.filter(number__gt=last_recovered_number)
+        has_real_error = failures.exclude(source_reason=SourceReason.WORKER_DIED).exists()
+        return "" if has_real_error else latest_state
 
     def find_crash_code(self) -> WarningCode | None:
         """Return the code of the warning that the crashes still need."""
@@ -110,7 +118,9 @@ class _Evidence:
         if any(crash.missed_checks and not state for crash, state in zip(self.crashes, states, strict=True)):
             return WarningCode.MAY_BE_RUNNING
         is_explained = states[0] == "SUCCESS" or self.letter.source_reason not in CRASH_REASONS
-        return None if all(states) and is_explained and len(states) < MAX_EXAMINED else WarningCode.MAY_HAVE_RUN
+        if all(states) and is_explained and len(states) < MAX_EXAMINED:
+            return None
+        return WarningCode.MAY_HAVE_RUN
 
     def has_left_queue(self, warning: dict[str, Any]) -> bool:
         """Return True for an `in_flight` warning whose own message has since had its final outcome."""
@@ -127,25 +137,27 @@ class _Evidence:
 
     def compare_deliveries(self, warnings: list[dict[str, Any]], now: datetime) -> list[dict[str, Any]]:
         """Return the warnings, with one for a redriven message only if a delivery is not known to have failed."""
-        for tally in read_tallies((self.letter.origin or {}).get("sightings", {})):
-            others = [each for each in warnings if each.get("delivery") != tally.key]
-            if tally.failures == tally.deliveries:
+        for count in read_delivery_counts((self.letter.origin or {}).get("sightings", {})):
+            others = [warning for warning in warnings if warning.get("delivery") != count.key]
+            if count.failures == count.deliveries:
                 warnings = others
-            elif 0 < tally.failures < tally.deliveries and others == warnings:
-                warnings = [*others, REDELIVERED_WARNING._asdict() | {"delivery": tally.key, "since": now.isoformat()}]
+            elif 0 < count.failures < count.deliveries and others == warnings:
+                warnings = [*others, REDELIVERED_WARNING._asdict() | {"delivery": count.key, "since": now.isoformat()}]
         return warnings
 
     def list_warnings(self, now: datetime) -> list[dict[str, Any]]:
         """Return the warnings that the letter should store."""
-        warnings = [each for each in self.letter.warnings or () if not self.has_left_queue(each)]
+        warnings = [warning for warning in self.letter.warnings or () if not self.has_left_queue(warning)]
         warnings = self.compare_deliveries(warnings, now)
         if self.crashes:
             code = self.find_crash_code()
-            warnings = [each for each in warnings if each.get("delivery") != LOST_DELIVERIES or each["code"] == code]
-            if code and not any(each.get("delivery") == LOST_DELIVERIES for each in warnings):
-                warning = WORKER_DIED_WARNING._replace(code=code)._asdict()
-                warnings.insert(0, warning | {"delivery": LOST_DELIVERIES, "since": now.isoformat()})
-                warnings.sort(key=lambda each: each["code"] != WarningCode.DONE_BEFORE)
+            warnings = [
+                warning for warning in warnings if warning.get("delivery") != LOST_DELIVERIES or warning["code"] == code
+            ]
+            if code and not any(warning.get("delivery") == LOST_DELIVERIES for warning in warnings):
+                crash_warning = WORKER_DIED_WARNING._replace(code=code)._asdict()
+                warnings.insert(0, crash_warning | {"delivery": LOST_DELIVERIES, "since": now.isoformat()})
+                warnings.sort(key=lambda warning: warning["code"] != WarningCode.DONE_BEFORE)
         has_returned = self.has_success or any(crash.state in ("SUCCESS", LOGGED_PROBLEM) for crash in self.crashes)
         if has_returned and not _has_done_before(warnings):
             warnings.insert(0, SUCCESS_WARNING._asdict() | {"since": now.isoformat()})
@@ -159,18 +171,22 @@ def settle(letter_ids: Collection[UUID]) -> None:
     """
     if not (locked := _lock_letters(letter_ids)):
         return
-    now, changed, obsolete_ids = database_now(), [], []
+    now = database_now()
+    changed: list[DeadLetter] = []
+    obsolete_ids: list[UUID] = []
     ended: defaultdict[str, list[UUID]] = defaultdict(list)
-    for evidence in _gather(locked):
-        letter, warnings = evidence.letter, evidence.list_warnings(now) or None
-        state = evidence.find_final_state()
+    for facts in _load_facts(locked):
+        letter = facts.letter
+        warnings = facts.list_warnings(now) or None
+        state = facts.find_final_state()
         is_newly_done = _has_done_before(warnings) and not _has_done_before(letter.warnings)
-        if letter.recovery_status == RECOVERING and (is_newly_done or state in _EVENTS):
+        if letter.recovery_status == RECOVERING and (is_newly_done or state in _EVENT_BY_STATE):
             obsolete_ids.append(letter.pk)
         if warnings != letter.warnings:
-            letter.warnings, letter.row_version = warnings, letter.row_version + 1
+            letter.warnings = warnings
+            letter.row_version += 1
             changed.append(letter)
-        if state in _EVENTS:
+        if state in _EVENT_BY_STATE:
             ended[state].append(letter.pk)
     if changed:
         save_warnings(changed)
@@ -187,7 +203,7 @@ def _cancel_and_close(ended: Mapping[str, list[UUID]], obsolete_ids: list[UUID],
     ).exclude(retry_error=None)
     awaited_ids -= set(retrying.values_list("dead_letter", flat=True))
     for state, ended_ids in ended.items():
-        closed_ids = apply_event(set(ended_ids) - awaited_ids, _EVENTS[state])
+        closed_ids = apply_event(set(ended_ids) - awaited_ids, _EVENT_BY_STATE[state])
         if state == "SUCCESS":
             _skip_sent_items(set(closed_ids).intersection(obsolete_ids), now)
         for letter_id in closed_ids:
@@ -224,40 +240,41 @@ def _skip_sent_items(letter_ids: Collection[UUID], now: datetime) -> None:
         wakeups.wake_dispatcher()
 
 
-def _gather(letters: list[DeadLetter]) -> list[_Evidence]:
-    evidence = {letter.pk: _Evidence(letter) for letter in letters}
+def _load_facts(letters: list[DeadLetter]) -> list[_LetterFacts]:
+    facts_by_letter = {letter.pk: _LetterFacts(letter) for letter in letters}
     rank = Window(RowNumber(), partition_by="dead_letter_id", order_by=F("started_at").desc())
-    crashes = TaskDelivery.objects.filter(dead_letter_id__in=list(evidence)).annotate(rank=rank)
+    crashes = TaskDelivery.objects.filter(dead_letter_id__in=list(facts_by_letter)).annotate(rank=rank)
     for crash in crashes.filter(rank__lte=MAX_EXAMINED).order_by("-started_at"):
         if crash.dead_letter_id:
-            evidence[crash.dead_letter_id].crashes.append(crash)
+            facts_by_letter[crash.dead_letter_id].crashes.append(crash)
     tokens = RecoveryToken.objects.filter(dead_letter__in=[letter.pk for letter in letters if letter.warnings])
-    for letter_id, cycle, dequeued_at in tokens.exclude(dequeued_at=None).values_list(
-        "dead_letter", "cycle", "dequeued_at"
-    ):
-        evidence[letter_id].dequeued[str(cycle)] = dequeued_at
-    gathered = list(evidence.values())
-    _add_successes(gathered)
-    return gathered
+    dequeued_tokens = tokens.exclude(dequeued_at=None)
+    for letter_id, cycle, dequeued_at in dequeued_tokens.values_list("dead_letter", "cycle", "dequeued_at"):
+        facts_by_letter[letter_id].dequeued[str(cycle)] = dequeued_at
+    all_facts = list(facts_by_letter.values())
+    _add_successes(all_facts)
+    return all_facts
 
 
-def _add_successes(gathered: list[_Evidence]) -> None:
+def _add_successes(all_facts: list[_LetterFacts]) -> None:
     """Set `successes` and `has_success`, from the successes with the ID of each letter's message."""
     messages = []
-    for evidence in gathered:
-        letter = evidence.letter
-        key, digest = letter.original_id or letter.source_id, (letter.origin or {}).get("digest", "")
-        messages += [(evidence, (source_id, digest)) for source_id in {key, get_fallback_id(key, digest)}]
+    for facts in all_facts:
+        letter = facts.letter
+        key = letter.original_id or letter.source_id
+        digest = (letter.origin or {}).get("digest", "")
+        messages += [(facts, (source_id, digest)) for source_id in {key, get_fallback_id(key, digest)}]
     successes = find_successes(message for _, message in messages)
     remote_sources = RemoteSource.objects.values_list("name", flat=True)
-    for evidence, message in messages:
-        letter = evidence.letter
+    for facts, message in messages:
+        letter = facts.letter
         for source, times in successes[message].items():
             if source == letter.source_table:
-                evidence.successes, evidence.has_success = times, True
+                facts.successes = times
+                facts.has_success = True
             elif (letter.origin or {}).get("side") == Side.BROKER and source not in remote_sources:
-                evidence.has_success = True
+                facts.has_success = True
 
 
 def _has_done_before(warnings: list[dict[str, Any]] | None) -> bool:
-    return any(each["code"] == WarningCode.DONE_BEFORE for each in warnings or ())
+    return any(warning["code"] == WarningCode.DONE_BEFORE for warning in warnings or ())

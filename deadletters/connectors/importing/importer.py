@@ -115,8 +115,10 @@ def _import_batches(
     *,
     was_interrupted: bool,
 ) -> ImportResult:
-    started_at, start = database_now(), time.monotonic()
-    result, is_incomplete = ImportResult(), False
+    started_at = database_now()
+    start = time.monotonic()
+    result = ImportResult()
+    is_incomplete = False
     with closing(connector.fetch(get_cursor(connector))) as batches:
         for batch in batches:
             if warnings := _list_new_warnings(batch, result.warnings, was_interrupted=was_interrupted):
@@ -136,7 +138,8 @@ def _import_batches(
 
     has_seen_all = connector.imports_exclusively and not result.has_more
     if state.exclude(warnings={}).exists():
-        _save_warnings(state, result.warnings, keep_since=None if has_seen_all else started_at - WARNING_LIFETIME)
+        keep_since = None if has_seen_all else started_at - WARNING_LIFETIME
+        _save_warnings(state, result.warnings, keep_since=keep_since)
     if result.has_more or is_incomplete:
         state.update(last_import_at=Now(), has_backlog=True)
     else:
@@ -201,28 +204,29 @@ def store_batch(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
 
 def store_records(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
     """Store a batch in the caller's transaction, and count its messages by outcome."""
-    receipts = [each if isinstance(each, Receipt) else Receipt(token=each) for each in batch.receipts]
+    receipts = [item if isinstance(item, Receipt) else Receipt(token=item) for item in batch.receipts]
     has_deliveries = batch.endings or any(message.is_crash for message in batch.messages)
-    if batch.successes or (batch.messages and (receipts or batch.refusals or batch.retries or has_deliveries)):
+    has_other_records = receipts or batch.refusals or batch.retries or has_deliveries
+    if batch.successes or (batch.messages and has_other_records):
         lock_imports(connector, batch.messages)
-    successes = [Success(each) if isinstance(each, str) else each for each in batch.successes]
+    successes = [Success(item) if isinstance(item, str) else item for item in batch.successes]
     save_successes(connector.name, successes)
     messages, letter_ids = crashes.update_deliveries(connector.name, batch)
     letter_ids += find_succeeded_letters(connector, successes)
     reported_ids = []
-    is_mixed = sum(map(bool, (receipts, batch.messages, letter_ids))) > 1
-    if batch.refusals or batch.retries or is_mixed:
+    locking_steps = [records for records in (receipts, batch.messages, letter_ids) if records]
+    if batch.refusals or batch.retries or len(locking_steps) > 1:
         # The outbox locks the same letters in id order, so locking them in two steps could deadlock.
         tokens = find_tokens(
             [
-                *(each.token for each in batch.messages),
-                *(each.token for each in receipts),
-                *(each.token for each in batch.refusals),
-                *(each.token for each in batch.retries),
+                *(message.token for message in batch.messages),
+                *(receipt.token for receipt in receipts),
+                *(refusal.token for refusal in batch.refusals),
+                *(retry.token for retry in batch.retries),
             ],
             connector,
         )
-        reported_ids = [each.dead_letter_id for each in tokens.values()]
+        reported_ids = [token.dead_letter_id for token in tokens.values()]
         list(DeadLetter.objects.filter(pk__in=[*reported_ids, *letter_ids]).locked().values("pk"))
     stored = store_or_salvage(connector, messages)
     store_receipts(connector, receipts)

@@ -98,10 +98,11 @@ def parse_line(line: bytes) -> ImportedMessage:
     if values.get("source_reason") not in (None, SourceReason.TERMINAL):
         raise ValueError('"source_reason" can only be "terminal"')
 
+    raw_json = {key: text for key, (_, text) in members.items()}
     for key in values.keys() & {"headers", "properties"}:  # They are redelivered, so their numbers must not be rounded.
-        values[key] = read_metadata(members[key][1].decode(), limits.max_depth)
+        values[key] = read_metadata(raw_json[key].decode(), limits.max_depth)
     return ImportedMessage(
-        **read_message(values, members["payload"][1] if "payload" in members else None),
+        **read_message(values, raw_json.get("payload")),
         identity=values.get("id"),
         failure_id=values.get("failed_at", ""),
         headers=values.get("headers", {}),

@@ -109,7 +109,9 @@ class Arrival(NamedTuple):
     def build(cls, message: ImportedMessage, kind: SourceKind) -> Self:
         """Return an arrival without its `token`. This makes no query."""
         side = Side.WORKER if kind.is_worker else None
-        key, queue, body = message.identity, message.consumer_queue or message.destination, message.body
+        key = message.identity
+        queue = message.consumer_queue or message.destination
+        body = message.body
         if broker_task := identify_broker_task(message, kind):
             # It gets the keys that the worker's report of the same task has.
             task_name, key = broker_task
@@ -179,7 +181,7 @@ class Candidate(NamedTuple):
             return False  # It may be a new failure, which this letter would hide.
         return arrival.import_key in self.import_keys or arrival.import_key in self.sightings.paired
 
-    def has_overtaken(self, message: ImportedMessage) -> bool:
+    def is_outdated_crash(self, message: ImportedMessage) -> bool:
         """Return True if a message is the crash of a delivery from before the letter's recovery or its real error."""
         if not message.is_crash or not message.failed_at:
             return False
@@ -226,8 +228,9 @@ class Candidate(NamedTuple):
         if self.message_type == (excerpt(message.type, MAX_TYPE_LENGTH) or "unknown"):
             return has_same_identity or self.has_body(message.body)
         # A message without a type is named after a queue, and a framework may record a type with only one failure.
-        is_untyped = message.type in (message.destination, message.imported_from), self.is_untyped
-        return self.has_body(message.body) and (any(is_untyped) if has_same_identity else all(is_untyped))
+        untyped = [message.type in (message.destination, message.imported_from), self.is_untyped]
+        may_have_same_type = any(untyped) if has_same_identity else all(untyped)
+        return self.has_body(message.body) and may_have_same_type
 
 
 class Effect(Enum):
@@ -259,7 +262,9 @@ class Matcher:
 
     def __init__(self, connector: Connector, arrivals: Collection[Arrival]) -> None:
         letter_ids = [arrival.token.dead_letter_id for arrival in arrivals if arrival.token]
-        digests = {each.message.likeness.digest for each in arrivals if each.message.likeness and not each.token}
+        digests = {
+            arrival.message.likeness.digest for arrival in arrivals if arrival.message.likeness and not arrival.token
+        }
         alike = fetch_all(_FIND_ALIKE_SQL, [list(digests), connector.name]) if digests else []
         letter_ids += [row.id for row in alike]
         source_ids = [key for arrival in arrivals if arrival.identity or arrival.side for key in arrival.ids]
@@ -269,13 +274,13 @@ class Matcher:
         self.source = connector.name
         self.letters: dict[UUID, Candidate] = {}
         self.own_by_source_id: dict[UUID, Candidate] = {}
-        self.by_first_id: defaultdict[UUID, list[Candidate]] = defaultdict(list)
+        self.by_original_id: defaultdict[UUID, list[Candidate]] = defaultdict(list)
         for row in rows:
             side = Side(row.side) if row.side else None
             parsed = row._replace(side=side, sightings=Sightings.load(row.sightings, side))
             letter = Candidate(**parsed._asdict())
             self.letters[letter.id] = letter
-            self.by_first_id[letter.original_id or letter.source_id].append(letter)
+            self.by_original_id[letter.original_id or letter.source_id].append(letter)
             if letter.source == self.source:
                 self.own_by_source_id[letter.source_id] = letter
         tokens = find_tokens(format_token(row.secret) for row in alike if row.is_awaited)
@@ -300,7 +305,7 @@ class Matcher:
             return Match(Effect.IGNORE, letter.source_id, letter)
         if counterpart := letter.find_counterpart(arrival):
             return Match(Effect.PAIR, letter.source_id, letter, token, counterpart)
-        if letter.has_overtaken(arrival.message):
+        if letter.is_outdated_crash(arrival.message):
             return Match(Effect.IGNORE, letter.source_id, letter)
         return Match(Effect.REOPEN, letter.source_id, letter, token)
 
@@ -312,7 +317,7 @@ class Matcher:
         """Return the source's letter with this ID and content, or else that of the other side, or an edited one."""
         if own := self.own_by_source_id.get(self.choose_source_id(arrival)):
             return own
-        for letter in self.by_first_id[arrival.source_id] + self.by_first_id[arrival.fallback_id]:
+        for letter in self.by_original_id[arrival.source_id] + self.by_original_id[arrival.fallback_id]:
             is_related = letter.source == self.source or {arrival.side, letter.side} == {Side.WORKER, Side.BROKER}
             if letter.digest != arrival.digest or not is_related:
                 continue

@@ -159,7 +159,8 @@ def read_message(values: Mapping[str, Any], payload: bytes | None) -> dict[str, 
         values: The result of `read_fields` for `MESSAGE_FIELDS`.
         payload: The JSON text of `payload`, or None if there is no such field.
     """
-    if "type" not in values or sum(["body" in values, "body_base64" in values, payload is not None]) != 1:
+    body_count = ["body" in values, "body_base64" in values, payload is not None].count(True)
+    if "type" not in values or body_count != 1:
         raise ValueError('"type" and exactly one of "payload", "body" and "body_base64" are required')
     if not all(isinstance(item, dict) and item.keys() >= {"type", "id"} for item in values.get("subjects", [])):
         raise ValueError('each subject must be an object with "type" and "id"')
@@ -186,14 +187,16 @@ def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
         values["message_format"] = CELERY_FORMAT
         warnings.append(INCOMPLETE_TASK_WARNING)
     # Some languages send every field that they know, as null.
-    has_payload = record.get("payload") is not None or ("payload" in record and not {"body", "body_base64"} & {*values})
-    message = read_message(values, dump_json(record["payload"]).encode() if has_payload else None)
+    has_body = "body" in values or "body_base64" in values
+    has_payload = record.get("payload") is not None or ("payload" in record and not has_body)
+    payload = dump_json(record["payload"]).encode() if has_payload else None
+    message = read_message(values, payload)
     if values.get("source_reason") in CRASH_REASONS:
         message["failed_at"] = _read_utc_time(values, "failed_at")
     # A warning stops automatic recovery, which must not depend on the worker. That of a redelivery may be cleared.
-    is_warned = any(each.code == WarningCode.MAY_HAVE_RUN and each != REDELIVERED_WARNING for each in warnings)
-    if not is_warned and (warning := _find_interruption(values)):
-        warnings.insert(0, warning)
+    is_warned = any(warning.code == WarningCode.MAY_HAVE_RUN and warning != REDELIVERED_WARNING for warning in warnings)
+    if not is_warned and (interruption := _find_interruption(values)):
+        warnings.insert(0, interruption)
     is_task = values.get("message_format") == CELERY_FORMAT
     reason = values["reason"] if values.get("reason") in _REASONS else FailureReason.UNKNOWN
     return ImportedMessage(
@@ -240,7 +243,8 @@ def _read_warnings(values: Mapping[str, Any]) -> list[LetterWarning]:
 def _parse_success(record: Mapping[str, Any]) -> Success:
     types = {"id": str, "succeeded_at": str, "digest": str, "has_logged_problem": bool}
     values = read_fields(record, types, required=("id",))
-    if (digest := values.get("digest", "")) and not re.fullmatch("[0-9a-f]{64}", digest):
+    digest = values.get("digest", "")
+    if digest and not re.fullmatch("[0-9a-f]{64}", digest):
         raise ValueError('"digest" must be a SHA-256 hash in lower-case hexadecimal')
     return Success(
         values["id"], _read_utc_time(values, "succeeded_at"), digest, values.get("has_logged_problem", False)
@@ -258,7 +262,7 @@ def _read_utc_time(values: Mapping[str, Any], name: str) -> datetime | None:
     time = _read_time(values, name)
     if time and not 1970 <= time.year < 9000:
         raise ValueError(f'"{name}" is out of range')
-    return time and time.astimezone(UTC)
+    return time.astimezone(UTC) if time else None
 
 
 def _decode_typed(values: Mapping[str, Any], name: str) -> dict[Any, Any]:

@@ -47,7 +47,7 @@ from deadletters.connectors.importing.matching import (
     Match,
 )
 from deadletters.connectors.importing.records import MAX_WARNINGS
-from deadletters.connectors.importing.sightings import Side, Sightings, Tally, get_message_key
+from deadletters.connectors.importing.sightings import DeliveryCount, Side, Sightings, get_message_key
 from deadletters.connectors.receipts import IssuedToken
 from deadletters.contents.errors.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
 from deadletters.contents.payloads.letters import mask_column
@@ -82,20 +82,21 @@ class RowBuilder:
         self.errors: dict[tuple[object, ...], tuple[Failure, Fingerprint, list[str]]] = {}
 
     def build(self, arrival: Arrival, match: Match) -> dict[str, Any]:
-        row, letter = self.describe_message(arrival, match.letter), match.letter
+        letter = match.letter
+        row = self.describe_message(arrival, letter)
         row |= {"source_id": match.source_id, "import_key": arrival.import_key, "is_new": letter is None}
         row |= self.describe_delivery(arrival, match, row["warnings"])
         if sightings := _update_sightings(arrival, match):
             origin: Origin = row["origin"]
-            origin["sightings"] = sightings._asdict()
+            origin["sightings"] = sightings.as_json()
         if letter is None:
             return row | {"dead_letter_id": uuid7()}
 
-        is_foreign = letter.source != self.connector.name
-        row |= {"dead_letter_id": letter.id, "keeps_message": bool(match.token) or is_foreign}
+        is_from_other_source = letter.source != self.connector.name
+        row |= {"dead_letter_id": letter.id, "keeps_message": bool(match.token) or is_from_other_source}
         if arrival.digest != letter.digest and not letter.has_body(arrival.message.body):
             row["decoded"] = None  # The letter keeps its body, which this does not describe.
-        if is_foreign and arrival.side is Side.BROKER and letter.side:
+        if is_from_other_source and arrival.side is Side.BROKER and letter.side:
             row["warnings"] = None  # They are about a redelivery by this connector.
         if match.counterpart:
             number = match.counterpart.occurrence_number
@@ -127,7 +128,7 @@ class RowBuilder:
             "warnings": warnings or None,
             "reported_at": failed_at,
             "is_dequeued": WarningCode.IN_FLIGHT not in codes,
-            "token_id": match.token and match.token.id,
+            "token_id": match.token.id if match.token else None,
         }
 
     def describe_recovery(
@@ -153,7 +154,7 @@ class RowBuilder:
             "recovered_number": letter.occurrence_count,
         }
 
-    def compute_call(self, arrival: Arrival, headers: dict[str, Any]) -> str | None:
+    def compute_call_digest(self, arrival: Arrival, headers: dict[str, Any]) -> str | None:
         """Return the digest that identical calls share, or None if the message is not known to be a call."""
         message = arrival.message
         if self.connector.kind is SourceKind.REMOTE_WORKER and message.message_format != CELERY_FORMAT:
@@ -161,14 +162,15 @@ class RowBuilder:
         return compute_digest(arrival.task, message.body, headers) if arrival.task else None
 
     def describe_message(self, arrival: Arrival, letter: Candidate | None) -> dict[str, Any]:
-        message, name = arrival.message, self.connector.name
+        message = arrival.message
+        source = self.connector.name
         event_data, worker_view = self.encode_body(message)
         headers = {
             key: value
             for key, value in message.headers.items()
             if key not in (TOKEN_HEADER, PARAMETERS_HEADER, BY_NAME_HEADER, REASON_HEADER, ERROR_HEADER)
         }
-        hidden = _list_hidden(arrival)
+        hidden = _list_hidden_parts(arrival)
         if arrival.task or message.message_format == CELERY_FORMAT:
             headers = remove_reprs(headers, kept=[REPR_HEADERS[part] for part in hidden])
         metadata = {"headers": typed_json.encode(headers), "properties": typed_json.encode(message.properties)}
@@ -178,7 +180,8 @@ class RowBuilder:
             metadata["parameters"] = parameters
         failure_columns = self.describe_failure(arrival, letter, metadata, worker_view)
 
-        destination, unrecoverable_reason = message.destination or None, message.unrecoverable_reason
+        destination = message.destination or None
+        unrecoverable_reason = message.unrecoverable_reason
         if destination and destination != self.excerpt(destination, _MAX_NOTICE_LENGTH):
             destination, unrecoverable_reason = None, ""  # An operator can choose another.
         warnings = list(message.warnings)
@@ -190,13 +193,13 @@ class RowBuilder:
             "message_type": self.get_type(message),
             "generation": self.excerpt(mask_tokens(message.build), MAX_BUILD_LENGTH),
             "destination": destination,
-            "stream_id": uuid5(NAMESPACE, json.dumps([name, message.stream])) if message.stream else None,
+            "stream_id": uuid5(NAMESPACE, json.dumps([source, message.stream])) if message.stream else None,
             "event_data": event_data,
             "decoded": worker_view,
             "metadata": metadata,
             "origin": origin,
             "warnings": warnings,
-            "failed_at": failed_at and failed_at.isoformat(),
+            "failed_at": failed_at.isoformat() if failed_at else None,
             "attempts": min(max(message.attempts, 0), _MAX_INTEGER),
             **failure_columns,
         }
@@ -242,7 +245,7 @@ class RowBuilder:
             "identity": arrival.identity or "",
             "digest": arrival.digest,
             "likeness": message.likeness.digest if message.likeness else "",
-            "call": self.compute_call(arrival, headers) or "",
+            "call": self.compute_call_digest(arrival, headers) or "",
             "imported_from": self.excerpt(message.imported_from, _MAX_NOTICE_LENGTH),
             "unrecoverable_reason": self.excerpt(unrecoverable_reason, _MAX_NOTICE_LENGTH),
             "is_read_only": not self.connector.supports_edits,
@@ -269,7 +272,7 @@ class RowBuilder:
         text = worker_view or body.decode(errors="replace")
         if text.startswith(("{", "[")) and "argsrepr" not in text + metadata and not mentions_secret(text + metadata):
             return None
-        hidden = _describe_hidden(arrival, _list_hidden(arrival))
+        hidden = _describe_hidden(arrival, _list_hidden_parts(arrival))
         payload = mask_payload(
             body,
             source=self.connector.name,
@@ -297,7 +300,8 @@ class RowBuilder:
 
         Also returns the texts on which the fingerprint depends. It is not valid if they quote a secret of the message.
         """
-        original, limits = message.failure or Failure(message=""), DEFAULT_LIMITS
+        original = message.failure or Failure(message="")
+        limits = DEFAULT_LIMITS
         message_type = self.get_type(message)
         key = (message_type, original.message, original.trace, repr(original.detail), message.failure_reason)
         if key not in self.errors:
@@ -319,10 +323,12 @@ class RowBuilder:
             Subject(excerpt(subject.type, limits.subject), excerpt(subject.id, limits.subject))
             for subject in original.subjects[: limits.subjects]
         )
-        return replace(failure, subjects=subjects) if subjects else failure, fingerprint, hashed_texts
+        if subjects:
+            failure = replace(failure, subjects=subjects)
+        return failure, fingerprint, hashed_texts
 
 
-def _list_hidden(arrival: Arrival) -> list[str]:
+def _list_hidden_parts(arrival: Arrival) -> list[str]:
     """Return "args", "kwargs", both or neither: the parts of a task that its sender has hidden from logs."""
     message, task = arrival.message, arrival.task
     if task is None:
@@ -390,23 +396,23 @@ def _update_sightings(arrival: Arrival, match: Match) -> Sightings | None:
     letter, token = match.letter, arrival.message.token
     if arrival.side is None:
         return None
-    tally = _count_deliveries(arrival.message, arrival.side)
+    delivery_count = _count_deliveries(arrival.message, arrival.side)
     if letter is None:
-        if not token and not tally:  # With a token, the token's own letter has been purged.
+        if not token and not delivery_count:  # With a token, the token's own letter has been purged.
             return None
         sightings = Sightings().add(arrival.side, token, 1)
     elif match.counterpart:
         sightings = letter.sightings.pair(match.counterpart, arrival.import_key)
     else:
         sightings = letter.sightings.add(arrival.side, token, letter.occurrence_count + 1)
-    return sightings.add_tally(tally) if tally else sightings
+    return sightings.add_delivery_count(delivery_count) if delivery_count else sightings
 
 
-def _count_deliveries(message: ImportedMessage, side: Side) -> Tally | None:
-    """Return what a report adds to the tally of its message. A crash is not known to be a failure."""
+def _count_deliveries(message: ImportedMessage, side: Side) -> DeliveryCount | None:
+    """Return what a report adds to the delivery_count of its message. A crash is not known to be a failure."""
     if side is Side.BROKER and message.reason is SourceReason.MAX_RECEIVES_EXCEEDED:
-        return Tally(get_message_key(message.token, message.headers), deliveries=message.attempts)
+        return DeliveryCount(get_message_key(message.token, message.headers), deliveries=message.attempts)
     is_queued = any(code == WarningCode.IN_FLIGHT for code, _ in _select_warnings(list(message.warnings)))
     if side is Side.WORKER and is_queued and not message.is_crash:
-        return Tally(get_message_key(message.token, message.headers), failures=1)
+        return DeliveryCount(get_message_key(message.token, message.headers), failures=1)
     return None

@@ -33,7 +33,8 @@ def store_or_salvage(connector: Connector, messages: Sequence[ImportedMessage]) 
         problem = f"Its body has more than {MAX_BYTES:,} bytes."
     except (Error, ValueError, TypeError, AttributeError, OverflowError, RecursionError) as error:
         sqlstate = getattr(error.__cause__, "sqlstate", None) or ""
-        if isinstance(error, Error) and not (isinstance(error, DataError) or sqlstate.startswith(_LIMIT_SQLSTATES)):
+        is_data_error = isinstance(error, DataError) or sqlstate.startswith(_LIMIT_SQLSTATES)
+        if isinstance(error, Error) and not is_data_error:
             raise  # The message is not the cause, so it stays in its source.
         problem = mask_and_truncate(f"{type(error).__name__}: {error}".partition("\n")[0], 500)
     if half := len(messages) // 2:

@@ -28,7 +28,7 @@ class Sighting(NamedTuple):
     occurrence_number: int
 
 
-class Tally(NamedTuple):
+class DeliveryCount(NamedTuple):
     """The deliveries of one message. Each retry and each recovery of a task is another message.
 
     Attributes:
@@ -48,12 +48,12 @@ class Sightings(NamedTuple):
     Attributes:
         unpaired: The failures that only one side has reported.
         paired: The import keys of reports that completed a pair. They have no occurrence of their own.
-        tallies: Those of the messages that the broker may have delivered again.
+        delivery_counts: Those of the messages that the broker may have delivered again.
     """
 
     unpaired: tuple[Sighting, ...] = ()
     paired: tuple[UUID, ...] = ()
-    tallies: tuple[Tally, ...] = ()
+    delivery_counts: tuple[DeliveryCount, ...] = ()
 
     @classmethod
     def load(cls, text: str | None, first_side: Side | None) -> Self:
@@ -62,7 +62,10 @@ class Sightings(NamedTuple):
             return cls().add(first_side, None, 1) if first_side else cls()
         stored = json.loads(text)
         unpaired = [Sighting(Side(side), token_hash, number) for side, token_hash, number in stored["unpaired"] if side]
-        return cls(tuple(unpaired), tuple(map(UUID, stored["paired"])), read_tallies(stored))
+        return cls(tuple(unpaired), tuple(map(UUID, stored["paired"])), read_delivery_counts(stored))
+
+    def as_json(self) -> dict[str, Any]:
+        return {"unpaired": self.unpaired, "paired": self.paired, "tallies": self.delivery_counts}
 
     def add(self, side: Side, token: object, occurrence_number: int) -> Self:
         sighting = Sighting(side, _hash(token), occurrence_number)
@@ -70,22 +73,25 @@ class Sightings(NamedTuple):
 
     def find_counterpart(self, side: Side, token: object) -> Sighting | None:
         """Return the other side's oldest unpaired sighting with the same token, or likewise without one."""
-        return next((other for other in self.unpaired if other.side != side and other.token_hash == _hash(token)), None)
+        for sighting in self.unpaired:
+            if sighting.side != side and sighting.token_hash == _hash(token):
+                return sighting
+        return None
 
     def pair(self, counterpart: Sighting, import_key: UUID) -> Self:
-        unpaired = tuple(other for other in self.unpaired if other != counterpart)
+        unpaired = tuple(sighting for sighting in self.unpaired if sighting != counterpart)
         return self._replace(unpaired=unpaired, paired=(*self.paired, import_key)[-MAX_REMEMBERED:])
 
-    def add_tally(self, new: Tally) -> Self:
-        old = next((each for each in self.tallies if each.key == new.key), Tally(new.key))
-        total = Tally(new.key, old.failures + new.failures, old.deliveries + new.deliveries)
-        others = (each for each in self.tallies if each.key != new.key)
-        return self._replace(tallies=(*others, total)[-MAX_REMEMBERED:])
+    def add_delivery_count(self, new: DeliveryCount) -> Self:
+        old = next((count for count in self.delivery_counts if count.key == new.key), DeliveryCount(new.key))
+        total = DeliveryCount(new.key, old.failures + new.failures, old.deliveries + new.deliveries)
+        others = (count for count in self.delivery_counts if count.key != new.key)
+        return self._replace(delivery_counts=(*others, total)[-MAX_REMEMBERED:])
 
 
-def read_tallies(stored: Mapping[str, Any]) -> tuple[Tally, ...]:
+def read_delivery_counts(stored: Mapping[str, Any]) -> tuple[DeliveryCount, ...]:
     """Return the tallies in a letter's `origin["sightings"]`."""
-    return tuple(Tally(*values) for values in stored.get("tallies", ()))
+    return tuple(DeliveryCount(*values) for values in stored.get("tallies", ()))
 
 
 def get_message_key(token: object, headers: Mapping[str, Any]) -> str:

@@ -86,7 +86,8 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     lock_imports(connector, messages)
     tokens = find_tokens((message.token for message in messages), connector)
     arrivals = [arrival._replace(token=tokens.get(parse_token(arrival.message.token))) for arrival in arrivals]
-    for index in () if connector.kind.is_trusted else _find_broker_copies(arrivals):
+    copy_indexes = [] if connector.kind.is_trusted else _find_broker_copies(arrivals)
+    for index in copy_indexes:
         message = arrivals[index].message
         arrivals[index] = arrivals[index]._replace(message=replace(message, warnings=[COPY_WARNING, *message.warnings]))
     results: dict[int, StoredMessage] = {}
@@ -110,7 +111,7 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
         }
     )
 
-    triage = {results[index].dead_letter_id: each.triage for index, each in enumerate(messages) if each.triage}
+    triage = {results[index].dead_letter_id: message.triage for index, message in enumerate(messages) if message.triage}
     store_triage(connector.name, triage)
 
     letter_ids = list(dict.fromkeys(result.dead_letter_id for result in results.values()))
@@ -144,7 +145,7 @@ def _store_one_per_letter(builder: RowBuilder, arrivals: dict[int, Arrival]) -> 
         if match.effect is Effect.IGNORE:
             results[index] = StoredMessage(key, ImportOutcome.DUPLICATE)
             continue
-        if _holds_up_others(connector, match, changed):
+        if _must_end_pass(connector, match, changed):
             break
         if key in changed:
             continue
@@ -162,7 +163,7 @@ def _store_one_per_letter(builder: RowBuilder, arrivals: dict[int, Arrival]) -> 
     return results
 
 
-def _holds_up_others(connector: Connector, match: Match, changed: set[UUID]) -> bool:
+def _must_end_pass(connector: Connector, match: Match, changed: set[UUID]) -> bool:
     """Return True if a message waits for the next pass, and may get a letter that must precede those behind it."""
     return match.letter is None and match.source_id in changed and not connector.kind.is_worker
 
@@ -207,7 +208,9 @@ def find_succeeded_letters(connector: Connector, successes: Sequence[Success]) -
     if not successes:
         return []
     source_ids = [get_source_id(success.identity) for success in successes]
-    source_ids += [get_fallback_id(get_source_id(each.identity), each.digest) for each in successes if each.digest]
+    source_ids += [
+        get_fallback_id(get_source_id(success.identity), success.digest) for success in successes if success.digest
+    ]
     sources = Q(source_table=connector.name)
     if connector.kind is SourceKind.WORKER:
         sources |= Q(origin__side=Side.BROKER)

@@ -71,14 +71,14 @@ def save_successes(source: str, successes: Sequence[Success]) -> None:
 def find_successes(messages: Iterable[tuple[UUID, str]]) -> dict[tuple[UUID, str], dict[str, SuccessTimes]]:
     """Return the successes of each (source ID, digest), by the name of the source that reported them."""
     keys = {message: _list_keys(*message) for message in messages}
-    rows = MessageSuccess.objects.filter(source_id__in=[key for each in keys.values() for key in each])
+    rows = MessageSuccess.objects.filter(source_id__in=[key for own_keys in keys.values() for key in own_keys])
     times = {(row.connector, row.source_id): row.succeeded_at for row in rows}
     sources = {source for source, _ in times}
-    return {
-        (source_id, digest): {
+    successes: dict[tuple[UUID, str], dict[str, SuccessTimes]] = {}
+    for (source_id, digest), own_keys in keys.items():
+        successes[source_id, digest] = {
             source: SuccessTimes(*(times.get((source, key)) for key in own_keys))
             for source in sources
             if (source, source_id) in times
         }
-        for (source_id, digest), own_keys in keys.items()
-    }
+    return successes
