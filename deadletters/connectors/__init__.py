@@ -1,8 +1,20 @@
 """Connectors import dead letters from other systems and redeliver them. See `docs/reference/connectors.md`.
 
-Start with `base`, which each folder for a broker implements. `importing/` turns their messages into letters.
+Start with `base`, the interface that each connector's package implements. `importing` turns a connector's messages into
+letters, `transport` hands recovered letters back to their connector, and `receipts` and `refusals` record the
+consumer's answer.
 
-The functions are imported lazily, because they need models, and a connector's module must import without them.
+Terms:
+
+- Recovery token (or token): a secret that a redelivered message carries. The consumer returns it with the outcome,
+  which links that outcome to one recovery of one letter.
+- Receipt: a consumer's report that it has processed a redelivered message.
+- Refusal: a report that a redelivered message could not be sent, or that its consumer discarded it without running it.
+- Remote source: a service whose workers report over HTTP. It is a database row, not an entry of the CONNECTORS setting.
+- Route: the facts that decide to which queue a letter is redelivered. See `base.Route`.
+
+The functions in `__all__` are imported lazily, because they need Django's models, and a connector's module must be
+importable before Django is set up.
 """
 
 from importlib import import_module

@@ -1,4 +1,12 @@
-"""The interface that a connector implements. It can be imported before Django is set up."""
+"""The interface that a connector implements. This module can be imported before Django is set up.
+
+Start with `Connector`. Its `fetch` yields `Batch` objects, which hold the failures (`ImportedMessage`) and the
+consumers' other reports, such as a `Receipt`. Its `redeliver` sends a letter's message again, with a recovery token
+that the consumer returns in those reports.
+
+`RawRecord` and `OriginalMessage` are for envelope readers: functions that users write to unwrap their own format of
+dead letters.
+"""
 
 from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -20,16 +28,20 @@ class ConnectorError(Exception):
 
 
 class Route(NamedTuple):
-    """The facts that decide where a letter is sent, stored as `origin["route"]`. An empty string means unknown.
+    """The facts that decide to which queue a letter is sent. A letter stores them as `origin["route"]`.
+
+    A broker does not always say where a dead-lettered message failed, so `destination` takes the best of four
+    candidates. An empty string means that a fact is unknown.
 
     Attributes:
-        chosen: An operator's choice.
+        chosen: The queue that an operator has chosen.
         failed_in: The queue where the message failed.
-        configured: The queue that the `destinations` option gives. `rules_digest` identifies that option's value.
+        configured: The queue that the connector's `destinations` option gives for the message.
+        rules_digest: The hash of the `destinations` option when `configured` was computed.
         guess: A queue where the message may have failed.
-        doubt: A warning about `failed_in` or `guess`.
-        imported: The destination at the time of the import, to which the stored properties route the message.
-        type, routing_key: The values that the rules of `destinations` match.
+        doubt: The text of a warning that `failed_in` or `guess` may be wrong.
+        imported: The destination at the time of the import. The letter's stored properties route to this queue.
+        type, routing_key: The message's values, against which the rules of `destinations` are matched.
     """
 
     chosen: str = ""
@@ -44,7 +56,7 @@ class Route(NamedTuple):
 
     @classmethod
     def load(cls, stored: Mapping[str, str] | None, destination: str | None) -> Self:
-        """Return a letter's route. A letter that has none failed in its destination."""
+        """Parse a letter's stored route. If none is stored, assume that the message failed in `destination`."""
         return cls(failed_in=destination or "", imported=destination or "") if stored is None else cls(**stored)
 
     def as_json(self) -> dict[str, str]:
@@ -56,13 +68,19 @@ class Route(NamedTuple):
 
     @property
     def warnings(self) -> list[LetterWarning]:
-        """The doubt, unless an operator has decided or `destinations` names the same queue."""
+        """A list with the warning that the destination may be wrong, or an empty list.
+
+        The warning is not needed if an operator has chosen a queue, or if `configured` names the same queue.
+        """
         is_settled = self.chosen or self.configured == (self.failed_in or self.guess)
         return [LetterWarning(WarningCode.ROUTE, self.doubt)] if self.doubt and not is_settled else []
 
 
 class Triage(NamedTuple):
-    """The decision and the latest note of an operator of another system, who is named by `actor`."""
+    """The hold and the latest note that an operator has put on a failure in the other system.
+
+    `actor` is that operator's name.
+    """
 
     is_held: bool = False
     note: str = ""
@@ -96,8 +114,8 @@ class OriginalMessage:
         error_type: The name of the exception's class.
         stack_trace: The traceback, as its language prints it.
         origin: The topic or queue from which the consumer read the message.
-        partition: On Kafka, its partition there. A number can also be given in digits.
-        offset: On Kafka, its offset there.
+        partition: On Kafka, the message's partition in `origin`. Numbers can also be given as strings of digits.
+        offset: On Kafka, the message's offset in that partition.
         consumer_group: On Kafka, the group in which it failed.
         attempts: How many times the consumer tried it.
         detail: Anything else in the envelope. It is shown beside the error, masked, and never sent.
@@ -118,11 +136,13 @@ class OriginalMessage:
 
 
 class Likeness(NamedTuple):
-    """Recognises a failed recovery whose consumer has dropped the token.
+    """A hash of a message's contents, by which the import recognises a recovered message that has failed again.
+
+    It is needed if the consumer drops the recovery token when it dead-letters the message.
 
     Attributes:
         digest: The hash of the message's contents.
-        origin: Where its consumer says that it has failed, or "".
+        origin: The queue or topic in which the consumer says that the message failed, or "".
     """
 
     digest: str
@@ -140,7 +160,8 @@ class ImportedMessage:
         type: The message type or task name.
         destination: Where `Connector.redeliver` sends the message, usually a queue name. If it is None, an operator
             must choose one, unless `unrecoverable_reason` says why the message can never be sent.
-        route: Only for the built-in brokers, whose `destination` is not always the queue where the message failed.
+        route: The facts from which `destination` was chosen. Only the built-in broker connectors set it, because their
+            `destination` is not always the queue where the message failed.
         consumer_queue: The consumer's own name for the queue where the message failed, if that is not `destination`.
             It replaces `destination` when a later failure is compared with the letter.
         identity: The source's own id for the message, such as a task id. A later failure with the same identity, type,
@@ -148,11 +169,13 @@ class ImportedMessage:
             a letter.
         variant: Anything else that makes two messages with one identity different, such as their routing keys.
         token: The value of `Redelivery.token`, if the message carries one.
-        likeness: Only for the built-in brokers, if the message is in a team's own format.
+        likeness: Identifies the message by its contents, in case the consumer has dropped the token. Only the built-in
+            broker connectors set it, for messages in a custom dead-letter format.
         failure_id: Distinguishes failures that have the same identity and token. A failure that matches an earlier one
             in all three is ignored, which makes it safe to import a batch twice. None means that the source cannot
             tell failures apart. A match is then ignored only while its letter still awaits recovery.
-        is_first_fetch: The source knows that it has not handed out this failure before, so it is never ignored.
+        is_first_fetch: True if the source knows that it has never returned this failure before. The failure is then
+            never ignored as a duplicate.
         is_rejected: The consumer that reports this failure has rejected the message, so its broker may report it too.
         headers: Values can be strings, bytes, numbers, booleans, None, datetimes, lists and dictionaries. Their types
             are preserved.
@@ -161,16 +184,18 @@ class ImportedMessage:
         failure: The error, with any subjects and detail.
         reason: A `FailureReason`, which policies match. The built-in connectors narrow it with a `SourceReason`.
         failed_at: An aware datetime. Defaults to the time of the import.
-        sent_at: The message's own time, if `failed_at` may be later than its failure. A new letter is purged if one of
-            its subjects has been erased since.
+        sent_at: When the message was sent, for sources whose `failed_at` may be later than the real failure. A new
+            letter is purged if the personal data of one of its subjects has been erased since this time.
         attempts: How many times the source tried the message, or 0 if that is unknown.
         build: The version of the application that failed, if known.
         stream: Messages with the same stream name are redelivered in the order in which they failed.
         imported_from: Where the message was found, such as the name of a dead-letter queue. For display only.
         label: Replaces `Connector.label`, if the connector has messages of several systems.
         message_format: Replaces `Connector.message_format` in the same way.
-        warnings: Read by an operator before recovering the letter. A plain sentence or an unknown code is `OTHER`.
-        triage: The hold and the note that the failure has in its source. A change is imported even with a duplicate.
+        warnings: Texts that an operator should read before recovering the letter. A plain string or an unknown code
+            gets `WarningCode.OTHER`.
+        triage: The hold and the note that the failure has in its source. Changes to them are imported even if the
+            failure itself is a duplicate.
     """
 
     body: bytes
@@ -239,21 +264,35 @@ class Retry(NamedTuple):
 
 
 class Refusal(NamedTuple):
-    """A consumer's report that it has discarded a redelivered message without running it. `text` says what to do."""
+    """A consumer's report that it has discarded a redelivered message without running it.
+
+    Attributes:
+        token: The value of `Redelivery.token`.
+        code: A short name for the reason.
+        text: Tells the operator what to do.
+        build: The version of the consumer, if known.
+        parameters: The task's parameter names in the consumer's code, if they have changed so that an argument would go
+            to another parameter.
+        fits_by_name: The consumer would accept the task if it could match the arguments to the parameters by name.
+    """
 
     token: str
     code: str
     text: str
     build: str | None = None
     parameters: str | None = None
-    """The consumer's own parameter names, if they would move an argument."""
     fits_by_name: bool = False
 
 
 class Success(NamedTuple):
-    """A message that succeeded without a token. The time is from the clock of `ImportedMessage.failed_at`.
+    """A consumer's report that a message without a recovery token has succeeded, for example on a second delivery.
 
-    With a time and the `digest` from `compute_message_digest`, it closes the letter of the same call.
+    Attributes:
+        identity: The message's `ImportedMessage.identity`.
+        succeeded_at: An aware datetime, from the same clock as `ImportedMessage.failed_at`.
+        digest: The result of `compute_message_digest`. A success with a time and a digest closes the letter that has
+            the same identity and digest. Otherwise it only adds a warning to the letter.
+        has_logged_problem: The task logged a warning or an error before it returned, so the success closes no letter.
     """
 
     identity: str
@@ -263,7 +302,13 @@ class Success(NamedTuple):
 
 
 class Ending(NamedTuple):
-    """The Celery state in which a task has ended, and the ID of the record that reported it as running."""
+    """A worker's report that a task which it had reported as running has ended.
+
+    Attributes:
+        running_id: The `record_id` of the earlier report that the task was running.
+        state: The task's Celery state, such as "SUCCESS" or "RETRY".
+        has_logged_problem: The task logged a warning or an error.
+    """
 
     running_id: str
     state: str
@@ -272,15 +317,20 @@ class Ending(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Batch:
-    """Messages and receipts that are stored in one transaction.
+    """The failures and other reports from a source that are stored together, in one transaction.
 
     Attributes:
-        receipts: Redelivered messages that their consumer has processed successfully. A string is a receipt's token.
+        messages: The failures.
+        receipts: Redelivered messages that their consumer has processed successfully. A plain token also works.
         successes: The identities of messages that succeeded without a token, for example because the broker delivered
             them twice. Their unrecovered letters get a warning that the work has been done, also if the failure is
             imported later.
-        refusals: Only for the reports of Deadletters' own Celery workers, like `retries` and `endings`.
-        is_inferred: Its crashes follow from the silence of a worker, which may still be running.
+        refusals: Redelivered messages that their consumer has discarded. Only the reports of workers have `refusals`,
+            `retries` and `endings`.
+        retries: Redelivered messages that their consumer will try again.
+        endings: Tasks that were reported as running, and have now ended.
+        is_inferred: The crashes among `messages` were only inferred from a worker's missing heartbeats, so the tasks
+            may still be running.
         cursor: A JSON value that is saved in the same transaction and passed to the next `Connector.fetch`.
         acknowledge: Removes the batch from the source. It is called only after the transaction has committed.
         acknowledged_cursor: Replaces `cursor` once `acknowledge` has returned.
@@ -308,13 +358,14 @@ class Batch:
 class SourceKind(Enum):
     """Where a connector's failures come from, and therefore which letters the connector may change.
 
-    A broker and a worker can see the same message, so one may have to update the other's letter. A report or a file
-    is untrusted input, so it changes only the letters of its own source.
+    A broker and a worker can see the same message, so one may have to update the other's letter. An HTTP report or a
+    file is untrusted input, so it changes only the letters of its own source.
 
     Attributes:
-        BROKER: A dead-letter queue. It can change the letters of the outbox and of both kinds of worker.
-        WORKER: The consumers themselves, with access to the database. They can change the letters of brokers.
-        REMOTE_WORKER: Consumers that send reports.
+        BROKER: A dead-letter queue. It can also change the letters of the outbox, of a `WORKER` and of a
+            `REMOTE_WORKER`.
+        WORKER: Consumers that have access to the database. They can also change the letters of a `BROKER`.
+        REMOTE_WORKER: Consumers that report over HTTP.
         REPORTER: Any other program or file.
         BROKER_FILE: A file of a broker's messages, from a user whose permissions are limited to some sources.
     """
@@ -334,6 +385,7 @@ class SourceKind(Enum):
         return self in (SourceKind.BROKER, SourceKind.WORKER)
 
     def without_trust(self) -> "SourceKind":
+        """Return the equivalent kind that may change only the letters of its own source."""
         return {SourceKind.BROKER: SourceKind.BROKER_FILE, SourceKind.WORKER: SourceKind.REMOTE_WORKER}.get(self, self)
 
 
@@ -347,15 +399,16 @@ class Connector:
         name: The key in the CONNECTORS setting. It is the source of the connector's letters.
         label: The name of the other system, for display.
         message_format: "celery" if all its messages are for Celery workers. Edits are then limited to arguments.
-        reason_labels: The failure reasons that its letters can have, in the other system's terms. Empty for any.
-        polls: Whether the periodic task and `dead_letters import` call `fetch`.
+        reason_labels: A label, in the other system's terms, for each failure reason that its letters can have. If this
+            is empty, they can have any reason.
+        polls: Whether the periodic import and `dead_letters import` call `fetch`.
         imports_exclusively: Whether only one import runs at a time. Turn it off if each host has its own failures to
             import. Such a connector cannot use a cursor.
         supports_edits: Whether `redeliver` can send an edited body, or to another destination.
         supports_dry_run: Whether `peek` leaves every message in the source.
         uses_default_exchange: Whether `redeliver` replaces the AMQP exchange of a message, but keeps its routing key.
-        keeps_order: Whether a destination delivers all messages in the order in which they were sent, and not only
-            those of a stream.
+        keeps_order: Whether a destination delivers all messages in the order in which they were sent, and not only the
+            messages within each stream.
         carries_tokens: Whether a redelivered message still has its token if it fails again. If not, its identity is
             enough to prove that the recovery has failed.
         sends_receipts: Whether consumers confirm every success. If so, a redelivered letter stays in Recovering until
@@ -379,7 +432,10 @@ class Connector:
 
     @cached_property
     def kind(self) -> SourceKind:
-        """The kind of source. Set it as a class attribute. The default is `BROKER`, or `REPORTER` without `polls`."""
+        """The `SourceKind`, which decides whose letters the connector may change.
+
+        A subclass can set it as a class attribute. The default is `BROKER`, or `REPORTER` if `polls` is False.
+        """
         return SourceKind.BROKER if self.polls else SourceKind.REPORTER
 
     def fetch(self, cursor: Any) -> Generator[Batch, None, None]:
@@ -396,7 +452,10 @@ class Connector:
         raise NotImplementedError
 
     def peek(self, cursor: Any, count: int) -> Generator[Batch, None, None]:  # noqa: ARG002
-        """Like `fetch`, for a dry run, which needs only `count` messages and acknowledges none."""
+        """Yield batches as `fetch` does, but for a dry run.
+
+        The caller needs only `count` messages, and acknowledges none of them.
+        """
         return self.fetch(cursor)
 
     def count_pending(self, cursor: Any) -> int | None:  # noqa: ARG002
@@ -408,13 +467,18 @@ class Connector:
         return ()
 
     def find_unconsumed(self, queues: Collection[str]) -> Collection[str]:  # noqa: ARG002
-        """Return those of the queues that nobody consumes, or raise `ConnectorError`. A page waits for the answer."""
+        """Return the names in `queues` that have no consumer. Answer quickly, because a page waits for the result.
+
+        Raises:
+            ConnectorError: The consumers cannot be checked.
+        """
         return ()
 
     def redeliver(self, message: Redelivery) -> None:
         """Send a message to its destination once, and return only after the source has accepted it.
 
-        An exception that is not listed below counts as a failed attempt. After three, the letter reopens with it.
+        An exception that is not listed below counts as a failed attempt. After three failed attempts, the letter
+        reopens with that error.
 
         Raises:
             NotReady: The source is unavailable and certainly does not have the message.

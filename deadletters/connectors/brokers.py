@@ -1,4 +1,4 @@
-"""The options that the connectors for dead-letter queues share."""
+"""The options and routing rules that the connectors for brokers' dead-letter queues have in common."""
 
 from collections.abc import Collection, Mapping, Sequence
 from fnmatch import fnmatchcase
@@ -12,14 +12,18 @@ Destinations = Mapping[str, str | Sequence[Mapping[str, Any]]]
 
 
 class BrokerConnector(Connector):
-    """Imports dead-letter queues, whose messages do not always name the queue where they failed.
+    """Base class of the connectors that import a broker's dead-letter queues.
+
+    A dead-lettered message does not always name the queue where it failed. The `destinations` option says where to
+    redeliver such messages.
 
     Args:
         queues: The dead-letter queues to import.
-        destinations: Where such messages go, by dead-letter queue: a queue's name, or a list of rules. The first rule
-            whose patterns for `type`, `routing_key` and `headers` all match gives its `queue`.
-        known_queues: Further queues that an operator can choose.
-        custom_format: The options `header_names` and `envelope_reader`.
+        destinations: Maps a dead-letter queue to the name of a queue, or to a list of rules such as `{"type":
+            "billing.*", "queue": "billing"}`. The first rule whose glob patterns for `type`, `routing_key` and
+            `headers` all match the message gives the queue.
+        known_queues: Further queues that an operator can choose as a destination.
+        custom_format: Reads a custom dead-letter format, as the options `header_names` and `envelope_reader` describe.
     """
 
     supports_dry_run = True
@@ -49,7 +53,10 @@ class BrokerConnector(Connector):
         return {*self.known_queues, *(rule["queue"] for rules in self.rules.values() for rule in rules)}
 
     def apply_rules(self, route: Route, dead_letter_queue: str, headers: Mapping[str, Any]) -> Route:
-        """Return the route with the queue that `destinations` now gives for its message."""
+        """Return a copy of `route` whose `configured` queue comes from the first matching rule in `destinations`.
+
+        `configured` is "" if no rule of `dead_letter_queue` matches the message.
+        """
         route = route._replace(configured="", rules_digest=self.rules_digest)
         for rule in self.rules.get(dead_letter_queue, ()):
             comparisons = [(headers.get(name), pattern) for name, pattern in rule.get("headers", {}).items()]
@@ -65,7 +72,7 @@ class BrokerConnector(Connector):
         headers: Mapping[str, Any],
         properties: Mapping[str, Any],  # noqa: ARG002 - for subclasses
     ) -> Route:
-        """Return a stored letter's route under the present options, after `rules_digest` has changed."""
+        """Recompute the route of a stored letter after the connector's options have changed."""
         return self.apply_rules(route, dead_letter_queue, headers)
 
 
@@ -74,6 +81,7 @@ def _are_names(values: object) -> bool:
 
 
 def _parse_rules(value: object) -> Sequence[Mapping[str, Any]]:
+    """Validate one value of `destinations`, and return it as a list of rules. A queue name matches every message."""
     rules = value if isinstance(value, list | tuple) else [{"queue": value}]
     for rule in rules:
         if not (

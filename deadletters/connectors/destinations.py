@@ -1,7 +1,11 @@
-"""Keep each imported letter's `destination` equal to the decision of its `Route`, and list the queues to choose from.
+"""Keep the `destination` of imported letters up to date, and check the destinations that operators choose.
 
-The decision is stored because lists, policies and the outbox read it in SQL. It is made again whenever `destinations`
-has changed: by the next import, before a run's snapshot, and before a letter is shown or sent.
+A letter's destination is computed from its `Route`: an operator's choice, the queue where the message failed, the
+connector's `destinations` option, or a guess. The result is stored in a column, because lists, policies and the outbox
+read it in SQL.
+
+The stored value goes out of date when the `destinations` option changes. It is therefore recomputed by the next import,
+before a recovery run selects its letters, and before a letter is shown or sent.
 """
 
 import json
@@ -39,6 +43,7 @@ MAX_REFRESHED_PER_IMPORT = 5_000
 RECENT_LETTERS = 1_000
 MAX_NAMED_QUEUES = 20
 COLUMNS = ("destination", "origin", "warnings", "row_version")
+"""The fields to save after `decide`. The caller increments `row_version` itself."""
 
 DEFAULT_EXCHANGE_NOTICE = gettext_noop(
     "A recovery arrives through the default exchange, with its original routing key. If the consumer retries by "
@@ -57,7 +62,14 @@ _SENT_STATUSES = (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED)
 
 
 def decide(letter: DeadLetter, choice: str | None = None) -> None:
-    """Update the `COLUMNS` of a letter that can be routed, in memory. A `choice` of "" removes one."""
+    """Recompute a letter's `destination`, route and route warning in memory, without saving the letter.
+
+    Does nothing if the letter was not imported, can never be sent, or is recovering or recovered.
+
+    Args:
+        letter: The letter to update.
+        choice: The queue that an operator has chosen. "" removes an earlier choice, and None keeps it.
+    """
     if letter.origin is None or letter.recovery_status in _SENT_STATUSES or not letter.is_routable:
         return
     connector = get_connectors().get(letter.source_table)
@@ -82,7 +94,7 @@ def decide(letter: DeadLetter, choice: str | None = None) -> None:
 
 
 def _select_rerouted(letters: QuerySet[DeadLetter]) -> QuerySet[DeadLetter]:
-    """Return the letters of brokers that go elsewhere than to the queue whose way back their import has checked."""
+    """Return the letters that came from a broker's connector, and have had their destination changed since."""
     brokers = [name for name, connector in get_connectors().items() if isinstance(connector, BrokerConnector)]
     imported = Coalesce(KT("origin__route__imported"), Value(""), output_field=TextField())
     letters = letters.filter(source_table__in=brokers, origin__has_key="route").alias(imported=imported)
@@ -90,7 +102,11 @@ def _select_rerouted(letters: QuerySet[DeadLetter]) -> QuerySet[DeadLetter]:
 
 
 def warn_of_rerouting(letters: QuerySet[DeadLetter]) -> None:
-    """Warn that letters may not return if they have another destination than at their import. Locks those letters."""
+    """Add `REROUTED_WARNING` to the broker letters whose destination has changed since their import.
+
+    The import checks that a message which fails again comes back to the dashboard, but only for the destination at that
+    time. Locks the letters that it changes, and skips those that are already locked.
+    """
     unwarned = Q(warnings__isnull=True) | ~Q(warnings__contains=[{"code": WarningCode.MAY_NOT_RETURN}])
     letters = _select_rerouted(letters).filter(unwarned).only("warnings", "row_version", "source_table")
     if rerouted := list(letters.select_for_update(skip_locked=True)):
@@ -102,7 +118,10 @@ def warn_of_rerouting(letters: QuerySet[DeadLetter]) -> None:
 
 
 def _update_route_warnings(warnings: list[dict[str, Any]], route: Route) -> list[dict[str, Any]]:
-    """Remove the warning about a doubt that is settled, or add the warning about a doubt that is not."""
+    """Return `warnings` with the warning about an uncertain destination added or removed, as `route` requires.
+
+    An existing route warning that still applies is kept unchanged.
+    """
     other_warnings = _remove_route_warnings(warnings)
     if route.doubt and not route.warnings:
         return other_warnings
@@ -118,16 +137,20 @@ def _remove_route_warnings(warnings: list[dict[str, Any]]) -> list[dict[str, Any
 
 
 def refresh(letters: QuerySet[DeadLetter], limit: int | None = None) -> int:
-    """Save the decision for the letters that `destinations` may have changed, and return their number.
+    """Recompute and save the destinations that a change to the `destinations` option may have made out of date.
 
-    A letter with a new destination or warning gets a new version, so a run that showed the old one skips it. Locks
-    those letters, and leaves out any that another transaction has locked.
+    A letter with a new destination or warning gets a new `row_version`, so a recovery run that previewed the old values
+    skips it. Locks the letters, and skips any that another transaction has locked.
+
+    Returns:
+        The number of outdated letters that were found, which is at most `limit`.
     """
     is_outdated = Q(pk__in=[])
     for name, connector in get_connectors().items():
         if isinstance(connector, BrokerConnector):
             is_current = Q(origin__contains={"route": {"rules_digest": connector.rules_digest}})
             is_outdated |= Q(source_table=name) & ~is_current
+    # The option matters only if the queue where the message failed is unknown or in doubt.
     is_uncertain = (
         ~Q(origin__route__has_key="failed_in") | Q(origin__route__has_key="doubt") | ~Q(origin__has_key="route")
     )
@@ -140,6 +163,7 @@ def refresh(letters: QuerySet[DeadLetter], limit: int | None = None) -> int:
 
 @transaction.atomic
 def _refresh_batch(letter_ids: list[UUID]) -> None:
+    """Lock some letters, save their recomputed destinations, and apply the effects on their policies and holds."""
     batch = DeadLetter.objects.filter(pk__in=letter_ids).only(*COLUMNS, "source_table", "recovery_status", "metadata")
     letters = list(batch.select_for_update(skip_locked=True))
     changed_ids: list[UUID] = []
@@ -158,20 +182,25 @@ def _refresh_batch(letter_ids: list[UUID]) -> None:
 
 
 def refresh_source(connector: Connector) -> None:
-    """Apply changed `destinations` to some more of a connector's letters, until none is left."""
+    """Update up to `MAX_REFRESHED_PER_IMPORT` of a connector's letters, if its `destinations` option has changed.
+
+    Once a call finds no outdated letter, it saves the option's hash in `ConnectorState`, and later calls do nothing.
+    """
     if isinstance(connector, BrokerConnector):
         state = ConnectorState.objects.filter(name=connector.name).exclude(rules_digest=connector.rules_digest)
         letters = DeadLetter.objects.filter(source_table=connector.name)
         if state.exists():
-            # Until all are done, the letters match no version of the option, not even one that is rolled back to.
+            # While the update is under way, save "" instead of a hash. It matches no version of the option, so the
+            # update also continues if the option is changed back to its old value.
             outdated_count = refresh(letters, MAX_REFRESHED_PER_IMPORT)
             state.update(rules_digest="" if outdated_count else connector.rules_digest)
 
 
 def list_known_queues(source: str, wanted: str = "") -> list[str]:
-    """Return the queues that a source's connector lists, and those where its recent letters failed.
+    """Return the queues that an operator can choose as the destination of a source's letters.
 
-    A fleet can have too many queues to list, so `wanted` is added if a worker consumes it.
+    These are the queues that the connector lists, and the queues where the source's recent letters failed. A source can
+    have too many queues to list them all, so the queue named `wanted` is added if a live worker consumes it.
     """
     connector = load_all_connectors().get(source)
     if connector is None or not connector.supports_edits:
@@ -186,7 +215,11 @@ def list_known_queues(source: str, wanted: str = "") -> list[str]:
 
 
 def check_choice(sources: Collection[str] | None, destination: str) -> None:
-    """Raise `ValidationError` unless there is one source, and the destination is among its known queues."""
+    """Validate the `destination` that an operator has chosen for letters from `sources`.
+
+    Raises:
+        ValidationError: There is not exactly one source, or `list_known_queues` does not include the destination.
+    """
     if not sources or len(sources) > 1:
         raise field_error("destination", _("can be chosen only for letters of one source"))
     known_queues = list_known_queues(next(iter(sources)), destination)
@@ -196,7 +229,10 @@ def check_choice(sources: Collection[str] | None, destination: str) -> None:
 
 
 def get_notices(letter: DeadLetter) -> list[str]:
-    """Return masked sentences about sending a letter now. Unlike warnings, they do not stop automatic recovery."""
+    """Return notices for an operator about sending a letter now, for example that its queue has no consumer.
+
+    Secrets in the texts are masked. Unlike warnings, notices are not stored and do not stop automatic recovery.
+    """
     if not (letter.origin and letter.destination):
         return []
     connector = load_all_connectors().get(letter.source_table)
@@ -214,6 +250,7 @@ def get_notices(letter: DeadLetter) -> list[str]:
     except ConnectorError:
         notices.append(_("The consumers of the queue “%(queue)s” could not be checked."))
     notices = [notice % {"queue": mask_text(letter.destination)} for notice in notices]
+    # A worker without `MOVES_CHECK` does not wait for an operator's consent when a task's parameters have changed.
     workers = SourceWorker.objects.live().filter(source=letter.source_table)
     if letter.is_celery_task and workers.exclude(checks__contains=[MOVES_CHECK]).exists():
         notices.append(_("A worker does not ask before changed parameters move an argument."))

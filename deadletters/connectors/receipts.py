@@ -1,4 +1,8 @@
-"""Check recovery tokens, and record the receipts of consumers. See `receipts.sql`."""
+"""Look up recovery tokens, and record the receipts and retries that consumers report.
+
+A redelivered message carries a token. The consumer returns that token in a receipt if the message succeeds, or in a
+retry report if it will try again. This module checks who may use a token, and `receipts.sql` changes the letters.
+"""
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
@@ -38,10 +42,13 @@ SELECT t.secret, t.id, t.cycle, t.occurrence_number, t.item_id,
 
 
 class IssuedToken(NamedTuple):
-    """A `RecoveryToken` with facts about its letter.
+    """A `RecoveryToken` row, together with facts about its letter.
 
-    `succeeded_at` is the time in the latest receipt for the same payload. It is None for an outbox letter, whose
-    message can have several consumers.
+    Attributes:
+        first_failed_at: When the letter's message was first dead-lettered.
+        succeeded_at: The latest time of success in any receipt for the same version of the payload, or None. It is
+            always None for an outbox letter, whose message can have several consumers.
+        is_remote: The letter belongs to a remote source, whose workers report over HTTP.
     """
 
     id: int
@@ -56,7 +63,11 @@ class IssuedToken(NamedTuple):
     is_remote: bool
 
     def is_valid_for(self, connector: Connector) -> bool:
-        """Return True if the connector can see what becomes of this letter's message."""
+        """Return True if `connector` may report the outcome of this token's message.
+
+        A connector may use the tokens of its own letters. It may use those of another source only where both can see
+        the same message, as a broker and a worker do. See `SourceKind`.
+        """
         if self.source == connector.name:
             return True
         if self.source == OUTBOX or self.is_remote:
@@ -65,14 +76,20 @@ class IssuedToken(NamedTuple):
         return owner is not None and {owner.kind, connector.kind} == {SourceKind.BROKER, SourceKind.WORKER}
 
     def has_succeeded_after(self, failed_at: datetime | None) -> bool:
-        """Return True if a receipt has overtaken a failure. RabbitMQ repeats the time of the first failure."""
+        """Return True if a receipt shows that the message succeeded after the failure at `failed_at`.
+
+        A time that is not after the letter's first failure proves nothing, because RabbitMQ reports the time of the
+        first failure for later failures too.
+        """
         return bool(failed_at and self.succeeded_at and self.first_failed_at < failed_at < self.succeeded_at)
 
 
 def find_tokens(values: Iterable[object], connector: Connector | None = None) -> dict[UUID | None, IssuedToken]:
-    """Return the issued tokens among header values, by the result of `parse_token`. Takes no locks.
+    """Look up recovery tokens, and return them by their secret (the result of `parse_token`). Takes no locks.
 
-    With a connector, return only the tokens that are valid for it.
+    Args:
+        values: The values of token headers. Those that are None, malformed or were never issued are ignored.
+        connector: If given, return only the tokens that this connector may use.
     """
     secrets = {secret for secret in map(parse_token, values) if secret}
     rows = fetch_all(_FIND_TOKENS_SQL, [uuid_array(list(secrets))]) if secrets else []
@@ -91,8 +108,8 @@ def confirm_recovery(token: str | bytes | None, *, consumer_group: str = "") -> 
 
     Returns:
         The letter's id. None if the token was not issued, was meant for another consumer group, or its letter was
-        purged. Also None if the letter has since been edited or reopened, or has failed again; it then gets a warning
-        that the work has been done once.
+        purged. Also None if the letter has since been edited or reopened, or has failed again; the letter then gets a
+        warning that the work has been done once.
     """
     for issued in find_tokens([token]).values():
         if not is_intended_consumer(issued, consumer_group):
@@ -112,7 +129,7 @@ def is_intended_consumer(token: IssuedToken, consumer_group: str) -> bool:
     if letter is None:
         return False
     properties = typed_json.decode(json.loads(letter.metadata).get("properties", {}))
-    if (connector := get_connectors().get(token.source)) is None:  # A consumer's process may lack the setting.
+    if (connector := get_connectors().get(token.source)) is None:  # A consumer's settings may lack CONNECTORS.
         return bool(properties.get("consumer_group", consumer_group) == consumer_group)
     return connector.accepts_receipt(letter.destination or "", properties, consumer_group)
 
@@ -125,14 +142,16 @@ def store_receipts(connector: Connector, receipts: Sequence[Receipt]) -> None:
     ignored = 0
     for receipt in receipts:
         token = tokens.get(parse_token(receipt.token))
-        # A consumer can copy its headers to a message of another source.
+        # A consumer can copy the token header to a different message that it sends. A receipt for the letter of another
+        # source must therefore also name that letter's message type.
         if token is None or (token.source != connector.name and token.message_type != receipt.type):
             ignored += 1
         else:
             times[token.id] = max(filter(None, [times.get(token.id), receipt.succeeded_at]), default=None)
             if receipt.logged_warning:
                 text = excerpt(mask_tokens(receipt.logged_warning), DEFAULT_LIMITS.message)
-                warnings[token.id] = min(text, warnings.get(token.id, text))  # As in `deadletters_confirm`.
+                # As in `deadletters_confirm`, `min` keeps the same warning in any order of arrival.
+                warnings[token.id] = min(text, warnings.get(token.id, text))
     if ignored:
         log.warning("receipts_ignored", connector=connector.name, count=ignored)
     if times:
@@ -140,7 +159,10 @@ def store_receipts(connector: Connector, receipts: Sequence[Receipt]) -> None:
 
 
 def store_retries(connector: Connector, retries: Sequence[Retry]) -> None:
-    """Postpone the deadlines of recoveries that are retrying. Invalid tokens are ignored. See `progress.sql`."""
+    """Extend the deadline of each recovery whose consumer will try the message again. See `progress.sql`.
+
+    Reports with an invalid token are ignored.
+    """
     if not (tokens := find_tokens((retry.token for retry in retries), connector)):
         return
     with_receipts = {name for name, configured in get_connectors().items() if configured.sends_receipts}
@@ -159,6 +181,11 @@ def store_retries(connector: Connector, retries: Sequence[Retry]) -> None:
 
 @transaction.atomic(savepoint=False)
 def _confirm(times: Mapping[int, datetime | None], warnings: Mapping[int, str]) -> None:
+    """Record receipts in the database, which closes their letters.
+
+    Both arguments are keyed by `RecoveryToken.id`. `times` has each receipt's time of success or None, and `warnings`
+    has the warning that the consumer logged, if any.
+    """
     rows = [
         {
             "id": token_id,
@@ -168,5 +195,6 @@ def _confirm(times: Mapping[int, datetime | None], warnings: Mapping[int, str]) 
         for token_id, time in times.items()
     ]
     ended_items = fetch_value("SELECT deadletters_confirm(%s)", [json.dumps(rows)])
+    # A recovery run was waiting for these outcomes, and may now be able to send more letters.
     if ended_items:
         wakeups.wake_dispatcher()

@@ -1,6 +1,10 @@
-"""Record the recoveries that workers refuse, and end those holds when their cause may be gone.
+"""Hold the letters whose recoveries a worker has refused, and release them when the cause may be gone.
 
-A release sends nothing. The letter keeps its warnings and its other holds, and follows its policy.
+A worker refuses a recovered task when it discards the task without running it, for example because the task's
+parameters have changed. If new code can solve the problem, the letter's `hold_reason` is "needs_build".
+`release_deployed` ends such holds after a deploy, and `release_rerouted` ends holds after a change of destination.
+
+A release does not send the letter. The letter keeps its warnings and its other holds, and follows its policy.
 """
 
 import json
@@ -32,9 +36,15 @@ from queues.masking.text import mask_tokens
 BATCH_SIZE = 1_000
 QUERY_TIMEOUT_SECONDS = 10
 MAX_RELEASES_PER_BUILD = 3
-"""A refusal may not name its build, and a restart may not have changed the code. All unnamed builds count as one."""
+"""How often one build can release the same letter. All builds without a name count as one build.
 
-# The build of a queue is '' unless its workers agree on a name.
+The limit ends a loop of releases and refusals: a refusal may not name its build, and a restart may not have changed the
+code.
+"""
+
+# Finds the letters for `release_deployed`. `queues` has a row for each source and queue with live workers: the time at
+# which the oldest worker started, and the workers' build, or '' unless they all report the same named build. `t` is the
+# token of the refused recovery, and `e` ranges over all the tokens of the letter.
 _DEPLOYED_SQL = f"""
 WITH queues AS MATERIALIZED (
     SELECT w.source, destination, min(w.first_seen_at) AS started_at,
@@ -60,7 +70,9 @@ SELECT l.dead_letter_id, l.row_version, t.id AS token_id, q.build
  LIMIT %(limit)s
 """  # noqa: S608 - built from constants
 
-# Another queue does not undo a revocation or an operator's removal, and does not choose between two calls.
+# Finds the held letters that another queue may help: those that need a build, and those that could not be sent
+# (`refused_at` is NULL), unless an operator removed the message. A consumer's other refusals, such as that of a revoked
+# task, would apply in any queue. "+ 0" keeps the planner from using an index on the status.
 _REROUTED_SQL = f"""
 SELECT l.dead_letter_id FROM wh_dead_letters l
  WHERE l.dead_letter_id = ANY (%s::uuid[]) AND l.recovery_status + 0 = {HELD}
@@ -71,7 +83,10 @@ SELECT l.dead_letter_id FROM wh_dead_letters l
 
 
 def store_refusals(connector: Connector, refusals: Sequence[Refusal]) -> None:
-    """Hold the letters whose recoveries were refused, with their errors unchanged. Invalid tokens are ignored."""
+    """Hold the letters whose recoveries a consumer has refused. Each letter keeps its original error.
+
+    Refusals with an invalid token are ignored.
+    """
     tokens = find_tokens((refusal.token for refusal in refusals), connector)
     rows: list[dict[str, object]] = []
     ids_with_new_names: list[UUID] = []
@@ -94,17 +109,19 @@ def store_refusals(connector: Connector, refusals: Sequence[Refusal]) -> None:
         fetch_value("SELECT deadletters_refuse(%s, true)", [json.dumps(rows)])
         wakeups.wake_dispatcher()
     if ids_with_new_names:
-        # The new names can mask more of a group's sample. Locking a group after its letters could deadlock.
+        # Arguments are masked by name, so the new parameter names can mask more of a group's sample letter. Mark those
+        # groups for masking again, but only after the commit: locking a group after its letters could deadlock.
         groups = FailureGroup.objects.filter(sample_letter_id__in=ids_with_new_names)
         transaction.on_commit(lambda: groups.update(rules_version=PENDING), robust=True)
 
 
 @transaction.atomic
 def release_deployed(*, except_sources: Collection[str]) -> int:
-    """Release a batch of the letters that need a build and have got one. Return their number.
+    """Release a batch of the letters that are held until a new build is deployed. Return how many were released.
 
-    All live workers of a letter's queue must run one deployed build that has not refused the letter before.
-    If they have no common name for their build, they must all have started after the refusal. Skips locked letters.
+    A letter is released if all live workers of its queue run the same deployed build, and that build has not refused
+    the letter before. If the workers have no common build name, they must all have started after the refusal. Skips
+    locked letters, and the workers of `except_sources`.
     """
     if not SourceWorker.objects.live().exclude(source__in=except_sources).exists():
         return 0
@@ -121,7 +138,10 @@ def release_deployed(*, except_sources: Collection[str]) -> int:
 
 
 def release_rerouted(letter_ids: Sequence[UUID], actor: log.Actor) -> None:
-    """Release those of the locked letters, which have a new destination, whose refusal may be due to the old one."""
+    """Release the letters whose refused recovery may succeed in their new destination.
+
+    `letter_ids` are letters whose destination has just changed. The caller has locked them.
+    """
     if letter_ids and (rows := fetch_all(_REROUTED_SQL, [uuid_array(letter_ids)])):
         _release([row.dead_letter_id for row in rows], actor)
 

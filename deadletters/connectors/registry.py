@@ -43,7 +43,11 @@ def get_connector(name: str) -> Connector:
 
 
 def find_name_problem(name: object) -> str:
-    """Return why a connector or a remote source cannot have a name, such as "must not be …", or "" if it can."""
+    """Validate the name of a connector or a remote source.
+
+    Returns:
+        The end of an error sentence, such as "must start with a letter, …", or "" if the name is valid.
+    """
     if not isinstance(name, str) or not re.fullmatch(SOURCE_NAME_PATTERN, name):
         return "must start with a letter, and have up to 50 lower-case letters, digits, hyphens and underscores"
     return f"must not be one of {', '.join(sorted(_RESERVED_NAMES))}" if name in _RESERVED_NAMES else ""
@@ -63,6 +67,7 @@ def _create_connector(name: str, config: Any) -> Connector:
         raise ImproperlyConfigured(f"{setting}: {mask_text(str(error))}") from error
     if not isinstance(connector, Connector):
         raise ImproperlyConfigured(f"{setting}: BACKEND must be a subclass of deadletters.connectors.Connector.")
+    # `Connector.kind` has replaced these two attributes.
     if getattr(connector, "runs_in_consumers", False) or getattr(connector, "is_confined", False):
         raise ImproperlyConfigured(f"{setting}: replace the BACKEND's runs_in_consumers and is_confined with its kind.")
     connector.sends_receipts = config.get("RECEIPTS", connector.sends_receipts)

@@ -1,4 +1,9 @@
-"""The outbox transport that hands recovered letters to their connectors."""
+"""The outbox transport that hands recovered letters to their connectors.
+
+Recovering an imported letter queues an outbox message for the destination `connector:NAME`. That message has a
+recovery token, but the body stays in the letter. `ConnectorTransport` loads the letter by the token, builds a
+`Redelivery` from it, and calls `Connector.redeliver`.
+"""
 
 import json
 from collections.abc import Sequence
@@ -23,7 +28,8 @@ from queues.core.outcomes import Terminal
 from queues.db import as_dict, fetch_all, uuid_array
 from queues.transports.base import OutgoingMessage
 
-# An edited payload may be stored only as jsonb. "LATERAL (... LIMIT 1)" forces a lookup by key.
+# Loads a `_Letter` for each token whose recovery is still waiting to be sent. An edited payload may be stored only as
+# jsonb, without `envelope_raw`. "LATERAL (... LIMIT 1)" forces a lookup by key.
 _LETTERS_SQL = f"""
 SELECT t.secret, l.source_table AS source, l.message_type AS type, l.destination, l.origin ->> 'identity' AS identity,
        -- Without its original route, a worker of any version sends a task and its retries to the chosen queue.
@@ -57,6 +63,19 @@ SELECT t.dead_letter_id, t.cycle, t.secret
 
 
 class _Letter(NamedTuple):
+    """The data that is needed to redeliver a letter.
+
+    Attributes:
+        identity: The source's id for the message, escaped as in a JSON string.
+        metadata: JSON text with the message's `headers` and `properties`.
+        is_edited: The payload to send is an operator's edit of the original.
+        is_rerouted: An operator has chosen the destination, or it has changed since the import.
+        was_sent: An earlier attempt has already handed this recovery to the source, perhaps without a confirmation.
+        by_name: An operator allows the worker to match the task's arguments to its parameters by name.
+        parameters: The task's parameter names when it failed, which the worker compares with its own.
+        reason, error_text: The last failure. Both are None unless Deadletters' client in a worker captured the task.
+    """
+
     source: str
     type: str
     destination: str | None
@@ -73,20 +92,27 @@ class _Letter(NamedTuple):
     error_text: str | None
 
     def add_headers(self, headers: dict[str, Any]) -> dict[str, Any]:
-        """Add what a Celery worker must know about the letter to the stored headers. Both are `typed_json`."""
+        """Return the stored `headers`, plus the headers that tell a Celery worker about the letter.
+
+        The argument and the result are encoded with `typed_json`.
+        """
         facts = {REASON_HEADER: self.reason, BY_NAME_HEADER: "1" if self.by_name else None}
         if self.message_format == CELERY_FORMAT:
             facts[PARAMETERS_HEADER] = self.parameters
         if self.error_text:
             facts[ERROR_HEADER] = digest_error(self.error_text)
         added = {name: value for name, value in facts.items() if value}
+        # `typed_json` stores a dictionary with unusual keys as a list of [key, value] pairs.
         if headers.keys() == {"$pairs"}:
             return {"$pairs": [*headers["$pairs"], *map(list, added.items())]}
         return headers | added
 
 
 def find_token_secrets(cycles: Sequence[tuple[UUID | None, int]]) -> dict[tuple[Any, int], UUID]:
-    """Return the secret of the token for each pair of a letter's id and a delivery cycle that has one."""
+    """Return the secrets of recovery tokens, by (letter id, cycle). A pair without a token is left out.
+
+    A letter's cycle is a counter that tells its recoveries apart.
+    """
     letter_ids = [pk for pk, _ in cycles if pk]
     cycle_numbers = [cycle for pk, cycle in cycles if pk]
     rows = fetch_all(_SECRETS_SQL, [uuid_array(letter_ids), cycle_numbers])
@@ -94,18 +120,21 @@ def find_token_secrets(cycles: Sequence[tuple[UUID | None, int]]) -> dict[tuple[
 
 
 def load_letters(secrets: Sequence[UUID], max_bytes: int | None = None) -> dict[UUID, _Letter]:
-    """Return imported letters by the secret of their token, unless they are larger or the recovery has an outcome."""
+    """Load the imported letters that are waiting to be redelivered, and return them by the secret of their token.
+
+    A letter is left out if its recovery already has an outcome, or if its body and metadata exceed `max_bytes`.
+    """
     rows = fetch_all(_LETTERS_SQL, {"secrets": uuid_array(secrets), "max_bytes": max_bytes})
     return {row.secret: _Letter(**as_dict(row, without="secret")) for row in rows}
 
 
 class ConnectorTransport:
-    """Publishes to the destinations `connector:NAME`. The outbox row only refers to the letter, which has the body."""
+    """Publishes the outbox messages whose destination is `connector:NAME`, by calling that connector."""
 
     atomic: ClassVar[bool] = False
 
     def publish(self, message: OutgoingMessage) -> None:
-        """Redeliver the letter. See `Connector.redeliver` for the exceptions."""
+        """Redeliver the letter that the message's token refers to. See `Connector.redeliver` for the exceptions."""
         token = message.recovery_token or ""
         if (secret := parse_token(token)) is None:
             raise Terminal("Only recovered dead letters can be sent to a connector.")
@@ -133,5 +162,6 @@ class ConnectorTransport:
         try:
             get_connector(letter.source).redeliver(redelivery)
         except PublishUnconfirmed:
-            if load_letters([secret]):  # Otherwise the consumer's outcome has proved the delivery.
+            # If the letter no longer loads, the consumer has reported an outcome, so the message did arrive.
+            if load_letters([secret]):
                 raise

@@ -1,4 +1,20 @@
-"""Celery's tasks and workers, as the dashboard sees them, and the Celery connector. See `docs/how-to/celery.md`."""
+"""Celery's tasks and workers, as the dashboard sees them, and the Celery connector. See `docs/how-to/celery.md`.
+
+- `connector` is for workers that share the dashboard's database. The other modules also serve workers that report over
+  HTTP.
+- `task_messages`, `broker_tasks` and `calls` read Celery's message formats.
+- `heartbeats` and `task_counts` store what workers report about themselves. `workers` and `task_queues` query it.
+- `running` detects crashed workers. `reception` and `reachability` rule out an outage of the dashboard itself.
+
+Terms:
+
+- Record: a worker's JSON report of one event, such as a failure. It waits in the *spool*, a directory on the worker's
+  host, until the dashboard has stored it.
+- Running record: a report that a task is running. It becomes a letter if the worker crashes.
+- Live, silent, gone: a worker is *live* while its heartbeats arrive, and *silent* when they stop. It is *gone* once it
+  has shut down or has stayed silent.
+- Reception: whether the dashboard was able to receive a source's heartbeats at a given time.
+"""
 
 from typing import TYPE_CHECKING
 
@@ -11,7 +27,7 @@ __all__ = ["CeleryConnector"]
 if not TYPE_CHECKING:  # Otherwise a type checker would accept any name.
 
     def __getattr__(name: str) -> "type[CeleryConnector]":
-        """Import the connector on first use: it needs the import pipeline, which reads tasks with this package."""
+        """Import `CeleryConnector` lazily. It imports `connectors.importing`, which imports this package in turn."""
         if name != "CeleryConnector":
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from deadletters.connectors.celery.connector import CeleryConnector

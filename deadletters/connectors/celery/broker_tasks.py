@@ -1,4 +1,8 @@
-"""Recognise Celery tasks among the messages of a broker. No serializer other than JSON is ever run."""
+"""Recognise and unpack Celery tasks among the messages in a broker's dead-letter queue.
+
+Celery's message protocol 2 has the task's name and ID in the headers, and protocol 1 has them in the body. The messages
+are untrusted, so only JSON bodies are parsed.
+"""
 
 import json
 from base64 import b64decode, b64encode
@@ -12,10 +16,11 @@ from deadletters.contents.payloads import compression
 
 MAX_DECOMPRESSED_BYTES = 64 * 1024 * 1024
 OPAQUE_TYPES = ("application/x-python-serialize", "application/x-msgpack", "application/x-yaml")
+"""The content types of Celery's other serializers, whose bodies this module does not parse."""
 
 
 def identify_task(headers: Mapping[str, Any], body: bytes, content_type: object) -> tuple[str, str] | None:
-    """Return the name and ID of a task of either protocol, or None for any other message."""
+    """Return the name and ID of a Celery task in message protocol 1 or 2, or None for any other message."""
     if is_task(headers):
         return headers["task"], headers["id"]
     if content_type != "application/json":
@@ -30,10 +35,15 @@ def identify_task(headers: Mapping[str, Any], body: bytes, content_type: object)
 
 
 def get_task_id(headers: Mapping[str, Any], body: bytes, properties: Mapping[str, Any]) -> str | None:
-    """Return the ID of a task, also of a protocol 1 task whose serializer keeps `identify_task` from reading it."""
+    """Return the ID of the Celery task in a message, or None if the message is not a task.
+
+    Unlike `identify_task`, this also recognises a protocol 1 task whose body is not JSON. Its ID is the
+    `correlation_id` property, provided that the body contains that ID and Celery's field names.
+    """
     content_type, correlation_id = properties.get("content_type"), properties.get("correlation_id")
+    # Other applications also use headers named `task` and `id`, so require another sign of Celery.
     if is_task(headers) and not ("lang" in headers or "root_id" in headers or body.startswith(b"[[")):
-        return None  # Other applications also have headers named `task` and `id`.
+        return None
     if task := identify_task(headers, body, content_type):
         _name, task_id = task
         return task_id
@@ -45,13 +55,15 @@ def get_task_id(headers: Mapping[str, Any], body: bytes, properties: Mapping[str
 
 
 def decompress(headers: Mapping[str, Any], body: bytes, max_bytes: int = MAX_DECOMPRESSED_BYTES) -> bytes:
-    """Return a task's body as its worker sees it, or unchanged if it is damaged or too large.
+    """Decompress a task's body if its headers say that it is compressed.
 
-    kombu's own decoders have no size limit, so a body with any other compression is returned unchanged too.
+    The body is returned unchanged if it is damaged, would exceed `max_bytes`, or has an unsupported compression.
+    kombu's own decoders are not used, because they have no size limit.
     """
     if method := headers.get("compression"):
         with suppress(Exception):  # Each library has its own errors.
-            if method == "application/x-brotli":  # It has no magic number. The limit needs Brotli 1.2.
+            # Brotli has no magic number for `is_compressed` to detect. `output_buffer_limit` needs Brotli 1.2.
+            if method == "application/x-brotli":
                 decompressor = import_module("brotli").Decompressor()
                 content = decompressor.process(body, output_buffer_limit=max_bytes)
                 return bytes(content) if decompressor.is_finished() else body
@@ -78,6 +90,6 @@ def open_envelope(text: str) -> tuple[bytes, dict[str, Any], dict[str, Any]] | N
 
 
 def close_envelope(body: bytes, headers: Mapping[str, Any], properties: Mapping[str, Any]) -> str:
-    """Reverse `open_envelope`."""
+    """Wrap a task in kombu's JSON envelope again, from the values that `open_envelope` has returned."""
     text = json.dumps({"body": b64encode(body).decode(), "headers": headers, **properties["envelope"]})
     return b64encode(text.encode()).decode() if properties["is_base64"] else text

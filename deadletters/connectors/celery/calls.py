@@ -1,6 +1,9 @@
-"""Compute the digest that identical calls of a task share. See `recovery.duplicates` for its use.
+"""Compute a hash that is the same for identical calls of a task, so that `recovery.duplicates` can find them.
 
-The digest covers unmasked values, so it would confirm a guessed secret. Never show or export it.
+Two calls are identical if they have the same task name, arguments, workflow and application headers. Values that differ
+each time that a call is sent, such as task IDs and tracing headers, are left out.
+
+The digest covers unmasked values, so it could be used to confirm a guessed secret. Never show or export it.
 """
 
 import json
@@ -13,7 +16,8 @@ from deadletters.common import typed_json
 from deadletters.connectors.celery.task_messages import TaskMessage
 from deadletters.contents.payloads.celery_tasks import PROTOCOL_HEADERS
 
-# Any other header belongs to the application, and may change what the task does.
+# Headers of Celery, brokers, schedulers and tracing libraries. Any other header belongs to the application, and may
+# change what the task does.
 _IGNORED_HEADERS = (
     (PROTOCOL_HEADERS - {"stamps"})
     | {*ARGUMENT_HEADERS, "compression", "redelivered", "x-death", "x-delivery-count", "x-acquired-count"}
@@ -31,8 +35,10 @@ _IGNORED_OPTIONS = {"task_id", "root_id", "parent_id", "group_id", "group_index"
 def compute_digest(task: TaskMessage, body: bytes, headers: Mapping[str, Any]) -> str | None:
     """Return the digest of a task's name, arguments, workflow and application headers.
 
-    A member of a chord has none, because its chord waits for that very task. A body that cannot be read, such as a
-    pickle, is compared byte by byte.
+    A body that cannot be read, such as a pickle, is hashed as it is.
+
+    Returns None if the task must not count as a duplicate: if it cannot be hashed, or if it may belong to a chord,
+    which waits for that particular task.
     """
     if "chord" in task.workflow or (not task.is_checked and headers.get("group")):
         return None
@@ -48,13 +54,14 @@ def compute_digest(task: TaskMessage, body: bytes, headers: Mapping[str, Any]) -
 def compute_generic_digest(
     name: str, identity: str | None, body: bytes, headers: Mapping[str, Any], properties: Mapping[str, Any]
 ) -> str | None:
-    """Return the digest of a call in a format other than Celery's, without its tracing headers, ID and time.
+    """Return the digest of a message that is not a Celery task, ignoring its tracing headers, ID and timestamp.
 
-    The ID may be what names the work. So an empty message has no digest, and a header that repeats the ID counts.
+    Returns None for an empty body, because the message's ID may then be the only thing that identifies the work. For
+    the same reason, a header that repeats the ID stays in the digest.
     """
     if body in (b"", b"{}", b"[]", b"null"):
         return None
-    # Celery's header names, such as "lang", can mean anything here.
+    # Keep the headers that have the names of Celery's own, such as "lang". In another format they can mean anything.
     kept = _get_application_headers(headers) | {key: headers[key] for key in PROTOCOL_HEADERS & headers.keys()}
     ignored = {"timestamp", "message_id"} if properties.get("message_id") == identity else {"timestamp"}
     properties = {key: value for key, value in properties.items() if key not in ignored}
@@ -63,6 +70,7 @@ def compute_generic_digest(
 
 
 def _get_application_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the headers without those that Celery, brokers and tracing libraries have added."""
     kept = {
         name: value
         for name, value in headers.items()
@@ -77,7 +85,11 @@ def _get_application_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _remove_ids(signature: Any, *, is_in_later_chord: bool = False) -> Any:
-    """Return a signature, or a list of them, without the options that differ each time that a workflow is sent."""
+    """Return a Celery signature, or a list of them, without the options that differ each time a workflow is sent.
+
+    `is_in_later_chord` is True within the header of a chord that has not started yet. Members of a chord that has
+    started keep their IDs, because that chord waits for those particular tasks.
+    """
     if isinstance(signature, list):
         return [_remove_ids(item, is_in_later_chord=is_in_later_chord) for item in signature]
     if not isinstance(signature, dict) or not isinstance(signature.get("options"), dict):

@@ -1,6 +1,8 @@
-"""Capture the failed tasks of workers that have the dashboard's database. See `docs/how-to/celery.md`.
+"""Capture the failed tasks of Celery workers that share the dashboard's database. See `docs/how-to/celery.md`.
 
-The code that runs in the worker is that of `deadletters.client`. Only the way to the dashboard differs.
+Such a worker runs the same code (`deadletters.client`) as a worker that reports over HTTP: it writes a record of each
+failure to its spool, a local directory. Only the last step differs. `LocalDashboard` takes the place of the HTTP API,
+and imports the spool straight into the database through `CeleryConnector`.
 """
 
 import json
@@ -66,19 +68,24 @@ class CeleryConnector(WorkerConnector):
         root = Path(spool_dir or conf().journal_dir / f"spool-{name}")
         database = connections.settings[DEFAULT_DB_ALIAS]
         parameters = database | database["OPTIONS"]
-        # A pooler can choose the database by the user, and "options" can set the schema.
+        # The directory's name has a hash of the database's address, so that records reach only the database that they
+        # were written for. A pooler can choose the database by the user, and "options" can set the schema.
         keys = ("HOST", "PORT", "NAME", "USER", "host", "service", "options")
         address = [str(parameters.get(key) or "") for key in keys]
         directory = root / f"{name}.{hash_values(*address)}"
         self.capture = Capture(directory, conf().generation, Options(**options), self.find_spools)
 
     def find_spools(self) -> Iterator[tuple[Path, bool]]:
-        """Yield each spool with this connector's name or database, and whether the connector may take it over."""
+        """Yield the spool directories that may hold this connector's records from an earlier configuration.
+
+        A spool is named `NAME.DATABASE_HASH`, and is yielded if either part matches. The second value of each pair says
+        whether the records may be taken over. It is always False, so leftover records only cause a warning.
+        """
         own = self.capture.spool.directory
         for path in own.parent.iterdir():
             if path.stem == own.stem or path.suffix == own.suffix:
                 yield path, False
-        yield own.parent, False  # Nothing says whose records these are, so they are only reported.
+        yield own.parent, False  # Records directly in the root directory have no known owner.
 
     def fetch(self, cursor: Any) -> Generator[Batch, None, None]:  # noqa: ARG002
         self.capture.adopt_records()
@@ -102,10 +109,14 @@ class CeleryConnector(WorkerConnector):
 
 
 class LocalDashboard:
-    """Writes a worker's heartbeats and records to the database. See `deadletters.client.sending.reporter.Dashboard`."""
+    """Writes a worker's heartbeats and records straight to the database, instead of sending them over HTTP.
+
+    It implements the protocol `deadletters.client.sending.reporter.Dashboard`, which documents the methods.
+    """
 
     heartbeat_seconds: float = HEARTBEAT_SECONDS
-    gather_seconds = 0.5  # Each batch opens a connection, in which PostgreSQL plans its statements afresh.
+    # Collect records into batches, because each batch opens a connection and has its statements planned again.
+    gather_seconds = 0.5
     next_upload = 0.0
 
     def __init__(self, connector: CeleryConnector, app: Celery) -> None:
@@ -114,7 +125,7 @@ class LocalDashboard:
         self.has_reported_tasks = False
 
     def runs_application_tasks(self) -> bool:
-        """Return False for a worker that only does Deadletters' own work, like those of the stand-alone product."""
+        """Return True if this worker runs the application's tasks, and not only Deadletters' own background work."""
         consumed = set(self.app.amqp.queues.consume_from)
         if self.has_reported_tasks or not consumed <= set(conf().get_celery_queues()):
             return True
@@ -123,7 +134,7 @@ class LocalDashboard:
 
     def send_heartbeat(self, status: Status) -> None:
         if not (self.runs_application_tasks() or status["dropped"]):
-            return  # A heartbeat would tell the Sources page that the application's failures are being captured.
+            return  # With a heartbeat, the Sources page would wrongly show that failures are being captured.
         with _use_database():
             save_heartbeat(self.connector.name, **status | {"worker_id": UUID(status["worker_id"])})
 
@@ -132,7 +143,11 @@ class LocalDashboard:
             return not run_import(self.connector, seconds=seconds).has_more
 
     def send_urgent(self, status: Status, deliveries: "Deliveries", seconds: float) -> bool:
-        """Send only the running tasks. The database sets no pace, so no record needs to overtake the spool."""
+        """Store the records of running tasks. Return False if `seconds` ran out while doing so.
+
+        Over HTTP, this method also sends urgent records ahead of the spool's backlog. That is unnecessary here, because
+        the database does not throttle `send_records`.
+        """
         deadline = time.monotonic() + seconds
         for batch in group_records(deliveries.read_running(status["worker_id"])):
             self.send_running(batch)
@@ -144,16 +159,21 @@ class LocalDashboard:
     def send_running(self, records: Sequence[Record]) -> None:
         if not self.runs_application_tasks() and all(record["type"].startswith(_OWN_TASKS) for record in records):
             return
-        self.has_reported_tasks = True  # Without heartbeats, the worker would count as dead.
+        # This turns heartbeats on. Without them, the worker would count as crashed, and these tasks as lost.
+        self.has_reported_tasks = True
         tasks = []
         for record in records:
-            with suppress(ValueError):  # The journal still has the task.
+            with suppress(ValueError):  # Skip an invalid record. The worker's journal on disk still has the task.
                 tasks.append(parse_running(record))
         with _use_database():
             save_running(self.connector.name, tasks)
 
     def get_check(self, task_id: str) -> dict[str, Any]:
-        """Also return the `outbox_queue`, whose workers publish recoveries, and `has_outbox_worker`."""
+        """Return the data for the client's `check` command, which tests a worker's set-up.
+
+        The result has the keys of `describe_check`, and two more: `outbox_queue`, the Celery queue whose workers
+        publish recoveries, and `has_outbox_worker`, whether a live worker consumes that queue.
+        """
         queue = conf().get_celery_queue("outbox")
         with _use_database("The database cannot be used"):
             workers = ServiceInstance.objects.live().filter(metadata__contains={"celery_queues": [queue]})
@@ -161,7 +181,11 @@ class LocalDashboard:
             return describe_check(self.connector.name, UUID(task_id)) | outbox
 
     def recover(self, _status: Status, _queues: Sequence[Queue]) -> float:
-        """Do nothing. The outbox publishes recoveries, which also wakes workers that are scaled to zero."""
+        """Do nothing, and return the seconds until the next call.
+
+        This connector's recoveries are published by the outbox, which works even while the application's workers are
+        scaled to zero.
+        """
         return HEARTBEAT_SECONDS
 
 
@@ -175,9 +199,11 @@ def _use_database(problem: str = "The spool cannot be imported") -> Iterator[Non
 
 
 def _parse(record: Record) -> ParsedRecord:
+    """Parse a record from the spool. An invalid record is wrapped in a failure record, so that it is not lost."""
     try:
         return parse_record(record)
     except (ValueError, TypeError, KeyError):
-        if isinstance(record.get("body"), str):  # It need not be JSON, so it must not be displayed as a string.
+        # The body may be in any format, so encode it to keep the dashboard from displaying it as an ordinary string.
+        if isinstance(record.get("body"), str):
             record = {**record, "body": {"$base64": b64encode(record["body"].encode(errors="surrogatepass")).decode()}}
         return parse_record(wrap_damaged(record["record_id"], json.dumps(record).encode()))

@@ -1,4 +1,14 @@
-"""Record the heartbeats of the workers that capture failures."""
+"""Store the heartbeats of the workers that capture failures, as one `SourceWorker` row for each worker.
+
+Start with `save_heartbeat`. A heartbeat has three parts:
+
+- The *state*, such as the number of unsent records, which every heartbeat updates.
+- The *description*, such as the worker's build, queues and routes. It is large and rarely changes, so it is written
+  only when its hash changes, and a worker can send that hash (`description_id`) in its place.
+- Optional task counts. They have a sequence number, so that a repeated heartbeat is not counted twice.
+
+Heartbeats come from other services, so their values and the number of workers are limited.
+"""
 
 import json
 from collections.abc import Callable, Mapping
@@ -29,10 +39,10 @@ from queues.db import execute, fetch_value
 from queues.masking.text import mask_and_truncate, mask_tokens
 
 MAX_GONE_WORKERS = 1_000
-"""How many of a source's workers are remembered after they have stopped, or have been silent for `GONE_AFTER`."""
+"""How many gone workers are kept for each source. A worker is gone if it has stopped or is silent for `GONE_AFTER`."""
 GONE_AFTER = timedelta(minutes=10)
 PRUNE_EVERY = 100
-"""One new worker in this many deletes the surplus, so that a deployment does not rank the rows for each worker."""
+"""Old workers are pruned once for this many new workers, so that a large deployment does not prune for each one."""
 MAX_PRUNED = 1_000
 MAX_DESTINATIONS = 1_000
 MAX_BROKERS = 50
@@ -40,10 +50,10 @@ MAX_PATTERNS = 200
 MAX_WORKERS = 20_000
 """How many workers a source can have, besides those that have gone."""
 MAX_QUEUE_BYTES = 8 * 1024 * 1024
-"""The most that the `destinations` of those workers can take together. Each name counts 32 bytes more."""
+"""The maximum total size of the queue names of a source's workers. Each name counts as its length plus 32 bytes."""
 
 TRANSIT_SECONDS = 5
-"""Added to the age of counts, for the request's journey and for a worker's clock that is slightly behind."""
+"""Added to the reported age of task counts, to allow for the request's latency and for a slightly slow clock."""
 
 _MAX_COUNT = 10**12  # The sum over a source's workers still fits a bigint.
 _MAX_SEQUENCE = 10**15
@@ -82,7 +92,10 @@ _CLEANERS: Mapping[str, Callable[[Any], Any]] = {
 
 _STATE_FIELDS = ("spooled", "refused", "dropped", "warnings", "is_stopped")
 
-# Every heartbeat runs these, and the ORM would take longer to build them than PostgreSQL takes to run them.
+# These statements are raw SQL because heartbeats are frequent, and the ORM would take longer to build them than
+# PostgreSQL takes to run them.
+# The update returns the last stored `counts_sequence`, or -1 if there is none. It returns no row if the worker is new
+# or its description has changed.
 _UPDATE_SQL = """
 UPDATE deadletters_source_workers
    SET spooled = coalesce(%(spooled)s, spooled), refused = coalesce(%(refused)s, refused),
@@ -101,8 +114,9 @@ _SEQUENCE_SQL = "UPDATE deadletters_source_workers SET counts_sequence = %s WHER
 
 
 def clean_status(status: Mapping[str, Any]) -> dict[str, Any]:
-    """Return reported fields of `SourceWorker` as they are stored: truncated, escaped and masked."""
+    """Truncate, escape and mask the values that a worker has reported, and return them by `SourceWorker` field."""
     status = dict(status)
+    # Older clients send these two lists instead of `logged_errors`.
     if status.keys() & {"ignore_logged_errors", "fail_on_logged_error"}:
         lists = status.pop("ignore_logged_errors", []), status.pop("fail_on_logged_error", [])
         status.setdefault("logged_errors", logged_errors.convert_lists(*lists))
@@ -116,17 +130,19 @@ def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_
     Args:
         source: The name of the remote source or the connector.
         worker_id: The id of this run of the worker.
-        max_gap: After a longer time without a request, `connected_since` starts again.
+        max_gap: If the worker has made no request for longer than this, its `connected_since` is reset to now.
         status: The other fields of the heartbeat. A `description_id` can replace all `DESCRIPTION_FIELDS`.
 
     Returns:
-        The `description_id`, if there is one. If a given one is out of date, nothing is saved and this returns None.
+        The `description_id` that the worker can send next time, or None if the heartbeat has no description. If the
+        heartbeat has only a `description_id` that does not match the stored one, nothing is saved and this is None.
 
     Raises:
-        TooManyWorkers: The heartbeat was not saved.
+        TooManyWorkers: The source has reached its limit of workers or queue names, so the heartbeat was not saved.
     """
     description = {name: status[name] for name in DESCRIPTION_FIELDS if name in status}
     description_id = _hash(description) if description else status.get("description_id")
+    # The description is stored masked, so it must be stored again if the masking settings change.
     masking = [conf().mask_keys, conf().mask_exempt_keys, conf().mask_patterns]
     digest = _hash([description_id, masking]) if description_id else None
     params = dict.fromkeys(_STATE_FIELDS) | {"source": source, "worker_id": worker_id, "max_gap": max_gap}
@@ -163,7 +179,7 @@ def _check_size(source: str) -> None:
 
 
 def _get_defaults(description: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the values that follow from a worker's brokers, unless it reports others."""
+    """Return the default `visibility_timeout` of a worker's brokers as a field value, or {} if it names no broker."""
     timeouts = [DEFAULT_VISIBILITY_TIMEOUTS.get(url.partition(":")[0], 0) for url in description.get("brokers", [])]
     return {"visibility_timeout": max(timeouts)} if timeouts else {}
 
@@ -173,11 +189,14 @@ def _hash(value: object) -> str:
 
 
 def _prune_workers() -> None:
-    """Delete each source's surplus of gone workers, and the places of pollers that are not live. Skips locked rows."""
-    # The row of a worker with running tasks is evidence in the decision on its crash.
+    """Delete the gone workers beyond each source's `MAX_GONE_WORKERS`. Skips locked rows.
+
+    Also deletes the `Poller` rows, which let a worker poll for recoveries, of the workers that are no longer live.
+    """
+    # Keep the workers that have running tasks. `running.py` needs their rows to decide whether they have crashed.
     running = TaskDelivery.objects.running().exclude(worker_id=None).values("worker_id")
     gone = SourceWorker.objects.filter(Q(is_stopped=True) | Q(last_seen_at__lt=HEARD_UNTIL - GONE_AFTER))
-    # Workers that have lost records are kept first, because they must stay visible.
+    # Prefer to keep the workers that have dropped records, because operators must still see that loss.
     order: list[Case | str] = [Case(When(dropped__gt=0, then=0), default=1), "-last_seen_at"]
     ranked = gone.exclude(worker_id__in=running).annotate(
         number=Window(RowNumber(), partition_by="source", order_by=order)

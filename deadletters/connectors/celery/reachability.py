@@ -1,4 +1,7 @@
-"""Test the URLs at which workers reach the dashboard."""
+"""Test whether the URLs at which workers report to the dashboard are working.
+
+If a URL is down, the missing heartbeats of its workers do not mean that they have crashed. See `reception.py`.
+"""
 
 import socket
 import threading
@@ -14,13 +17,16 @@ MAX_THREADS = 16
 
 
 def find_problems(urls: Collection[str]) -> dict[str, str]:
-    """Return the problem of each URL that does not answer. The requests overlap, so that one delays no other."""
+    """Test the URLs in parallel, and return a description of the problem for each URL that does not work."""
     with ThreadPoolExecutor(MAX_THREADS) as pool:
         return {url: problem for url, problem in zip(urls, pool.map(find_problem, urls), strict=True) if problem}
 
 
 def find_problem(url: str) -> str:
-    """Return "" if a worker URL refuses an unknown token. That takes the proxy, the web server and its database."""
+    """Send a request with an invalid token to `url`. Return a description of the problem, or "" if the URL works.
+
+    The expected response is the dashboard's 401, which shows that the proxy, the web server and the database all work.
+    """
     headers = {"Authorization": f"Bearer dls_check_{'0' * 48}", "User-Agent": "deadletters-check"}
     try:
         parts = urlsplit(url)
@@ -37,7 +43,10 @@ def find_problem(url: str) -> str:
 
 @contextmanager
 def _limit_time(peer: socket.socket) -> Iterator[None]:
-    """Disconnect after `TIMEOUT_SECONDS`. A socket's own timeout starts again with each byte that arrives."""
+    """Disconnect the socket if the block takes longer than `TIMEOUT_SECONDS`.
+
+    A socket's own timeout is not enough, because it starts again with each byte that arrives.
+    """
 
     def disconnect() -> None:
         with suppress(OSError):

@@ -1,8 +1,13 @@
-"""Decide up to which time the silence of a source's workers means anything.
+"""Track whether the dashboard can receive heartbeats, so that its own outage is not mistaken for worker crashes.
 
-Silence alone proves nothing, because the dashboard may be the one that is down or overloaded. It is therefore measured
-up to `HEARD_UNTIL` instead of the present. That time stands still during an outage, and until the workers have had time
-to return, so live workers stay live and silent ones stay silent.
+A worker may be silent only because the dashboard is down or overloaded. Silence is therefore not measured up to the
+present, but up to the source's `Reception.heard_until`: the time until which a heartbeat would have been received.
+
+The periodic `check` moves that time forward while heartbeats arrive or the dashboard's URLs answer a test request.
+During an outage, and until workers have had time to reconnect, the time stands still, so no worker's status changes.
+The web processes supply the other inputs, with `record_url` and `record_overload`.
+
+Each remote source has a `Reception` row. The row named `DATABASE` is for the workers that use the database directly.
 """
 
 import time
@@ -27,13 +32,22 @@ log = get_logger(__name__)
 
 CHECK_INTERVAL = timedelta(seconds=20)
 MAX_GAP = timedelta(seconds=30)
-"""A check or a heartbeat is late after this time. Together with one heartbeat interval, it is below WORKER_TIMEOUT."""
+"""A check or a heartbeat is late if this much time has passed since the previous one.
+
+`MAX_GAP` plus one heartbeat interval is less than `WORKER_TIMEOUT`.
+"""
 RETURN_TIME = timedelta(seconds=38)
-"""The client's longest wait before it repeats a heartbeat: a timeout or `Retry-After`, plus its back-off."""
+"""How long workers need to reconnect after an outage: the client's timeout or `Retry-After`, plus its back-off."""
 MAX_DELAY = timedelta(minutes=10)
-"""The most silence that is excused while only some requests fail. Otherwise a noisy client could hide all crashes."""
+"""How much longer a worker may be silent while some of its source's requests fail.
+
+Without a limit, one client that keeps causing failed requests could hide all crashes.
+"""
 MAX_OUTAGE = timedelta(days=1)
-"""A longer silence counts without evidence, because this process may have no route to the web server."""
+"""After this long, silence counts as a crash even without proof that the dashboard is reachable.
+
+That proof may never come, because the process that runs the checks may have no network route to the web server.
+"""
 MAX_URLS = 8
 URL_SECONDS = 60
 """How often a web process records a source's URL."""
@@ -41,6 +55,7 @@ OVERLOAD_SECONDS = 5
 """How often a web process records that it is overloaded, for each source."""
 WRITE_TIMEOUT_SECONDS = 1
 
+# Records the current time for a URL, and keeps only the most recently used URLs. Parameters: source, URL, limit.
 _URL_SQL = """
 INSERT INTO deadletters_receptions AS r (source, urls)
 VALUES (%s, jsonb_build_object(%s::text, extract(epoch FROM statement_timestamp())))
@@ -57,42 +72,59 @@ VALUES (%s, statement_timestamp(), statement_timestamp())
 """
 
 next_writes: dict[tuple[str, str], float] = {}
-"""When this process may repeat a statement. It has two entries for each source that has presented a valid token."""
+"""The `time.monotonic()` value at which this process may next run a statement, by (SQL, source).
+
+It stays small, with at most two entries for each source that has presented a valid token.
+"""
 
 
 def record_url(source: str, url: str) -> None:
-    """Remember where a worker has reached the dashboard. Nearly all calls make no query."""
+    """Record the URL at which a source's worker has reached the dashboard, at most once per `URL_SECONDS`."""
     _write_throttled(URL_SECONDS, _URL_SQL, source, url, MAX_URLS)
 
 
 def record_overload(source: str) -> None:
-    """Remember that a worker's request has failed because of load. Nearly all calls make no query."""
+    """Record that a worker's request has failed because of load, at most once per `OVERLOAD_SECONDS`."""
     _write_throttled(OVERLOAD_SECONDS, _OVERLOAD_SQL, source)
 
 
 def _write_throttled(interval: float, sql: str, source: str, *params: Any) -> None:
+    """Run `sql` for a source, unless this process has done so in the last `interval` seconds."""
     if time.monotonic() < next_writes.get((sql, source), 0):
         return
     next_writes[sql, source] = time.monotonic() + interval
-    # The response must not depend on this. If the database is away, the next check is late, which has the same effect.
+    # A failure here must not fail the worker's request. If the database is down, the next check will be late, which
+    # also excuses the workers' silence.
     with suppress(Error), statement_timeout(WRITE_TIMEOUT_SECONDS), connection.cursor() as cursor:
         cursor.execute(sql, [source, *params])
 
 
 def get_heard_until(source: str, receptions: Mapping[str, Reception], now: datetime) -> datetime:
-    """Return the time up to which a source's silence counts, given all receptions by their source."""
+    """Return the time up to which the dashboard could have received a source's heartbeats. It is at most `now`.
+
+    `receptions` has all `Reception` rows by source. A source without its own row uses the `DATABASE` row.
+    """
     reception = receptions.get(source) or receptions.get(DATABASE)
     return min(reception.heard_until or now, now) if reception else now
 
 
 def check_if_late() -> None:
-    """Stand in for the periodic check, so that alerts can report the crash of the workers that run it."""
+    """Run `check` if the periodic job that normally runs it is late.
+
+    The workers that run that job may have crashed themselves. Without a check, `heard_until` would stand still, and
+    alerts could not report their silence.
+    """
     if Reception.objects.filter(source=DATABASE, checked_at__lt=Now() - MAX_GAP).exists():
         check()
 
 
 def check() -> set[str]:
-    """Advance each `heard_until`. Return the remote sources with evidence that a live worker would be heard now."""
+    """Test whether the dashboard can receive each source's heartbeats, and advance its `Reception.heard_until`.
+
+    Returns:
+        The remote sources for which the dashboard is known to be reachable, because one of their URLs has answered or a
+        worker of any remote source has just sent a heartbeat.
+    """
     now = database_now()
     sources = list(RemoteSource.objects.values_list("name", flat=True))
     Reception.objects.exclude(source=DATABASE).exclude(source__in=RemoteSource.objects.values("name")).delete()
@@ -102,6 +134,7 @@ def check() -> set[str]:
         return set()
 
     workers = SourceWorker.objects.filter(source__in=sources)
+    # The more workers there are, the longer the interval between their heartbeats.
     delay = choose_heartbeat_delay(workers.live().count())
     Reception.objects.filter(source__in=sources).exclude(heartbeat_delay=delay).update(heartbeat_delay=delay)
     heartbeat_at = workers.filter(last_seen_at__gt=now - MAX_GAP).aggregate(at=Max("last_seen_at"))["at"]
@@ -111,7 +144,9 @@ def check() -> set[str]:
     urls_by_reception = {}
     for reception in Reception.objects.filter(source__in=sources):
         urls = _list_urls(reception, now)
-        if heartbeat_at and reception.source not in overdue:  # All is well, so only find out which URLs have a route.
+        # Heartbeats are arriving on time, so test only the URLs that have never answered. That shows whether this
+        # process can reach them, which matters when they fail later.
+        if heartbeat_at and reception.source not in overdue:
             urls -= set(reception.answered_urls)
         urls_by_reception[reception] = urls
     problems = find_problems(set().union(*urls_by_reception.values()))
@@ -126,7 +161,15 @@ def check() -> set[str]:
 def _advance_remote_source(
     reception: Reception, urls: set[str], problems: Mapping[str, str], heartbeat_at: datetime | None, now: datetime
 ) -> bool:
-    """Store what the requests to a source's URLs have shown. Return True if a live worker would be heard now."""
+    """Update a remote source's `Reception` from the URL tests. Return True if the dashboard is known to be reachable.
+
+    Args:
+        reception: The source's row.
+        urls: The source's URLs that were tested.
+        problems: A description of the problem for each URL that failed the test.
+        heartbeat_at: The time of the latest heartbeat of any remote source, or None if none is recent.
+        now: The time of this check.
+    """
     answered = urls - problems.keys()
     unanswered = urls - answered
     has_failed = any(url in reception.answered_urls for url in unanswered)
@@ -135,7 +178,9 @@ def _advance_remote_source(
     if has_failed or not is_reachable:
         for url in unanswered:
             log.warning("dashboard_unreachable", source=reception.source, url=url, error=problems[url])
-    if not is_reachable and not has_failed:  # Without a route, an outage looks the same as the last worker's crash.
+    # None of these URLs has ever answered, so this process may have no route to them. An outage then looks the same as
+    # a crash of the last worker, so let the silence count.
+    if not is_reachable and not has_failed:
         reached_at = now
     _advance(reception.source, now, reached_at=reached_at, has_failed=has_failed, answered=answered)
     return is_reachable
@@ -151,12 +196,14 @@ def find_down_urls(urls: Iterable[str]) -> set[str]:
 
 
 def _list_urls(reception: Reception, now: datetime) -> set[str]:
-    """Return the URLs that live workers may be using or, if there are none, that the last workers used."""
+    """Return the dashboard URLs to test for a source: those that its workers used most recently."""
     last_use = max(reception.urls.values(), default=0)
     if last_use < (now - MAX_OUTAGE).timestamp():
-        # The write of `record_url` can fail, or be undone by a restore. A running task is stored together with its URL.
+        # No recent URL is recorded. `record_url` may have failed, or a restore may have undone its write, so use the
+        # URLs that are stored with the running tasks.
         tasks = TaskDelivery.objects.running().filter(source=reception.source).exclude(url="")
         return set(tasks.values_list("url", flat=True).distinct()[:MAX_URLS])
+    # A URL's use is recorded only every `URL_SECONDS`, so allow a margin of several intervals.
     cutoff = min(last_use, (reception.heard_until or now).timestamp()) - 3 * URL_SECONDS
     return {url for url, used_at in reception.urls.items() if used_at > cutoff}
 
@@ -165,7 +212,17 @@ def _list_urls(reception: Reception, now: datetime) -> set[str]:
 def _advance(
     source: str, now: datetime, *, reached_at: datetime | None, has_failed: bool = False, answered: Collection[str] = ()
 ) -> None:
-    """Store the result of a check. `reached_at` is when the dashboard last worked, or None if it is down."""
+    """Store the result of a check in a source's `Reception`, and advance `heard_until` if the dashboard has been up.
+
+    Does nothing if a later check has already been stored.
+
+    Args:
+        source: The name of a remote source, or `DATABASE`.
+        now: The time of this check.
+        reached_at: When the dashboard was last known to work, or None if it is down.
+        has_failed: A URL that answered an earlier check does not answer now.
+        answered: The URLs that have answered this check.
+    """
     reception = Reception.objects.select_for_update().filter(source=source).exclude(checked_at__gt=now).first()
     if reception is None:
         return
@@ -174,7 +231,9 @@ def _advance(
         reception.failing_since = reception.failing_since or now
         reception.failed_at = now + CHECK_INTERVAL
     elif reception.failed_at and reception.failed_at < min(now, previous_check + MAX_GAP) - RETURN_TIME:
+        # The last failure is so long ago that all workers have had time to reconnect.
         reception.failing_since = reception.failed_at = None
+    # While some requests fail, `heard_until` lags behind by this much.
     excused = MAX_DELAY if reception.failed_at else timedelta(0)
 
     heard_until = reception.heard_until or now + MAX_GAP
@@ -183,10 +242,12 @@ def _advance(
     elif reception.reachable_since is None:
         reception.reachable_since = now
     elif now > previous_check + MAX_GAP:
-        # Everything may have been down since the previous check. With cron, each check takes this branch.
+        # This check is late, so everything may have been down since the previous check. If cron starts the checks
+        # once a minute, each of them takes this branch.
         reception.reachable_since = now
         heard_until = max(heard_until, previous_check - excused)
     elif now >= reception.reachable_since + max(RETURN_TIME, excused):
+        # The dashboard has been up for long enough. Assume that it stays up until the next check is late.
         heard_until = max(heard_until, reached_at + MAX_GAP - excused)
     reception.heard_until = heard_until
     reception.checked_at = now

@@ -1,7 +1,11 @@
-"""Keep the records of running tasks, and import them as failures when their worker has died.
+"""Detect the tasks that were lost in a worker crash, and import them as failures.
 
-A worker is dead once it has missed `MISSED_CHECKS` checks in a row at which it could have reached the dashboard, and no
-outage or overload explains its silence. See `reception.py` and `docs/reference/protocol.md`.
+A killed worker cannot report its own failure. Every worker therefore sends a *running record* for each task that takes
+a while, and an `ended` record afterwards. `save_running` stores the running record in a `TaskDelivery`.
+
+`find_lost_tasks` periodically checks the running tasks of silent workers, whose heartbeats have stopped. After
+`MISSED_CHECKS` checks in a row, the worker counts as crashed, and its running records become letters. The count starts
+again if an outage of the dashboard can explain the silence. See `reception.py` and `docs/reference/protocol.md`.
 """
 
 import json
@@ -34,18 +38,20 @@ log = get_logger(__name__)
 
 MAX_RECORDS = 10_000
 MAX_BYTES = 256 * 2**20
-"""Both limits apply to the running records of each source together."""
+"""`MAX_RECORDS` and `MAX_BYTES` limit the total of each source's running records."""
 USAGE_SECONDS = 1
-"""How long a process relies on its own count. The limits can be exceeded by what other processes add meanwhile."""
+"""How long a process caches a source's total. Meanwhile, other processes can take the source beyond the limits."""
 MISSED_CHECKS = 4
 MAX_MISSED_CHECKS = MAX_DELAY // CHECK_INTERVAL
-"""Applies instead while the task's `ended` record may be waiting in a spool."""
+"""Replaces `MISSED_CHECKS` while the task's `ended` record may still be waiting in the worker's spool."""
 ENDED_LIFETIME = timedelta(hours=1)
-"""How long an ending waits for a record that it has overtaken."""
+"""How long an ended delivery is kept, in case its running record or a report of its crash arrives late."""
 TIMEOUT_SECONDS = 30
 LOST_TASKS_SECONDS = 5
-"""How long one call of `find_lost_tasks` goes on making letters."""
+"""How long one call of `find_lost_tasks` may spend on creating letters."""
 
+# Subqueries for filtering `TaskDelivery`. `_MAY_HAVE_ENDED` matches a task whose `ended` record may be unsent: its
+# worker shut down with unsent records, or a live worker is still sending records from the same spool.
 _WORKER = SourceWorker.objects.filter(source=OuterRef("source"), worker_id=OuterRef("worker_id"))
 _WORKERS_WITH_BACKLOG = SourceWorker.objects.live().filter(spooled__gt=0).exclude(spool_id="")
 _SPOOL_HAS_BACKLOG = Exists(_WORKERS_WITH_BACKLOG.filter(source=OuterRef("source"), spool_id=OuterRef("spool_id")))
@@ -59,7 +65,11 @@ SELECT %s, %s, * FROM unnest(%s::uuid[], %s::uuid[], %s::bytea[]) AS task (key, 
 
 
 class _Usage(NamedTuple):
-    """A source's running records at the monotonic time `measured_at`, plus those that this process has added since."""
+    """This process's estimate of the number and total size of a source's running records.
+
+    It is the total in the database at `measured_at` (a `time.monotonic()` value), plus the records that this process
+    has stored since.
+    """
 
     records: int
     size: int
@@ -76,13 +86,20 @@ _usages: dict[str, _Usage] = {}
 
 
 def save_running(source: str, tasks: Sequence[RunningTask], url: str = "") -> set[str]:
-    """Store running records, unless their deliveries are known. Return the record IDs for which there is no room.
+    """Store the reports that tasks are running. Return the record IDs that were refused because the source is full.
 
-    `url` is where to probe the worker's web server, if the worker reports over HTTP.
+    A report is ignored if its delivery is already stored, for example because the task has ended.
+
+    Args:
+        source: The name of the remote source or the connector.
+        tasks: The reports.
+        url: The dashboard URL that the worker reports to, or "" if it writes to the database directly. If the worker
+            falls silent, this URL is tested to rule out an outage.
     """
     usage = _usages.get(source)
     now = time.monotonic()
-    # Measuring reads every running record. The estimate misses the tasks that have ended, so it never refuses one.
+    # Measuring reads every running record, so prefer the estimate. But the estimate still includes tasks that have
+    # ended, so measure again before refusing a record.
     if usage is None or now - usage.measured_at > USAGE_SECONDS or not usage.add(*tasks).is_within_limits():
         stored = TaskDelivery.objects.running().filter(source=source)
         usage = _Usage(**stored.aggregate(records=Count("*"), size=Sum(Length("record"), default=0)), measured_at=now)
@@ -104,30 +121,39 @@ def save_running(source: str, tasks: Sequence[RunningTask], url: str = "") -> se
 
 
 def find_lost_tasks() -> bool:
-    """Check the silent workers, and make letters for the dead ones. Return True if more remain."""
+    """Check the running tasks of silent workers, and create letters for the tasks whose worker has crashed.
+
+    Returns:
+        True if the time ran out, so that more lost tasks may remain.
+    """
     reachable = reception.check()
     running = TaskDelivery.objects.running()
     if not running.exists():
         return False
     connectors = load_all_connectors()
+    # Start counting again for the workers that have sent a heartbeat since their last check.
     has_reported = Exists(_WORKER.filter(last_seen_at__gt=OuterRef("checked_at")))
     running.filter(has_reported, missed_checks__gt=0).set_missed_checks(0)
 
+    # Count a missed check for each task of a silent worker, unless an outage can explain the silence.
     cutoff = Now() - WORKER_TIMEOUT
     is_reporting = Exists(_WORKER.filter(is_stopped=False, last_seen_at__gt=cutoff - F("heartbeat_delay")))
     silent = running.filter(~is_reporting, reported_at__lt=cutoff, source__in=list(connectors))
-    # The margin allows for a check that starts late.
+    # The factor 0.75 lets a check count even if the previous check started late.
     due = silent.filter(missed_checks__lt=MAX_MISSED_CHECKS, checked_at__lt=Now() - CHECK_INTERVAL * 0.75)
     is_recent = Q(reported_at__gt=Now() - MAX_OUTAGE) | Exists(_WORKER.filter(last_seen_at__gt=Now() - MAX_OUTAGE))
+    # A worker whose token has expired is silent because its requests are refused.
     reachable -= set(SourceToken.objects.refused().values_list("source", flat=True))
-    # These workers need only the database, to which the check itself writes.
+    # A `WORKER` connector needs only the database, and this check proves that the database works.
     reachable |= {name for name, connector in connectors.items() if connector.kind is SourceKind.WORKER}
     recent = due.filter(is_recent)
     # One web server can be down for longer than MAX_DELAY, while the source's other workers use another.
     down_urls = reception.find_down_urls(recent.values_list("url", flat=True).distinct())
+    # This also updates `checked_at`, which removes these rows from `due` before the next statement.
     recent.filter(~Q(source__in=reachable) | Q(url__in=down_urls)).set_missed_checks(0)
     due.set_missed_checks(F("missed_checks") + 1)
 
+    # Import the running records of the workers that have missed enough checks.
     deadline = time.monotonic() + LOST_TASKS_SECONDS
     lost = silent.filter(
         ~Exists(_WORKER.live()),
@@ -140,13 +166,13 @@ def find_lost_tasks() -> bool:
             with statement_timeout(TIMEOUT_SECONDS):
                 records = [parse_record(json.loads(bytes(row.record or b""))) for row in lost.filter(key=key)]
                 store_records(connectors[source], build_batch(records, is_inferred=True))
-                if is_restored:
+                if is_restored:  # The record comes from a backup, so the task may have ended since.
                     letter_id = TaskDelivery.objects.filter(key=key).values("dead_letter_id")
                     letters = DeadLetter.objects.filter(pk__in=letter_id)
                     hold_restored(list(letters.locked().values_list("pk", flat=True)))
-        except Exception as error:  # Its text could quote the arguments.
+        except Exception as error:  # Log only the type, because the text could quote the task's arguments.
             log.error("lost_task_not_stored", source=source, error=type(error).__name__)
-            running.filter(key=key).set_missed_checks(0)  # The others go first.
+            running.filter(key=key).set_missed_checks(0)  # Try again later, so that it does not block other tasks.
         if time.monotonic() > deadline:
             return True
     return False
@@ -154,7 +180,7 @@ def find_lost_tasks() -> bool:
 
 @transaction.atomic
 def delete_old_deliveries() -> None:
-    """Delete the deliveries that no record is expected for any more. One that has a letter stays with it."""
+    """Delete the old `TaskDelivery` rows for which no further report is expected, unless their letter still exists."""
     has_ended = Q(record=None, dead_letter_id=None, reported_at__lt=Now() - ENDED_LIFETIME)
     has_letter = Exists(DeadLetter.objects.filter(pk=OuterRef("dead_letter_id")))
     TaskDelivery.objects.filter(

@@ -1,4 +1,4 @@
-"""Store how often each task has succeeded, failed or logged an error."""
+"""Store how often each task has succeeded, failed or logged an error, as one `TaskCount` per source, task and hour."""
 
 import json
 from collections import Counter
@@ -16,9 +16,9 @@ COUNT_FIELDS = ("succeeded", "failed", "logged_error")
 """The counts that a client reports. The built-in queues also count `failed_attempts`."""
 RETENTION = timedelta(days=7)
 MAX_TASKS = 2_000
-"""The most rows for one source and hour. Concurrent heartbeats can exceed it by their own size."""
+"""The maximum number of rows for one source and hour. Concurrent heartbeats can together exceed it."""
 RESERVED_TASKS = 500
-"""How many of those rows only a task that has logged an error can get."""
+"""How many of the `MAX_TASKS` rows are reserved for tasks that have logged an error."""
 _MAX_COUNT = 10**9
 
 
@@ -28,7 +28,13 @@ def get_task_name(name: str) -> str:
 
 
 def add_counts(source: str, counts: Mapping[str, Mapping[str, int]], age: float = 0) -> None:
-    """Add a batch to the hour in which it began, `age` seconds ago. It has any of the counts for each task."""
+    """Add a batch of task counts to the source's hourly totals.
+
+    Args:
+        source: The source of the tasks' letters.
+        counts: The counts by task name, such as `{"shop.charge": {"succeeded": 3}}`. A missing count is 0.
+        age: How many seconds ago the counting began. The whole batch is added to the hour of that time.
+    """
     rows: dict[str, dict[str, int]] = {}
     fields = (*COUNT_FIELDS, "failed_attempts")
     names_by_logged_errors = sorted(counts, key=lambda name: -counts[name].get("logged_error", 0))
@@ -42,7 +48,10 @@ def add_counts(source: str, counts: Mapping[str, Mapping[str, int]], age: float 
 
 
 def count_crashes(source: str, tasks: Iterable[str]) -> None:
-    """Count the runs that died with their workers as failures, unless the source's other runs are not counted."""
+    """Count tasks that were lost in worker crashes as failures. `tasks` has the task name of each crash.
+
+    Does nothing if none of the source's workers reports task counts, because only its crashes would then be counted.
+    """
     if SourceWorker.objects.filter(source=source, counts_sequence__isnull=False).exists():
         add_counts(source, {task: {"failed": count} for task, count in Counter(tasks).items()})
 

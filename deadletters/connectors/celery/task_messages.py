@@ -1,6 +1,11 @@
-"""Read a message as a Celery worker will, whatever its reporter says about it. Nothing here unpickles.
+"""Parse a message in the same way as a Celery worker, to find out which tasks its recovery would run.
 
-The formats are described in https://docs.celeryq.dev/en/stable/internals/protocol.html
+`read_task` returns the task's name and arguments, and its *linked tasks*: the callbacks and other tasks that it can
+start. Policies decide by task name, so the names come from the message itself and not from whoever reported it. Where a
+linked task cannot be determined, the result has `UNKNOWN_TASK`. Nothing here unpickles a body.
+
+A *signature* is Celery's dictionary for a task call. The formats are described in
+https://docs.celeryq.dev/en/stable/internals/protocol.html
 """
 
 import json
@@ -27,16 +32,20 @@ _UNKNOWN = (UNKNOWN_TASK, "")
 
 
 class _RepeatedKeys(dict[str, Any]):
-    """A JSON object that repeats a key. A worker uses the last value, but a page shows the first under that name."""
+    """Marks a JSON object that repeats a key, so that `read_task` does not accept it as a plain `dict`.
+
+    A worker uses the key's last value, but the dashboard shows the first value under that name.
+    """
 
 
 class TaskMessage(NamedTuple):
-    """The call that a message makes.
+    """The Celery task in a message: its name, its arguments and the other tasks that it can start.
 
     Attributes:
-        name: None if only a body that cannot be read has the name.
-        workflow: The body's callbacks, errbacks, chain and chord, unless they are empty.
-        linked_tasks: The name and the queue, or "", of the other tasks that it can start. See `UNKNOWN_TASK`.
+        name: The task's name, or None if the name is only in a body that cannot be read.
+        workflow: The body's "callbacks", "errbacks", "chain" and "chord", without those that are empty.
+        linked_tasks: (name, queue) for each other task that this task can start. The queue is "" if the message names
+            none, and the name is `UNKNOWN_TASK` if it cannot be read.
         is_checked: The body could be read. Otherwise `args` and `kwargs` are None, and `workflow` is empty.
     """
 
@@ -48,7 +57,7 @@ class TaskMessage(NamedTuple):
     is_checked: bool
 
     def get_facts(self) -> "Origin":
-        """Return the keys that a letter's `origin` stores."""
+        """Return the facts about this task that are stored in its letter's `origin`."""
         facts: Origin = {}
         if self.linked_tasks:
             facts["linked_tasks"] = self.linked_tasks
@@ -71,8 +80,9 @@ def read_task(
         body: The stored bytes.
         headers: The message's headers.
         properties: The message's properties.
-        is_for_celery: A worker may publish the message to Celery, so it is a task even if it does not look like one.
-        trusted_view: The body as a worker with access to the database has decoded it. Names a pickle's linked tasks.
+        is_for_celery: A recovery may publish this message to Celery, so accept weaker signs that it is a task.
+        trusted_view: The body as decoded by a worker that has access to the database. If the body cannot be read here,
+            such as a pickle, the linked tasks are taken from this value.
     """
     payload = _decode(body, headers, properties)
     fields = {**payload, **headers} if isinstance(payload, dict) else headers
@@ -82,13 +92,14 @@ def read_task(
     name = _as_text(fields.get("task"))
     decoded = trusted_view if payload is None else payload
     match decoded:
-        case [args, kwargs, options]:
+        case [args, kwargs, options]:  # Protocol 2.
             pass
-        case dict(options):
+        case dict(options):  # Protocol 1.
             args, kwargs = options.get("args", []), options.get("kwargs", {})
-        case _:
+        case _:  # Unreadable. `OMITTED` makes the linked tasks count as unknown.
             args, kwargs, options = None, None, {OMITTED: ""}
     links = _list_linked_tasks(name or "", kwargs, options, headers)
+    # Compare exact types, so that `_RepeatedKeys` counts as unreadable.
     if type(payload) not in (list, dict) or type(args) is not list or type(kwargs) is not dict:
         return TaskMessage(name, None, None, {}, links, is_checked=False)
     workflow = {key: options[key] for key in _WORKFLOW_KEYS if isinstance(options, dict) and options.get(key)}
@@ -103,7 +114,10 @@ def _is_task(
     is_decoded: bool,
     is_for_celery: bool,
 ) -> bool:
-    """Return True if a message is a task. `fields` are its headers, and the keys of a body that is a dictionary."""
+    """Return True if a message is a Celery task.
+
+    `fields` has the headers and, if the body is a dictionary as in protocol 1, the body's items.
+    """
     has_name = bool(_as_text(fields.get("task")))
     content_type = _as_text(properties.get("content_type"))
     if not is_decoded:
@@ -119,16 +133,18 @@ def _is_task(
 
 
 def _decode(body: bytes, headers: Mapping[str, Any], properties: Mapping[str, Any]) -> Any:
-    """Return the body as kombu decodes it, or None if that is not certain."""
+    """Decode a JSON or MessagePack body as kombu would. Return None if that cannot be done safely and exactly."""
     data = body
     original = properties.get(ORIGINAL_PROPERTY)
-    # If the worker has decompressed the body, recovery compresses it again and replaces the header.
+    # If the reporting worker has already decompressed the body, the `compression` header does not apply to it. Recovery
+    # compresses such a body again and replaces the header.
     is_compressed = headers.get("compression") and not (isinstance(original, dict) and original.get("compression"))
     if is_compressed:
         data = decompress(headers, body, decoders.MAX_BYTES)
-        if data == body:
+        if data == body:  # It could not be decompressed.
             return None
-    # The AMQP client applies any codec, and UTF-7 or unicode_escape would give other JSON.
+    # The AMQP client decodes with any codec that the message names. With UTF-7 or unicode_escape, the worker would see
+    # different JSON from what is read here.
     if str(properties.get("content_encoding") or "utf-8").lower() not in ("utf-8", "utf8", "binary"):
         return None
     content_type = properties.get("content_type") or JSON_TYPE
@@ -136,6 +152,7 @@ def _decode(body: bytes, headers: Mapping[str, Any], properties: Mapping[str, An
         if content_type == MSGPACK_TYPE:
             return decoders.read_msgpack(data)
         max_values = decoders.LIMITS.values if is_compressed else MAX_VALUES
+        # Counting commas and opening brackets estimates the number of values before parsing.
         if content_type == JSON_TYPE and sum(map(data.count, b",[{")) <= max_values:
             return json.loads(data.decode(), object_pairs_hook=_build_object)
     return None
@@ -147,8 +164,8 @@ def _build_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _as_text(value: object) -> str | None:
-    """Bytes arrive as text if they pass through an AMQP broker."""
-    if isinstance(value, bytes):
+    """Return `value` as text if it is a string or bytes, and otherwise None."""
+    if isinstance(value, bytes):  # A worker receives bytes as text if they pass through an AMQP broker.
         return value.decode(errors="replace")
     if isinstance(value, str):
         return value
@@ -156,7 +173,10 @@ def _as_text(value: object) -> str | None:
 
 
 def _list_linked_tasks(name: str, kwargs: Any, options: Any, headers: Mapping[str, Any]) -> list[tuple[str, str]]:
-    """Return the value of `TaskMessage.linked_tasks`."""
+    """Return (name, queue) for each distinct task that the task `name` can start, such as its callbacks.
+
+    Any tasks beyond `MAX_LINKED_TASKS` are replaced by one `UNKNOWN_TASK`.
+    """
     # Celery merges the headers and the body into one request, so either can have a workflow.
     request = {key: headers.get(key) for key in (*_WORKFLOW_KEYS, "headers", "stamps")}
     try:
@@ -170,7 +190,7 @@ def _list_linked_tasks(name: str, kwargs: Any, options: Any, headers: Mapping[st
 
 
 def _find_in_options(options: Any) -> Iterator[tuple[str, str]]:
-    """Yield the tasks that a request, a signature or its options link to."""
+    """Yield (name, queue) for each task that is linked in `options`: a request, a signature or its options."""
     if not options:
         return
     if not isinstance(options, Mapping) or OMITTED in options:
@@ -180,16 +200,20 @@ def _find_in_options(options: Any) -> Iterator[tuple[str, str]]:
         yield from _find_in_signatures(options.get(key), "")
     for key in ("headers", "stamps", "options"):  # They become the headers and options of the next message.
         yield from _find_in_options(options.get(key))
-    if isinstance(headers := options.get("headers"), dict) and "task" in headers:  # It replaces that message's task.
+    if isinstance(headers := options.get("headers"), dict) and "task" in headers:  # This header overrides the task.
         yield from _find_in_signatures({"task": headers["task"]}, "")
 
 
 def _find_in_signatures(value: Any, queue: str) -> Iterator[tuple[str, str]]:
-    """Yield the tasks of a signature or a list of them. `queue` is that of the chain or group around them."""
+    """Yield (name, queue) for each task in a Celery signature, or in a list of signatures.
+
+    `queue` is the queue of the enclosing chain or group. It applies to signatures that name no queue themselves.
+    """
     match value:
         case list() | tuple():
             for item in value:
                 yield from _find_in_signatures(item, queue)
+        # The guard requires a name that can be stored unchanged.
         case {"task": str(name)} if name == excerpt(name, MAX_NAME_LENGTH):
             kind, kwargs = value.get("subtask_type"), value.get("kwargs")
             queue = _describe_route(value.get("options")) or queue
@@ -203,7 +227,7 @@ def _find_in_signatures(value: Any, queue: str) -> Iterator[tuple[str, str]]:
             else:
                 yield name, queue
             yield from _find_in_options(value)  # A chord also takes its other keys as options.
-        case _ if value:  # Celery makes a signature of much else, such as a bare name.
+        case _ if value:  # Celery also accepts other values as signatures, such as a bare name.
             yield _UNKNOWN
 
 
@@ -216,11 +240,14 @@ def _describe_route(options: Any) -> str:
 
 
 def _find_in_built_in(name: str, kwargs: Any, queue: str) -> Iterator[tuple[str, str]]:
-    """Yield the tasks that one of Celery's own tasks takes as arguments."""
+    """Yield (name, queue) for each task that a built-in Celery task, such as `celery.map`, takes as an argument.
+
+    Yields nothing if `name` is not a built-in task, and `_UNKNOWN` if the tasks that it starts cannot be determined.
+    """
     if name in ("celery.map", "celery.starmap", "celery.chunks") and isinstance(kwargs, dict) and "task" in kwargs:
         signature = kwargs["task"]
         if isinstance(signature, dict) and str(signature.get("task")).startswith("celery."):
-            yield _UNKNOWN  # The items would name its tasks.
+            yield _UNKNOWN  # The inner built-in task would take its tasks from the mapped items.
         yield from _find_in_signatures(signature, queue)
     elif name.startswith("celery.") and name not in ("celery.accumulate", "celery.backend_cleanup"):
         yield _UNKNOWN

@@ -1,4 +1,9 @@
-"""What the heartbeats of a source's Celery workers say about its queues."""
+"""Answer questions about a source's Celery queues from the heartbeats of its live workers.
+
+Each worker's `SourceWorker` row lists the queues that it consumes (`destinations`), and has its route table (`routes`),
+which maps each task name to the queue that the worker's code sends it to. The queries here find the queues that have
+consumers, and the queue to which a task is routed now.
+"""
 
 from collections.abc import Collection
 from contextlib import suppress
@@ -18,11 +23,19 @@ from queues.db import fetch_all, fetch_value
 MAX_WORKERS = 200
 MAX_OFFERED_QUEUES = 1_000
 MAX_SEARCHED_TABLES = 200
-"""How many different route tables of a source are searched for a task. That costs less than reading them in full."""
-FAILED_ROUTE_SQL = "l.metadata #>> '{properties, deadletters, route}'"
-"""A task's route when it failed. If that has not changed, the sender chose the letter's queue on purpose."""
+"""How many distinct route tables of a source are searched for a task.
 
-# The concatenation decompresses each table once, rather than for each task.
+This is more than `MAX_VARIANTS`, because looking up a task costs less than reading a whole table.
+"""
+FAILED_ROUTE_SQL = "l.metadata #>> '{properties, deadletters, route}'"
+"""SQL for the queue that the worker's route table gave for a task when it failed. `l` is the task's letter.
+
+If that route is unchanged but the letter has another destination, the sender chose that queue on purpose.
+"""
+
+# Selects each distinct route table of the sources' live workers, with the id of the newest worker that has it.
+# Appending '{}' decompresses each table once, rather than once for each task that is looked up. "OFFSET 0" keeps
+# PostgreSQL from inlining the subquery.
 _ROUTE_TABLES_SQL = f"""
 SELECT s.name AS source, newest.id,
        (SELECT routes || '{{}}' FROM deadletters_source_workers WHERE id = newest.id) AS routes
@@ -43,6 +56,8 @@ _ROUTED_QUEUES_SQL = f"""
 SELECT ARRAY(SELECT DISTINCT value FROM ({_ROUTE_TABLES_SQL}) tables, jsonb_each_text(routes))
 """  # noqa: S608 - built from constants
 
+# Lists the consumed queues, starting with those that have the most workers. Among equals, the queues of single workers
+# (Celery's `worker_direct`, ending in ".dq2") come last. If `queues` is NULL, all queues are listed.
 _CONSUMED_SQL = f"""
 SELECT source, queue
   FROM (SELECT source, destinations, count(*) AS workers FROM deadletters_source_workers
@@ -51,9 +66,9 @@ SELECT source, queue
  GROUP BY 1, 2 ORDER BY sum(workers) DESC, queue LIKE '%%.dq2', queue LIMIT %(limit)s
 """  # noqa: S608 - built from constants
 
-# Takes one worker of each kind before a second of any, so that a large fleet hides no queue and no odd worker. A queue
-# with one consumer and no route is that worker's private one, and does not make it a kind of its own.
-# Only the first 50 queues of a worker are compared.
+# Selects a sample of a source's live workers. It groups the workers by queue and configuration, and takes one from each
+# group before a second from any, so that a large fleet hides no queue and no unusual worker. A queue with one consumer
+# and no route is private to that worker, and forms no group of its own. Only a worker's first 50 queues count.
 _SAMPLE_SQL = f"""
 WITH consumers AS (
     SELECT id, brokers, checks, spool_id <> '' AS has_spool, cardinality(warnings) AS warnings,
@@ -71,7 +86,10 @@ SELECT ARRAY(SELECT id FROM numbered GROUP BY id ORDER BY min(number), id DESC L
 
 
 def load_routes(sources: Collection[str], tasks: Collection[str]) -> dict[tuple[str, str], str]:
-    """Return the queue of each (source, task). During a deployment, the live worker that started last decides."""
+    """Return the queue to which each task is routed now, by (source, task name).
+
+    If live workers disagree, as during a deployment, the worker that started last decides.
+    """
     rows = fetch_all(_ROUTES_SQL, {"sources": list(sources), "tasks": list(tasks), "limit": MAX_SEARCHED_TABLES})
     return {(row.source, row.task): row.queue for row in rows}
 
@@ -81,13 +99,16 @@ def _list_routed_queues(source: str) -> list[str]:
 
 
 def find_consumed(sources: Collection[str], queues: Collection[str]) -> set[tuple[str, str]]:
-    """Return each (source, queue) among these that a live worker consumes."""
+    """Return the (source, queue) pairs, among the given sources and queues, that have a live worker."""
     rows = fetch_all(_CONSUMED_SQL, {"sources": list(sources), "queues": list(queues), "limit": None})
     return {(row.source, row.queue) for row in rows}
 
 
 def find_new_route(letter: DeadLetter) -> str | None:
-    """Return the queue to which a letter's task has moved, unless that is its destination."""
+    """Return the queue to which the workers now route a letter's task, if that route has changed since it failed.
+
+    Returns None if the route is unknown or unchanged, or if it is already the letter's destination.
+    """
     queue = load_routes([letter.source_table], [letter.message_type]).get((letter.source_table, letter.message_type))
     sql = f"SELECT {FAILED_ROUTE_SQL} FROM wh_dead_letters l WHERE dead_letter_id = %s"  # noqa: S608 - a constant
     route_at_failure = fetch_value(sql, [letter.pk])
@@ -95,7 +116,12 @@ def find_new_route(letter: DeadLetter) -> str | None:
 
 
 def describe_check(source: str, task_id: UUID) -> dict[str, Any]:
-    """Return what the client's `check` command asks for: a sample of the live workers, and the letter of its task."""
+    """Return the data for the client's `check` command, which sends a test task that fails on purpose.
+
+    Returns:
+        The `source`, a sample of its live `workers`, and the `letter_url` of the test task with `task_id`. The URL is
+        None until that task has a letter.
+    """
     routed = _list_routed_queues(source)
     sample = fetch_value(_SAMPLE_SQL, {"source": source, "routed": routed, "limit": MAX_WORKERS})
     workers = SourceWorker.objects.filter(pk__in=sample).order_by("-last_seen_at")
@@ -110,7 +136,7 @@ def describe_check(source: str, task_id: UUID) -> dict[str, Any]:
 
 
 class WorkerConnector(Connector):
-    """A source whose workers send heartbeats."""
+    """Base class of the connectors whose failures come from workers that send heartbeats."""
 
     reason_labels = {
         FailureReason.MAX_ATTEMPTS_EXCEEDED: "Exception or rejection",

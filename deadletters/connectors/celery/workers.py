@@ -1,4 +1,9 @@
-"""Summarize the heartbeats of each source's workers, for the Sources page, alerts, metrics and builds."""
+"""Summarize the state of each source's workers from their latest heartbeats.
+
+A worker keeps its reports (records) in a spool directory until the dashboard has stored them. Records need attention if
+they were *dropped* because the spool was full, *refused* by the dashboard, or *abandoned* in a spool that no live
+worker uses. A worker has *gone* if it has shut down or stopped sending heartbeats.
+"""
 
 from collections import defaultdict
 from collections.abc import Mapping
@@ -18,13 +23,16 @@ from deadletters.models import Reception, SourceWorker
 from deadletters.models.sources import IS_LIVE
 
 RETENTION = timedelta(days=7)
-"""How long a worker that has gone is kept. Records that it dropped need attention for this long."""
+"""How long the row of a worker that has gone is kept. Its dropped records need attention for the same time."""
 LEFTOVER_PERIOD = timedelta(days=1)
-"""How long the spool of a worker that has gone needs attention. It may have sent the records just before it went."""
+"""How long an abandoned spool needs attention.
+
+The period is limited because the worker may have sent the records after its last heartbeat.
+"""
 
 _HAS_DROPPED = Q(dropped__gt=0, last_seen_at__gt=Now() - RETENTION)
 _IS_RECENT = Q(last_seen_at__gt=Now() - LEFTOVER_PERIOD)
-# Not correlated, so that it runs once rather than for each worker that has gone.
+# The worker that last reported each spool. The subquery is not correlated, so it runs once instead of for each worker.
 _LAST_OF_EACH_SPOOL = (
     SourceWorker.objects.filter(_IS_RECENT)
     .order_by("spool_id", "source", "-last_seen_at", "-pk")
@@ -34,7 +42,7 @@ _LAST_OF_EACH_SPOOL = (
 _HAS_NO_SUCCESSOR = Q(spool_id="") | Q(pk__in=_LAST_OF_EACH_SPOOL)
 _HAS_ABANDONED = (Q(spooled__gt=0) | Q(refused__gt=0)) & ~IS_LIVE & _IS_RECENT & _HAS_NO_SUCCESSOR
 HAS_UNSENT_RECORDS = _HAS_DROPPED | _HAS_ABANDONED | (Q(refused__gt=0) & IS_LIVE)
-"""The worker's records were dropped, abandoned or refused, rather than only waiting."""
+"""Matches the workers with dropped, abandoned or refused records. Records that are only waiting do not count."""
 HAS_WARNINGS = Q(warnings__len__gt=0) & IS_LIVE
 
 
@@ -44,16 +52,18 @@ class WorkerSummary:
 
     Attributes:
         live: The number of live workers.
-        without_counts: How many of them report no task counts, which are optional in the protocol.
-        warned: How many of them report warnings.
-        build: The build that all of them run, or "" if they differ or report none.
-        spooled: The most records that wait in one spool. Workers on one host share a spool, so a sum would be wrong.
-        refused: The most refused records in one spool.
-        abandoned: The most records in one spool whose workers have gone.
-        abandoned_at: When the first such spool was last reported.
-        dropped: The records that were lost within `RETENTION`.
+        without_counts: How many live workers report no task counts, which are optional in the protocol.
+        warned: How many live workers report warnings.
+        build: The build that all live workers run, or "" if their builds differ or they report none.
+        spooled: The largest number of records that wait in one spool. Workers on one host share a spool, so a sum would
+            count records twice.
+        refused: The largest number of records in one spool that the dashboard has refused.
+        abandoned: The largest number of records in one spool whose workers have all gone.
+        abandoned_at: The earliest of the last heartbeats from those abandoned spools.
+        dropped: The number of records that were lost because a spool was full, among the workers seen within
+            `RETENTION`.
         last_dropper_id: The id of the newest worker that has dropped records.
-        is_behind: The dashboard is delaying their reports.
+        is_behind: The dashboard is overloaded or has been unreachable, which delays the workers' reports.
     """
 
     live: int = 0
@@ -96,11 +106,12 @@ def _select_summaries() -> QuerySet[Any, Any]:
         "last_dropper_id": Max("pk", filter=_HAS_DROPPED),
         "is_behind": BoolOr(Q(source__in=Reception.objects.behind().values("source"))),
     }
+    # The underscore avoids conflicts with the model's fields of the same names.
     return SourceWorker.objects.values("source").annotate(**{f"_{name}": totals[name] for name in totals})
 
 
 def summarize_workers() -> Mapping[str, WorkerSummary]:
-    """Return a mapping that has a summary for any source name. Makes one query."""
+    """Return a `WorkerSummary` by source name, in one query. A source without workers gets an empty summary."""
     summaries = {
         row["source"]: WorkerSummary(**{field.name: row[f"_{field.name}"] for field in fields(WorkerSummary)})
         for row in _select_summaries().all()
@@ -109,6 +120,9 @@ def summarize_workers() -> Mapping[str, WorkerSummary]:
 
 
 def delete_old_workers() -> None:
-    """Delete the workers that have been gone for `RETENTION`. A source keeps its last one, to date its silence."""
+    """Delete the workers that have sent no heartbeat for `RETENTION`.
+
+    Each source keeps its most recent worker, whose row shows since when the source has been silent.
+    """
     last = SourceWorker.objects.order_by("source", "-last_seen_at").distinct("source").values("pk")
     SourceWorker.objects.filter(last_seen_at__lt=Now() - RETENTION).exclude(pk__in=last).delete()

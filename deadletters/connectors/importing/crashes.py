@@ -1,8 +1,11 @@
-"""Record the deliveries of tasks that died with their workers, or seemed to.
+"""Record the deliveries of Celery tasks whose worker crashed, or seemed to.
 
-A crash is a failure with the reason `WORKER_DIED`. Its `failed_at` is the start of the delivery. It is settled when
-that delivery ends after all, or when the task succeeds after that start. A settled crash makes no letter, and
-`evidence` closes a letter that has only settled crashes.
+A crash is an `ImportedMessage` with the reason `WORKER_DIED`. Its `failed_at` is the time at which the delivery
+started. A crash can turn out to be harmless: the worker may report that the delivery ended after all (an `Ending`), or
+the task may succeed in a later delivery. The crash is then *settled*. A settled crash creates no letter, and
+`evidence.py` closes an existing letter whose failures are all settled crashes.
+
+Crashes and endings can arrive in either order, so both are stored in the delivery's `TaskDelivery` row.
 
 Locks: those of `lock_imports` unless a batch has only endings, then deliveries in key order, then letters in id order.
 """
@@ -22,9 +25,10 @@ from deadletters.models import TaskDelivery
 from queues.db import fetch_all, uuid_array
 
 LOGGED_PROBLEM = "LOGGED_PROBLEM"
-"""The state of a delivery that logged a warning or an error, and returned. It does not settle a crash."""
+"""The state of a delivery whose task returned after logging a warning or an error. Its crash still gets a letter."""
 
-# A delivery keeps the first state in which it has ended. It then has no running record.
+# Stores the state of each delivery ('' for a crash), and clears the `record` that marked it as running. A delivery that
+# already has a state is left unchanged, and is not returned.
 _END_DELIVERIES_SQL = """
 INSERT INTO deadletters_task_deliveries AS delivery (key, source, state)
 SELECT key, %s, state FROM unnest(%s::uuid[], %s::text[]) AS reported (key, state) ORDER BY key
@@ -35,16 +39,21 @@ RETURNING state, dead_letter_id
 
 
 def get_key(source: str, record_id: str | None) -> UUID:
-    """Return the key of a `TaskDelivery`. No source can name the delivery of another."""
+    """Return the primary key of the `TaskDelivery` for a worker's record.
+
+    The key includes the source, so that one source cannot refer to another source's deliveries.
+    """
     return uuid5(NAMESPACE, json.dumps([source, record_id]))
 
 
 def update_deliveries(source: str, batch: Batch) -> tuple[list[ImportedMessage], list[UUID]]:
-    """Record a batch's endings and crashes, and delete their running records. Save the batch's successes first.
+    """Store a batch's crashes and endings in `TaskDelivery`, so that those deliveries no longer count as running.
+
+    Save the batch's successes before calling this, because a crash is dropped if its task has succeeded since.
 
     Returns:
-        The batch's messages without the crashes that are settled or already stored, and the letters of the deliveries
-        that have ended, or whose crash is now certain.
+        The batch's messages, without the crashes that need no letter or already have one. Also the ids of the letters
+        to pass to `evidence.settle`, because their delivery has now ended or their crash has been confirmed.
     """
     states = {get_key(source, ending.running_id): _get_state(ending) for ending in batch.endings}
     crashes = {get_key(source, message.failure_id): message for message in batch.messages if message.is_crash}
@@ -61,7 +70,7 @@ def update_deliveries(source: str, batch: Batch) -> tuple[list[ImportedMessage],
     new_crash_ids = _find_unsettled(source, [crashes[key] for key in unresolved_keys])
     messages = [message for message in batch.messages if not message.is_crash or message.failure_id in new_crash_ids]
     if tasks := [crash.type for crash in crashes.values() if crash.failure_id in new_crash_ids]:
-        transaction.on_commit(lambda: count_crashes(source, tasks), robust=True)  # Without the import's locks.
+        transaction.on_commit(lambda: count_crashes(source, tasks), robust=True)  # After the locks are released.
     return messages, letter_ids
 
 
@@ -74,7 +83,10 @@ def _get_state(ending: Ending) -> str:
 def _save_crashes(
     deliveries: list[TaskDelivery], crashes: Mapping[UUID, ImportedMessage], *, is_inferred: bool
 ) -> list[UUID]:
-    """Save on each delivery the crash that has its `key`. Return the letters whose crash has become certain."""
+    """Copy each crash's task ID and start time to its delivery, and return the letters whose crash is now confirmed.
+
+    A crash is confirmed when a worker reports it, after it was first only inferred from missing heartbeats.
+    """
     letter_ids = []
     for delivery in deliveries:
         crash = crashes[delivery.key]
@@ -89,13 +101,14 @@ def _save_crashes(
 
 
 def _find_unsettled(source: str, crashes: list[ImportedMessage]) -> set[str | None]:
-    """Return the record IDs of the crashes that no success has settled."""
+    """Return the `failure_id` of each crash whose task has not succeeded since the crashed delivery started."""
     keys = [
         (get_source_id(crash.identity or ""), compute_message_digest(crash.type, crash.destination, crash.body))
         for crash in crashes
     ]
     successes = find_successes(keys)
-    # A recovery needs an outcome of its own, whatever has become of other deliveries.
+    # The crash of a recovery, which has a token, is always kept: the recovery needs an outcome, even if another
+    # delivery has succeeded.
     return {
         crash.failure_id
         for crash, key in zip(crashes, keys, strict=True)
@@ -104,7 +117,11 @@ def _find_unsettled(source: str, crashes: list[ImportedMessage]) -> set[str | No
 
 
 def link_letters(source: str, letters: Iterable[tuple[ImportedMessage, UUID]]) -> None:
-    """Remember the letter of each crash among messages that have just been stored."""
+    """Save the letter's id on the `TaskDelivery` of each crash.
+
+    `letters` has a (message, letter id) pair for each message that was just stored. Messages that are not crashes are
+    ignored.
+    """
     deliveries = [
         TaskDelivery(key=get_key(source, message.failure_id), dead_letter_id=letter_id)
         for message, letter_id in letters

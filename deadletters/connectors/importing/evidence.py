@@ -1,7 +1,15 @@
 """Correct the warnings and the status of imported letters from what is known about their deliveries.
 
-Reports only store facts: failures, successes, endings, and when a message left its queue. `settle` draws the
-conclusions from all of them, so the order in which they arrive does not matter.
+A broker can deliver a task several times, and the reports about those deliveries arrive in any order. For example, a
+worker that seemed to have crashed can later report that its task succeeded, so the letter should close. Each report
+therefore only stores a fact: a failure, a success, the state in which a delivery ended, or the time at which a message
+left its queue. `settle` draws the conclusions from all the facts together.
+
+A stored warning can have a `delivery` key, which says which facts can remove it:
+
+- `ORIGINAL_MESSAGE` or the cycle number of a recovery: that message may still be in its queue.
+- `LOST_DELIVERIES`: the task may have run, or may be running, in a worker that seems to have crashed.
+- A `DeliveryCount.key`: the broker delivered that message more often than workers have reported failures.
 """
 
 from collections import defaultdict
@@ -48,7 +56,7 @@ SUCCESS_WARNING = LetterWarning(
     WarningCode.DONE_BEFORE, "Another delivery of this message ran to its end. Recovering it may repeat the work."
 )
 MAX_EXAMINED = 1_000
-"""The most crashes of one letter that are examined."""
+"""How many of a letter's newest crashes are examined. With that many, the letter always keeps its crash warning."""
 
 _EVENT_BY_STATE = {
     "SUCCESS": Event.SUCCEED,
@@ -56,7 +64,10 @@ _EVENT_BY_STATE = {
     "REVOKED": Event.DISCARD,
     "IGNORED": Event.DISCARD,
 }
-"""By the state in which a delivery has ended. After a FAILURE, the letter stays open for the real error."""
+"""The lifecycle event to apply to a letter, by the Celery state in which its task has ended.
+
+FAILURE has no event, because the letter stays open for the report of the real error.
+"""
 _COLUMNS = (
     "source_table", "source_id", "original_id", "origin", "warnings", "recovery_status", "source_reason", "row_version",
     "edited_version", "dead_lettered_at", "last_failed_at", "dequeued_at", "reopened_at", "decided_at",
@@ -65,13 +76,13 @@ _COLUMNS = (
 
 @dataclass
 class _LetterFacts:
-    """The facts about one letter.
+    """The stored facts about one letter's deliveries, and the conclusions that follow from them.
 
     Attributes:
-        successes: Those that the letter's own source has reported.
-        has_success: A source that may change the letter has reported any success with its ID.
-        crashes: Its lost deliveries, newest first.
-        dequeued: When the message of each recovery left its queue for good, by the `delivery` of a warning.
+        successes: When the message succeeded, according to the letter's own source.
+        has_success: Any source that may change the letter has reported a success with the message's ID.
+        crashes: The deliveries that were reported as lost in a worker crash, newest first.
+        dequeued: When the message of each recovery left its queue for good, by the recovery's cycle number as text.
     """
 
     letter: DeadLetter
@@ -81,7 +92,10 @@ class _LetterFacts:
     dequeued: dict[str, datetime | None] = field(default_factory=dict)
 
     def list_crash_states(self) -> list[str]:
-        """Return how each crash has ended after all, or "". A success settles the earlier crashes too."""
+        """Return the state in which each delivery in `crashes` turned out to end, or "" where that is unknown.
+
+        A crashed delivery also counts as "SUCCESS" if a later delivery has succeeded.
+        """
         states: list[str] = []
         for crash in self.crashes:
             has_later_success = bool(states) and states[-1] == "SUCCESS"
@@ -90,7 +104,11 @@ class _LetterFacts:
         return states
 
     def find_final_state(self) -> str:
-        """Return the state in which the letter's call is known to have ended, or ""."""
+        """Return the Celery state in which the letter's task is known to have ended, or "" if that is unknown.
+
+        The state is known if the same call succeeded after its last failure, or if the letter's failures are all
+        crashes whose deliveries turned out to end. It is never known for an edited letter.
+        """
         letter = self.letter
         succeeded_at = self.successes.same_call
         if letter.edited_version is not None:
@@ -101,11 +119,13 @@ class _LetterFacts:
         states = self.list_crash_states()
         if not states or not all(states):
             return ""
-        # Only the reopening of finished work sets `reopened_at`.
+        # Do not close a letter that an operator has reopened or released since the latest delivery started. If that
+        # delivery succeeded, only `reopened_at` counts: it is set when an operator reopens work that seemed to be done.
         latest_state = states[0]
         reopened_at = letter.reopened_at if latest_state == "SUCCESS" else (letter.decided_at or letter.reopened_at)
         if reopened_at and (self.crashes[0].started_at or failed_at) < reopened_at:
             return ""
+        # Since the last successful recovery, every failure must have been a crash.
         recovered = letter.occurrences.filter(outcome=RecoveryOutcome.RECOVERED)
         last_recovered_number = recovered.aggregate(last=Max("number", default=0))["last"]
         failures = letter.occurrences.filter(number__gt=last_recovered_number)
@@ -113,17 +133,20 @@ class _LetterFacts:
         return "" if has_real_error else latest_state
 
     def find_crash_code(self) -> WarningCode | None:
-        """Return the code of the warning that the crashes still need."""
+        """Return the code of the warning that the letter needs about its worker crashes, or None if it needs none."""
         states = self.list_crash_states()
+        # `missed_checks` is set while a crash is only inferred from missing heartbeats.
         if any(crash.missed_checks and not state for crash, state in zip(self.crashes, states, strict=True)):
             return WarningCode.MAY_BE_RUNNING
+        # The result is no longer unknown if the task succeeded, or if a real error has replaced the crash as the
+        # reason.
         is_explained = states[0] == "SUCCESS" or self.letter.source_reason not in CRASH_REASONS
         if all(states) and is_explained and len(states) < MAX_EXAMINED:
             return None
         return WarningCode.MAY_HAVE_RUN
 
     def has_left_queue(self, warning: dict[str, Any]) -> bool:
-        """Return True for an `in_flight` warning whose own message has since had its final outcome."""
+        """Return True if `warning` says that a message may still be in its queue, but the message has since left it."""
         if warning["code"] != WarningCode.IN_FLIGHT or "delivery" not in warning:
             return False
         failed_at = datetime.fromisoformat(warning["failed_at"])
@@ -136,7 +159,12 @@ class _LetterFacts:
         return any(time and time >= failed_at for time in times)
 
     def compare_deliveries(self, warnings: list[dict[str, Any]], now: datetime) -> list[dict[str, Any]]:
-        """Return the warnings, with one for a redriven message only if a delivery is not known to have failed."""
+        """Return `warnings` with `REDELIVERED_WARNING` added or removed for each of the task's messages.
+
+        That warning says that another delivery may have done the work. It is added if workers have reported some
+        failures, but fewer than the broker's count of deliveries. It is removed if the numbers are equal, because every
+        delivery has then failed.
+        """
         for count in read_delivery_counts((self.letter.origin or {}).get("sightings", {})):
             others = [warning for warning in warnings if warning.get("delivery") != count.key]
             if count.failures == count.deliveries:
@@ -146,7 +174,7 @@ class _LetterFacts:
         return warnings
 
     def list_warnings(self, now: datetime) -> list[dict[str, Any]]:
-        """Return the warnings that the letter should store."""
+        """Return the letter's updated warnings: disproved warnings are removed, and newly needed ones are added."""
         warnings = [warning for warning in self.letter.warnings or () if not self.has_left_queue(warning)]
         warnings = self.compare_deliveries(warnings, now)
         if self.crashes:
@@ -157,6 +185,7 @@ class _LetterFacts:
             if code and not any(warning.get("delivery") == LOST_DELIVERIES for warning in warnings):
                 crash_warning = WORKER_DIED_WARNING._replace(code=code)._asdict()
                 warnings.insert(0, crash_warning | {"delivery": LOST_DELIVERIES, "since": now.isoformat()})
+                # Keep a `DONE_BEFORE` warning in first place.
                 warnings.sort(key=lambda warning: warning["code"] != WarningCode.DONE_BEFORE)
         has_returned = self.has_success or any(crash.state in ("SUCCESS", LOGGED_PROBLEM) for crash in self.crashes)
         if has_returned and not _has_done_before(warnings):
@@ -165,9 +194,12 @@ class _LetterFacts:
 
 
 def settle(letter_ids: Collection[UUID]) -> None:
-    """Correct the warnings of letters, apply their policies again, and close those whose call is known to have ended.
+    """Update the warnings of letters from the stored facts, and close the letters whose task turned out to end.
 
-    The caller names only letters that its source may change. Locks: the letters in id order, then their messages.
+    Policies are applied again to the letters whose warnings change. A recovery that has become unnecessary is
+    cancelled. The caller must pass only letters that the reporting source may change.
+
+    Locks: the letters in id order, then their queued messages.
     """
     if not (locked := _lock_letters(letter_ids)):
         return
@@ -195,8 +227,15 @@ def settle(letter_ids: Collection[UUID]) -> None:
 
 
 def _cancel_and_close(ended: Mapping[str, list[UUID]], obsolete_ids: list[UUID], now: datetime) -> None:
-    """Cancel the recoveries of `obsolete_ids`, and close the letters that `ended` lists by their final state."""
-    # These recoveries were started without this evidence. If one may have been sent, wait for its first report.
+    """Cancel unnecessary recoveries, and close the letters whose task has ended.
+
+    Args:
+        ended: The ids of the letters to close, by the Celery state in which their task has ended.
+        obsolete_ids: The letters whose recovery was started before it was known that the task had ended or succeeded.
+        now: The database's current time.
+    """
+    # If it is too late to cancel a recovery, leave its letter as it is until the consumer's first report about that
+    # recovery. A retry counts as such a report.
     awaited_ids = cancel_recoveries(DeadLetter.objects.filter(pk__in=obsolete_ids)).too_late
     retrying = RecoveryToken.objects.filter(
         dead_letter__in=awaited_ids, cycle=F("dead_letter__cycle"), dead_letter__redelivered_at__isnull=False
@@ -213,7 +252,11 @@ def _cancel_and_close(ended: Mapping[str, list[UUID]], obsolete_ids: list[UUID],
 
 
 def settle_awaited(letter_ids: Collection[UUID]) -> None:
-    """Settle letters whose recoveries have been refused, given back or retried. A success may have waited for that."""
+    """Run `settle` again for the letters that have warnings, after a report about their recoveries.
+
+    `settle` does not close a letter while its recovery may be on its way to the consumer. Once that recovery has been
+    refused, returned unsent or retried, a success that was reported earlier can close the letter.
+    """
     if not letter_ids:
         return
     letters = DeadLetter.objects.filter(pk__in=letter_ids, warnings__isnull=False)
@@ -235,12 +278,14 @@ def _lock_letters(letter_ids: Collection[UUID]) -> list[DeadLetter]:
 
 
 def _skip_sent_items(letter_ids: Collection[UUID], now: datetime) -> None:
+    """Mark the letters as skipped in the recovery runs that have sent them and still wait for an outcome."""
     items = RecoveryItem.objects.filter(dead_letter_id__in=letter_ids, state=ItemState.SENT)
     if items.update(state=ItemState.SKIPPED, reason=ItemReason.RECOVERED_EARLIER, ended_at=now, delayed_until=None):
         wakeups.wake_dispatcher()
 
 
 def _load_facts(letters: list[DeadLetter]) -> list[_LetterFacts]:
+    """Load the crashes, successes and dequeue times of `letters`, and return a `_LetterFacts` for each letter."""
     facts_by_letter = {letter.pk: _LetterFacts(letter) for letter in letters}
     rank = Window(RowNumber(), partition_by="dead_letter_id", order_by=F("started_at").desc())
     crashes = TaskDelivery.objects.filter(dead_letter_id__in=list(facts_by_letter)).annotate(rank=rank)
@@ -257,12 +302,13 @@ def _load_facts(letters: list[DeadLetter]) -> list[_LetterFacts]:
 
 
 def _add_successes(all_facts: list[_LetterFacts]) -> None:
-    """Set `successes` and `has_success`, from the successes with the ID of each letter's message."""
+    """Load the successes of each letter's message, and set `successes` and `has_success` on its facts."""
     messages = []
     for facts in all_facts:
         letter = facts.letter
         key = letter.original_id or letter.source_id
         digest = (letter.origin or {}).get("digest", "")
+        # The letter may be stored under a fallback ID, so also look up the ID from which that was derived.
         messages += [(facts, (source_id, digest)) for source_id in {key, get_fallback_id(key, digest)}]
     successes = find_successes(message for _, message in messages)
     remote_sources = RemoteSource.objects.values_list("name", flat=True)

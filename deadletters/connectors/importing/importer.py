@@ -1,4 +1,8 @@
-"""Run a connector's import: fetch a batch, commit it, then acknowledge it."""
+"""Run a connector's import: fetch a batch, commit it, then acknowledge it to the source.
+
+In this order, a crash can repeat a batch but cannot lose it. `run_import` runs the loop, and keeps the connector's
+cursor, warnings and last error in `ConnectorState`. `store_records` stores the contents of one batch.
+"""
 
 import time
 from collections import Counter
@@ -31,9 +35,12 @@ log = get_logger(__name__)
 
 IMPORT_INTERVAL_SECONDS = 10
 LEASE = timedelta(seconds=60)
-"""How long an import that was killed, or is stuck in one batch, keeps other imports out."""
+"""How long an import that was killed, or is stuck in one batch, blocks other imports of the same connector."""
 WARNING_LIFETIME = timedelta(minutes=5)
-"""How long a warning outlives its last report, unless an exclusive import has found that it no longer applies."""
+"""How long a connector's warning is kept after an import last reported it.
+
+A complete import of a connector with `imports_exclusively` immediately removes the warnings that it did not report.
+"""
 MAX_ERROR_LENGTH = 1_000
 MAX_WARNINGS = 20
 
@@ -66,6 +73,7 @@ def run_import(
         ConnectorError: The import failed. Batches that were already committed are kept.
     """
     try:
+        # The previous import failed or was killed if it has kept its lease, or has not recorded its end.
         is_unfinished = Q(lease_id__isnull=False) | Q(last_import_at=None) | Q(last_import_at__lt=F("started_at"))
         was_interrupted = ConnectorState.objects.filter(is_unfinished, name=connector.name).exists()
         with _lease(connector) as state:
@@ -84,9 +92,14 @@ def run_import(
 
 @contextmanager
 def _lease(connector: Connector) -> Iterator[QuerySet[ConnectorState]]:
-    """Yield a query that matches the connector's state for as long as this import may change it.
+    """Take the connector's import lease, and yield a queryset for updating its `ConnectorState`.
 
-    The lease is a row and not a session lock, so that it works behind PgBouncer.
+    If another import takes the lease over, the queryset matches no row, so further updates do nothing. A connector
+    without `imports_exclusively` needs no lease. The lease is stored in the row, because a session lock would not work
+    behind PgBouncer.
+
+    Raises:
+        ImportRunning: Another import has the lease.
     """
     # This write fails before anything is fetched if the database is read-only. Some brokers discard a message that
     # has been fetched too often without being acknowledged.
@@ -115,6 +128,7 @@ def _import_batches(
     *,
     was_interrupted: bool,
 ) -> ImportResult:
+    """Store batches until the source is empty or `seconds` have passed, and record the progress in `state`."""
     started_at = database_now()
     start = time.monotonic()
     result = ImportResult()
@@ -124,7 +138,7 @@ def _import_batches(
             if warnings := _list_new_warnings(batch, result.warnings, was_interrupted=was_interrupted):
                 result.warnings += warnings
                 _save_warnings(state, warnings, keep_since=started_at - WARNING_LIFETIME)
-            # A batch is stored even if the lease was lost, because returning it to a broker counts as a delivery.
+            # Store the batch even if the lease was lost. Returning it to a broker would count as another delivery.
             result.counts += _store_and_acknowledge(connector, state, batch)
             if on_progress:
                 on_progress(len(batch.messages))
@@ -170,21 +184,29 @@ def _store_and_acknowledge(
 
 
 def _keep_alive(connector: Connector, state: QuerySet[ConnectorState], elapsed: float) -> None:
-    """Record that an import is still running after `elapsed` seconds. Raises `ImportRunning` if its lease is lost."""
+    """Renew the lease of an import that has run for `elapsed` seconds, and record its progress.
+
+    Raises:
+        ImportRunning: Another import has taken over the lease.
+    """
     if connector.imports_exclusively and not state.update(lease_expires_at=Now() + LEASE):
         raise ImportRunning("Another import has taken over, because a batch took too long.")
-    if elapsed > LEASE.seconds:  # A long import must not look like a silent connector.
+    if elapsed > LEASE.seconds:  # Otherwise a long import would look as if the connector had stopped.
         state.update(last_import_at=Now(), has_backlog=True)
 
 
 @transaction.atomic
 def _save_warnings(state: QuerySet[ConnectorState], warnings: Sequence[str], *, keep_since: datetime | None) -> None:
-    """Save warnings, and remove the others unless they were reported after `keep_since`."""
+    """Save `warnings` in the connector's state, which maps each text to the Unix time of its latest report.
+
+    Earlier warnings are kept only if they were reported after `keep_since`. With None, they are all removed.
+    """
     for name, saved in state.select_for_update().values_list("name", "warnings"):
         for text in set(warnings) - saved.keys():
             log.warning("import_warning", connector=name, warning=text)
         kept = {text: at for text, at in saved.items() if keep_since and at > keep_since.timestamp()}
         current = kept | dict.fromkeys(warnings, database_now().timestamp())
+        # The values are times, so `most_common` selects the newest warnings.
         state.update(warnings=dict(Counter(current).most_common(MAX_WARNINGS)))
 
 
@@ -203,9 +225,11 @@ def store_batch(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
 
 
 def store_records(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
-    """Store a batch in the caller's transaction, and count its messages by outcome."""
+    """Store a batch's failures and other reports in the caller's transaction, and count its messages by outcome."""
     receipts = [item if isinstance(item, Receipt) else Receipt(token=item) for item in batch.receipts]
     has_deliveries = batch.endings or any(message.is_crash for message in batch.messages)
+    # The import locks must come before any row lock. `store_messages` takes them itself, which is too late if an
+    # earlier step below locks rows or saves successes.
     has_other_records = receipts or batch.refusals or batch.retries or has_deliveries
     if batch.successes or (batch.messages and has_other_records):
         lock_imports(connector, batch.messages)
@@ -216,7 +240,8 @@ def store_records(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
     reported_ids = []
     locking_steps = [records for records in (receipts, batch.messages, letter_ids) if records]
     if batch.refusals or batch.retries or len(locking_steps) > 1:
-        # The outbox locks the same letters in id order, so locking them in two steps could deadlock.
+        # Lock the letters of all the steps below in one query. The outbox locks the same letters in id order, so
+        # locking them step by step could deadlock.
         tokens = find_tokens(
             [
                 *(message.token for message in batch.messages),
@@ -255,7 +280,7 @@ def peek(connector: Connector, count: int) -> tuple[list[ImportedMessage], list[
     except ConnectorError as error:
         if not messages:
             raise ConnectorError(_clean(str(error))) from error
-        warnings.append(_clean(str(error)))  # It concerns another part of the source.
+        warnings.append(_clean(str(error)))  # Some messages were read, so only a part of the source is broken.
     return messages[:count], list(dict.fromkeys(warnings))
 
 

@@ -52,7 +52,11 @@ def validate_file(file: IO[bytes]) -> int:
 
 
 def read_batches(file: IO[bytes], *, file_name: str, connector: Connector) -> Iterator[Batch]:
-    """Yield the messages of a validated file. Importing the same file again creates no further letters."""
+    """Yield the messages of a file that has passed `validate_file`, in batches.
+
+    A line without an `id` is identified by the file's hash and the line number, so importing the same file again
+    creates no further letters.
+    """
     file.seek(0)
     file_digest = hashlib.file_digest(file, "sha256").hexdigest()  # type: ignore[arg-type]
     messages, size = [], 0
@@ -62,7 +66,8 @@ def read_batches(file: IO[bytes], *, file_name: str, connector: Connector) -> It
         if isinstance(connector, FileSource):
             reason = "It was imported from a file without naming a connector to recover it through."
             message = replace(message, destination=None, unrecoverable_reason=reason)
-        elif not connector.kind.is_worker:  # A worker reports any failure, wherever its task came from.
+        # A worker reports every failure, so only the other connectors may miss a second failure of this message.
+        elif not connector.kind.is_worker:
             message = replace(message, warnings=[*message.warnings, FILE_WARNING])
         messages.append(message)
         size += len(line)
@@ -78,7 +83,7 @@ def _read_lines(file: IO[bytes]) -> Iterator[tuple[int, bytes]]:
         for number, line in read_lines(file):
             if len(line) >= limit:
                 raise UnreadableFile(f"Line {number} has more than {limit:,} bytes.")
-            yield number, line.removeprefix(b"\xef\xbb\xbf")
+            yield number, line.removeprefix(b"\xef\xbb\xbf")  # UTF-8's byte order mark.
     except UnreadableFile as error:
         raise ConnectorError(f"Nothing was imported. {error}") from error
 

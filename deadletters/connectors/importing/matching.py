@@ -1,20 +1,27 @@
 """Decide which letter an imported message belongs to, and what the import does to that letter.
 
-`Matcher.match` applies the first row that fits:
+An `Arrival` is an imported message with its lookup keys, and a `Candidate` is an existing letter. `Matcher.match` looks
+for the message's letter in three ways, in this order:
 
-| The message has a letter | And                                             | Effect                          |
-|--------------------------|-------------------------------------------------|---------------------------------|
-| no                       |                                                 | CREATE a letter                 |
-| by token or by ID        | this report has been imported before            | IGNORE the report               |
-| by token                 | a receipt shows that it has succeeded since     | IGNORE the report               |
-| by token or by ID        | the other side has reported this task's failure | PAIR the two, as one occurrence |
-| by token or by ID        | it is a crash that later events have overtaken  | IGNORE the report               |
-| by token or by ID        |                                                 | REOPEN, with a new occurrence   |
+1. By the recovery token in the message.
+2. By the message's ID and the digest of its contents.
+3. By *likeness*, for consumers that drop the token: if a letter with the same contents has been sent for recovery and
+   has no outcome yet, the message is assumed to be that recovery's failure. Each recovery is matched with only one
+   failure, so identical messages still get a letter each.
 
-A team's own consumer may drop the token. Its message gets that of a recovery with the same `Likeness` that was sent
-and has no outcome. Each recovery takes one failure, so identical messages still have a letter each.
+`Matcher.match` then applies the first row that fits:
 
-Letters store the keys that `Arrival.build` computes, so the way in which they are computed must not change.
+| Situation                                                            | Effect                          |
+|----------------------------------------------------------------------|---------------------------------|
+| No letter was found                                                  | CREATE a letter                 |
+| This report has been imported before                                 | IGNORE the report               |
+| The token's receipt shows that the message succeeded afterwards      | IGNORE the report               |
+| The worker and the broker have now both reported this task's failure | PAIR the two, as one occurrence |
+| It reports a crash from before the letter's recovery or later error  | IGNORE the report               |
+| Anything else                                                        | REOPEN, with a new occurrence   |
+
+`sightings.py` explains pairing. Letters store the keys that `Arrival.build` computes, so the way in which they are
+computed must not change.
 """
 
 import json
@@ -47,7 +54,9 @@ NAMESPACE = UUID("6c1d3b0e-52f4-4f0a-9b57-0d8a4c7e21f3")
 MAX_TYPE_LENGTH = MAX_NAME_LENGTH - 100  # Leaves room for the truncation marker.
 MAX_CLOCK_SKEW = timedelta(minutes=1)
 
-# A message can return before the outbox has recorded that it was sent.
+# Finds the unedited letters of a source that have one of the given `Likeness` digests and have been sent for recovery.
+# `is_awaited` means that the latest recovery has no outcome yet. Its second condition covers a message that fails again
+# before the outbox has recorded that it was sent.
 _FIND_ALIKE_SQL = f"""
 SELECT wanted.digest, l.dead_letter_id AS id, t.secret,
        deadletters_awaits_outcome(t) AND l.recovery_status <> {RecoveryStatus.RECOVERED}
@@ -62,6 +71,7 @@ SELECT wanted.digest, l.dead_letter_id AS id, t.secret,
  WHERE l.source_table = %s AND l.edited_version IS NULL
 """  # noqa: S608 - built from constants
 
+# Locks and loads each `Candidate`. Parameters: letter ids, source ids, and the only source to search (NULL for all).
 _LOCK_CANDIDATES_SQL = """
 SELECT l.origin ->> 'side' AS side, l.origin ->> 'sightings' AS sightings,
        l.dead_letter_id AS id, l.source_table AS source, l.source_id, l.original_id, l.message_type, l.destination,
@@ -87,11 +97,14 @@ class Arrival(NamedTuple):
 
     Attributes:
         identity: The message's identity, escaped for storage.
-        digest: The hash of the type, destination, body and variant. Messages that differ in it share no letter by ID.
+        digest: The hash of the type, destination, body and variant. Two messages with the same identity but different
+            digests get separate letters.
         source_id: The identity as a UUID.
         fallback_id: Replaces `source_id` if a producer has reused the identity for a message with another digest.
         import_key: Identifies this failure of the message, so that importing it twice has no effect.
         token: The message's token, if it was issued and the connector may use it.
+        side: Whether a worker reported the failure, or a broker had a Celery task in its dead-letter queue. None for
+            anything else.
         task: The Celery task in the message. Its name replaces the type that was reported.
     """
 
@@ -107,17 +120,18 @@ class Arrival(NamedTuple):
 
     @classmethod
     def build(cls, message: ImportedMessage, kind: SourceKind) -> Self:
-        """Return an arrival without its `token`. This makes no query."""
+        """Compute a message's keys without any query. `token` is left as None, for the caller to look up."""
         side = Side.WORKER if kind.is_worker else None
         key = message.identity
         queue = message.consumer_queue or message.destination
         body = message.body
         if broker_task := identify_broker_task(message, kind):
-            # It gets the keys that the worker's report of the same task has.
+            # Compute the same keys as for the worker's report of this task, so that both find the same letter.
             task_name, key = broker_task
             body = decompress(message.headers, body)
             message = replace(message, type=task_name, message_format=CELERY_FORMAT)
-            side = Side.BROKER if kind.is_trusted else None  # A broker's letter takes the reports of other sources.
+            # A letter with this side accepts reports from other sources, so an untrusted file must not get it.
+            side = Side.BROKER if kind.is_trusted else None
         task = None
         if kind is not SourceKind.REPORTER:
             view = message.decoded if kind is SourceKind.WORKER else None
@@ -126,7 +140,9 @@ class Arrival(NamedTuple):
             )
         if task and task.name and task.name != message.type:
             message = replace(message, type=task.name)
-        if parameters := get_sent_parameters(message.headers, key):  # The worker's own names may not fit this body.
+        # A recovered task carries the parameter names that its body was written for. Prefer them, because the names in
+        # the worker's current code may not fit this body.
+        if parameters := get_sent_parameters(message.headers, key):
             message = replace(message, parameters=parameters)
         digest = compute_message_digest(message.type, queue, body, message.variant)
         source_id = get_source_id(key) if key else uuid7()
@@ -148,7 +164,17 @@ class Arrival(NamedTuple):
 
 
 class Candidate(NamedTuple):
-    """An existing letter. `digest` is that of the `Arrival` that created it, and `body_digest` includes any edit."""
+    """An existing letter to which an imported message may belong.
+
+    Attributes:
+        side: Whether the letter came from a worker or from a broker's dead-letter queue, as in `Arrival.side`.
+        sightings: The letter's reports from those two sides.
+        original_id: The `source_id` that the letter had before it was recovered with an edited payload, or None.
+        is_untyped: The message had no type, so `message_type` is the name of a queue.
+        digest: The `Arrival.digest` of the message that created the letter, or None for an outbox letter.
+        body_digest: The SHA-256 hash of the current body, including any edit.
+        import_keys: The `Arrival.import_key` of each of the letter's occurrences.
+    """
 
     side: Side | None
     sightings: Sightings
@@ -175,14 +201,21 @@ class Candidate(NamedTuple):
         return sha256(body).hexdigest() == self.body_digest
 
     def has_imported(self, arrival: Arrival) -> bool:
+        """Return True if this letter already has the failure that `arrival` reports."""
         if arrival.message.is_first_fetch:
             return False
+        # Without a `failure_id`, a new failure looks like a repeated import. Ignoring it is safe only while the letter
+        # is still open or held.
         if arrival.message.failure_id is None and self.status not in (RecoveryStatus.PENDING, RecoveryStatus.HELD):
-            return False  # It may be a new failure, which this letter would hide.
+            return False
         return arrival.import_key in self.import_keys or arrival.import_key in self.sightings.paired
 
     def is_outdated_crash(self, message: ImportedMessage) -> bool:
-        """Return True if a message is the crash of a delivery from before the letter's recovery or its real error."""
+        """Return True if `message` reports a worker crash that later events have made irrelevant.
+
+        That is the case if the crashed delivery started before the letter's latest recovery, or before a failure that
+        was not a crash.
+        """
         if not message.is_crash or not message.failed_at:
             return False
         if self.status in (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED):
@@ -190,16 +223,23 @@ class Candidate(NamedTuple):
         return self.source_reason != SourceReason.WORKER_DIED and message.failed_at < self.failed_at
 
     def may_have_sent(self, message: ImportedMessage) -> bool:
-        """Return False if a message has failed before this letter's recovery, or elsewhere than it was sent."""
+        """Return True if `message`, which has no token, can be the failure of this letter's latest recovery.
+
+        It cannot be if it failed before that recovery, or in another queue than the letter's destination.
+        """
         if message.failed_at and self.last_recovery_at and message.failed_at < self.last_recovery_at - MAX_CLOCK_SKEW:
             return False
         return message.likeness is not None and message.likeness.origin in ("", self.destination)
 
     def find_counterpart(self, arrival: Arrival) -> Sighting | None:
-        """Return the other side's sighting of the same failure, if that side has already reported it."""
+        """Return the letter's earlier report of the same failure, if `arrival` is the second of a pair.
+
+        A pair is one report from the worker and one from the broker.
+        """
         message, recovered_at = arrival.message, self.last_recovery_at
-        # A failure after a recovery, but without its token, belongs to a task that was sent again with the same ID.
-        # The exception is a rejection, which a busy worker can send to the broker long after it has reported it.
+        # A failure that comes after a recovery but lacks its token is a new failure: the task was sent again with the
+        # same ID. The exception is the broker's report of a rejected task, because a busy worker can reject the message
+        # long after it has reported the failure.
         is_later = not message.token and message.failed_at and recovered_at and message.failed_at > recovered_at
         is_late_rejection = arrival.side is Side.BROKER and self.is_rejected
         if arrival.side is None or (is_later and not is_late_rejection):
@@ -207,27 +247,29 @@ class Candidate(NamedTuple):
         return self.sightings.find_counterpart(arrival.side, message.token)
 
     def has_sent(self, arrival: Arrival) -> bool:
-        """Return True if a message with this letter's token is the letter's own message.
+        """Return True if `arrival`, which carries this letter's token, really is the message that the letter sent.
 
-        The token is not enough: some frameworks copy headers to the messages that a consumer sends.
+        The token is not enough proof, because some frameworks copy headers to the other messages that a consumer sends.
         """
         message = arrival.message
         has_same_identity = arrival.identity is not None and arrival.identity == self.identity
         if arrival.side is Side.WORKER and has_same_identity:
             return True  # A task keeps its ID if it retries in another queue, or replaces itself with another task.
-        # A task's connector has checked that the token belongs to the task that this header names.
+        # If this header is present, the Celery client has checked that the token belongs to the task that it names.
         is_same_task = message.headers.get(RECOVERED_TASK_HEADER) or arrival.digest == self.digest
         if is_same_task and arrival.side and self.side and Side.BROKER in (arrival.side, self.side):
             return True
-        is_outbox_letter = self.digest is None  # Its destination is a route, not the consumer's queue.
+        is_outbox_letter = self.digest is None  # Its destination is an outbox route, so no queue can be compared.
         queue = message.destination
-        if message.route:  # `destinations` does not say where the letter was sent.
+        # `message.destination` may come from the `destinations` option, so use the queue where it really failed.
+        if message.route:
             queue = message.route.failed_in or None
         if not is_outbox_letter and queue not in (None, self.destination):
             return False
         if self.message_type == (excerpt(message.type, MAX_TYPE_LENGTH) or "unknown"):
             return has_same_identity or self.has_body(message.body)
-        # A message without a type is named after a queue, and a framework may record a type with only one failure.
+        # The types differ, but either may be only a placeholder: a message without a type is named after a queue, and a
+        # framework may record the type for only some failures. With the same identity, one placeholder is enough.
         untyped = [message.type in (message.destination, message.imported_from), self.is_untyped]
         may_have_same_type = any(untyped) if has_same_identity else all(untyped)
         return self.has_body(message.body) and may_have_same_type
@@ -241,13 +283,14 @@ class Effect(Enum):
 
 
 class Match(NamedTuple):
-    """The decision about an `Arrival`.
+    """The decision about what to do with an imported message.
 
     Attributes:
-        source_id: The `source_id` of its letter, whether that is new or not.
-        letter: The existing letter.
-        token: The token by which the letter was found.
-        counterpart: The sighting to pair it with.
+        effect: What the import does to the letter.
+        source_id: The `source_id` of the message's letter, whether that letter is new or exists.
+        letter: The existing letter, or None if a letter is to be created.
+        token: The token of the recovery that has failed, if the letter was found by token or by likeness.
+        counterpart: For `Effect.PAIR`, the earlier report of the same failure.
     """
 
     effect: Effect
@@ -258,7 +301,7 @@ class Match(NamedTuple):
 
 
 class Matcher:
-    """Matches messages to letters. Creating it locks every letter that they may belong to, in one query."""
+    """Matches messages to letters. The constructor locks every letter that they may belong to, in one query."""
 
     def __init__(self, connector: Connector, arrivals: Collection[Arrival]) -> None:
         letter_ids = [arrival.token.dead_letter_id for arrival in arrivals if arrival.token]
@@ -273,6 +316,7 @@ class Matcher:
 
         self.source = connector.name
         self.letters: dict[UUID, Candidate] = {}
+        # `own_by_source_id` has only this connector's letters. `by_original_id` has all, by their ID before any edit.
         self.own_by_source_id: dict[UUID, Candidate] = {}
         self.by_original_id: defaultdict[UUID, list[Candidate]] = defaultdict(list)
         for row in rows:
@@ -290,7 +334,7 @@ class Matcher:
                 self.by_likeness[row.digest].append((self.letters[row.id], tokens.get(row.secret)))
 
     def match(self, arrival: Arrival) -> Match:
-        """Apply the table at the top of this module."""
+        """Find the message's letter, and decide whether to create, reopen, pair or ignore. See the module docstring."""
         letter = self.find_by_token(arrival)
         token = arrival.token if letter else None
         letter = letter or self.find_by_id(arrival)
@@ -314,7 +358,11 @@ class Matcher:
         return letter if letter and letter.has_sent(arrival) else None
 
     def find_by_id(self, arrival: Arrival) -> Candidate | None:
-        """Return the source's letter with this ID and content, or else that of the other side, or an edited one."""
+        """Return the letter that has the message's ID and digest, or None.
+
+        A letter of this connector is preferred. Otherwise the result can be the broker's letter for a worker's report
+        (or the reverse), or a letter that had this ID before it was edited.
+        """
         if own := self.own_by_source_id.get(self.choose_source_id(arrival)):
             return own
         for letter in self.by_original_id[arrival.source_id] + self.by_original_id[arrival.fallback_id]:
@@ -327,7 +375,12 @@ class Matcher:
         return None
 
     def find_by_likeness(self, arrival: Arrival) -> tuple[Candidate | None, IssuedToken | None]:
-        """Return the letter that has this failure already, or else one whose recovery it can be, with its token."""
+        """Find the letter of a message that has no token, among the letters with the same contents.
+
+        Returns:
+            `(letter, None)` if that letter already has this failure, `(letter, token)` if the message can be the
+            failure of the recovery with that token, and otherwise `(None, None)`.
+        """
         message = arrival.message
         alike = self.by_likeness[message.likeness.digest] if message.likeness and not message.token else []
         for letter, _token in alike:
@@ -339,7 +392,11 @@ class Matcher:
         return None, None
 
     def choose_source_id(self, arrival: Arrival) -> UUID:
-        """Avoid the ID of a letter with other content. Reopening that letter would discard one of the two messages."""
+        """Return the `source_id` for the message's letter: its own ID, or `fallback_id` if that ID is taken.
+
+        The ID is taken if a letter with other contents has it. Reopening that letter would discard one of the two
+        messages.
+        """
         letter = self.own_by_source_id.get(arrival.source_id)
         return arrival.fallback_id if letter and letter.digest != arrival.digest else arrival.source_id
 
@@ -352,12 +409,16 @@ def identify_broker_task(message: ImportedMessage, kind: SourceKind) -> tuple[st
 
 
 def get_source_id(identity: str) -> UUID:
+    """Convert a message's identity to a UUID. An identity that is not already a UUID is hashed."""
     escaped = _escape(identity)
     return as_uuid(escaped) or uuid5(NAMESPACE, escaped)
 
 
 def get_fallback_id(source_id: UUID, digest: str) -> UUID:
-    """Return `Arrival.fallback_id`. Given that ID, it returns the source ID."""
+    """Return the ID for a message whose `source_id` is already used by a letter with another digest.
+
+    The result is an XOR with the digest, so applying the function to a fallback ID returns the original ID.
+    """
     return UUID(int=source_id.int ^ int(digest[:32] or "0", 16))
 
 

@@ -1,7 +1,11 @@
-"""Read the records in which workers report failures and successes. See `docs/reference/protocol.md`.
+"""Validate and parse the JSON records in which workers report failures, successes and other events.
 
-A failure has the fields of a line of an import file, and a few more. Unknown fields are ignored, because the worker may
-be newer than this code.
+`docs/reference/protocol.md` describes each kind of record. `parse_record` turns one into an object from
+`connectors.base`, and `build_batch` collects those objects for the import. Unknown fields are ignored, because the
+worker may be newer than this code.
+
+A failure record has most of its fields in common with a line of an import file, so `jsonlines.py` also uses
+`read_fields` and `read_message`.
 """
 
 import json
@@ -46,7 +50,10 @@ MESSAGE_FIELDS: Mapping[str, type] = {
     "attempts": int,
     "decoded": object,
 }
-"""The fields that a failure record shares with a line of an import file, except `payload`, which can be any JSON."""
+"""The types of the fields that a failure record and a line of an import file have in common.
+
+`payload` is not listed, because it can be any JSON value.
+"""
 
 _FAILURE_FIELDS = {
     **MESSAGE_FIELDS,
@@ -66,7 +73,10 @@ ParsedRecord = ImportedMessage | Receipt | Refusal | Retry | Success | Ending
 
 
 class RunningTask(NamedTuple):
-    """A running record. `record` is the JSON of the failure record that it becomes if its worker dies."""
+    """A worker's report that it is running a task.
+
+    `record` is the JSON of the failure record to import if the worker crashes before the task ends.
+    """
 
     record_id: str
     worker_id: UUID
@@ -74,7 +84,11 @@ class RunningTask(NamedTuple):
 
 
 def parse_running(record: Mapping[str, Any]) -> RunningTask:
-    """Check a running record as the failure that it may become. Raises ValueError."""
+    """Parse a worker's report that a task is running, and prepare the failure record to import if the worker crashes.
+
+    Raises:
+        ValueError: The report is invalid, or would not make a valid failure record.
+    """
     read_fields(record, {"record_id": str}, required=("record_id",))
     failure = {**record, "kind": "failure", "source_reason": str(SourceReason.WORKER_DIED)}
     failure |= {"body_base64": b64encode(_parse_failure(failure).body).decode(), "body": None, "payload": None}
@@ -82,7 +96,7 @@ def parse_running(record: Mapping[str, Any]) -> RunningTask:
 
 
 def build_batch(records: Sequence[ParsedRecord], **options: Any) -> Batch:
-    """Sort records by kind. `options` are further arguments of `Batch`."""
+    """Return a `Batch` with each record in the list for its kind. `options` are further arguments of `Batch`."""
     return Batch(
         messages=[record for record in records if isinstance(record, ImportedMessage)],
         receipts=[record for record in records if isinstance(record, Receipt)],
@@ -95,7 +109,7 @@ def build_batch(records: Sequence[ParsedRecord], **options: Any) -> Batch:
 
 
 def parse_record(record: Mapping[str, Any]) -> ParsedRecord:
-    """Return the content of a record from a worker's spool.
+    """Convert a worker's JSON record to the object for its `kind`, such as an `ImportedMessage` or a `Receipt`.
 
     Raises:
         ValueError: The record is invalid. The message says why.
@@ -133,10 +147,14 @@ def parse_record(record: Mapping[str, Any]) -> ParsedRecord:
 
 
 def read_fields(values: Mapping[str, Any], types: Mapping[str, type], required: tuple[str, ...] = ()) -> dict[str, Any]:
-    """Return the values that `types` names and that are not null. Raises ValueError for a wrong or missing one."""
+    """Check the fields of a JSON object against `types`, and return them. Null and unknown fields are left out.
+
+    Raises:
+        ValueError: A field has the wrong type, or a `required` field is missing or "".
+    """
     fields = {name: values[name] for name in types if values.get(name) is not None}
     for name, value in fields.items():
-        if types[name] not in (type(value), object):  # isinstance() takes True for an integer.
+        if types[name] not in (type(value), object):  # isinstance() would accept True as an integer.
             raise ValueError(f'"{name}" must be {_TYPE_NAMES[types[name]]}')
     for name in required:
         if fields.get(name, "") == "":
@@ -145,7 +163,7 @@ def read_fields(values: Mapping[str, Any], types: Mapping[str, type], required: 
 
 
 def read_uuid(values: Mapping[str, Any], name: str) -> UUID:
-    """Return a required UUID. Raises ValueError."""
+    """Return the field `name` as a UUID. Raises ValueError if it is missing or invalid."""
     with suppress(ValueError):
         if isinstance(values.get(name), str):
             return UUID(values[name])
@@ -153,11 +171,14 @@ def read_uuid(values: Mapping[str, Any], name: str) -> UUID:
 
 
 def read_message(values: Mapping[str, Any], payload: bytes | None) -> dict[str, Any]:
-    """Return the arguments of `ImportedMessage` that files and records share. Raises ValueError.
+    """Convert the fields that import files and failure records have in common to arguments of `ImportedMessage`.
 
     Args:
         values: The result of `read_fields` for `MESSAGE_FIELDS`.
-        payload: The JSON text of `payload`, or None if there is no such field.
+        payload: The JSON text of the `payload` field, or None if there is no such field.
+
+    Raises:
+        ValueError: A field is missing or invalid.
     """
     body_count = ["body" in values, "body_base64" in values, payload is not None].count(True)
     if "type" not in values or body_count != 1:
@@ -186,14 +207,15 @@ def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
     if _is_undeclared_task(values):
         values["message_format"] = CELERY_FORMAT
         warnings.append(INCOMPLETE_TASK_WARNING)
-    # Some languages send every field that they know, as null.
+    # Some languages send every field that they know, as null. So a null `payload` counts only if there is no body.
     has_body = "body" in values or "body_base64" in values
     has_payload = record.get("payload") is not None or ("payload" in record and not has_body)
     payload = dump_json(record["payload"]).encode() if has_payload else None
     message = read_message(values, payload)
     if values.get("source_reason") in CRASH_REASONS:
         message["failed_at"] = _read_utc_time(values, "failed_at")
-    # A warning stops automatic recovery, which must not depend on the worker. That of a redelivery may be cleared.
+    # An interrupted task needs a warning that stops automatic recovery, even if the worker has sent none.
+    # `REDELIVERED_WARNING` is not enough, because later reports can remove it.
     is_warned = any(warning.code == WarningCode.MAY_HAVE_RUN and warning != REDELIVERED_WARNING for warning in warnings)
     if not is_warned and (interruption := _find_interruption(values)):
         warnings.insert(0, interruption)
@@ -216,7 +238,7 @@ def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
 
 
 def _find_interruption(values: Mapping[str, Any]) -> LetterWarning | None:
-    """Return the warning for a task that was stopped at an unknown point of its work."""
+    """Return the warning for a task that a crash or a time limit has interrupted, or None for any other failure."""
     if values.get("source_reason") in CRASH_REASONS:
         return WORKER_DIED_WARNING
     # If the limit has caused another error, clients of version 0.3.0 report it only in the traceback.
@@ -226,7 +248,10 @@ def _find_interruption(values: Mapping[str, Any]) -> LetterWarning | None:
 
 
 def _is_undeclared_task(values: Mapping[str, Any]) -> bool:
-    """Return True if only the reserved property shows that a message is a task, whose rules must still apply."""
+    """Return True if a record has no `message_format`, but has the property that the Celery client adds to tasks.
+
+    Such a message must still be treated as a Celery task.
+    """
     return "message_format" not in values and isinstance(values.get("properties", {}).get(ORIGINAL_PROPERTY), dict)
 
 
@@ -266,6 +291,7 @@ def _read_utc_time(values: Mapping[str, Any], name: str) -> datetime | None:
 
 
 def _decode_typed(values: Mapping[str, Any], name: str) -> dict[Any, Any]:
+    """Decode the field `name`, whose values can be tagged as in `{"$decimal": "1.50"}`. Raises ValueError."""
     with suppress(ValueError, TypeError, AttributeError, ArithmeticError, RecursionError):
         if isinstance(decoded := typed_json.decode(values.get(name, {})), dict):
             return decoded

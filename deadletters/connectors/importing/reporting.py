@@ -1,4 +1,7 @@
-"""Services for programs that report their own failed messages and receipts. Both need the report permission."""
+"""Services through which other programs report their failed messages and confirm recoveries.
+
+Both services require the `REPORT` permission for the letter's source.
+"""
 
 from dataclasses import replace
 from typing import Any
@@ -46,7 +49,9 @@ def report_letter(*, user: Any, source: str, message: ImportedMessage) -> Stored
 
 @transaction.atomic
 def report_receipt(*, user: Any, token: str, consumer_group: str = "") -> UUID | None:
-    """Confirm a recovery, and return the letter's id. Return None if the letter has since been edited or has failed.
+    """Confirm that the recovery with this token has succeeded, and return the letter's id.
+
+    Returns None if the letter stays unrecovered, because it has since been edited or reopened, or has failed again.
 
     Raises:
         ValidationError: The token is malformed.

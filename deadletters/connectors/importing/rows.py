@@ -1,4 +1,11 @@
-"""Build the rows that `deadletters_import` and `deadletters_pair_sightings` store. See `connectors.sql`."""
+"""Build the JSON rows from which SQL creates and updates the letters of imported messages.
+
+Start with `RowBuilder.build`. Each `describe_…` method returns one group of keys. The rows are the arguments of
+`deadletters_import`, which creates and reopens letters, and of `deadletters_pair_sightings`, which stores the second
+report of a failure that both a worker and a broker have seen (see `sightings.py`). Both are in `connectors.sql`.
+
+The messages come from other systems, so texts are truncated, and recovery tokens in errors and warnings are masked.
+"""
 
 import json
 from collections.abc import Callable, Iterator
@@ -69,11 +76,15 @@ _MIN_TIME = datetime(1970, 1, 1, tzinfo=UTC)
 _MAX_TIME = datetime(9000, 1, 1, tzinfo=UTC)
 _MAX_NOTICE_LENGTH = 1_000
 _WARNING_CODES = frozenset(WarningCode)
-_REPORTED_LIMITS = ViewLimits(values=15_000, characters=200_000, depth=30, items=5_000)  # Above those of the client.
+# The limits for `ImportedMessage.decoded`. They are higher than those that the client has already applied.
+_REPORTED_LIMITS = ViewLimits(values=15_000, characters=200_000, depth=30, items=5_000)
 
 
 class RowBuilder:
-    """Builds the rows of one batch. It caches errors and names, which most messages of a batch share."""
+    """Builds the database rows for one batch of imported messages.
+
+    It caches truncated names and fingerprinted errors, because most messages of a batch have the same ones.
+    """
 
     def __init__(self, connector: Connector) -> None:
         self.connector = connector
@@ -82,6 +93,7 @@ class RowBuilder:
         self.errors: dict[tuple[object, ...], tuple[Failure, Fingerprint, list[str]]] = {}
 
     def build(self, arrival: Arrival, match: Match) -> dict[str, Any]:
+        """Return the row for one imported message. `match` has the existing letter to update, if there is one."""
         letter = match.letter
         row = self.describe_message(arrival, letter)
         row |= {"source_id": match.source_id, "import_key": arrival.import_key, "is_new": letter is None}
@@ -93,18 +105,23 @@ class RowBuilder:
             return row | {"dead_letter_id": uuid7()}
 
         is_from_other_source = letter.source != self.connector.name
+        # With `keeps_message`, the letter keeps its own headers and destination instead of taking this report's.
         row |= {"dead_letter_id": letter.id, "keeps_message": bool(match.token) or is_from_other_source}
         if arrival.digest != letter.digest and not letter.has_body(arrival.message.body):
-            row["decoded"] = None  # The letter keeps its body, which this does not describe.
+            row["decoded"] = None  # The letter keeps its own body, and `decoded` belongs to a different one.
         if is_from_other_source and arrival.side is Side.BROKER and letter.side:
-            row["warnings"] = None  # They are about a redelivery by this connector.
+            row["warnings"] = None  # They are about redelivering through this broker, which this letter does not use.
         if match.counterpart:
             number = match.counterpart.occurrence_number
             return row | {"event_data": None, "number": number, "is_from_worker": arrival.side is Side.WORKER}
         return row | self.describe_recovery(arrival.message, letter, match.token)
 
     def describe_delivery(self, arrival: Arrival, match: Match, reported: list[LetterWarning | str]) -> dict[str, Any]:
-        """Return the warnings to store, and the facts with which `evidence` clears those of other reports."""
+        """Return the row's warnings, and the keys that say whether and when the message has left its queue.
+
+        A warning that a later report can disprove gets a `delivery` key. `evidence.py` explains its values, and removes
+        such warnings.
+        """
         message = arrival.message
         # A broker's time can be that of an earlier failure, so the time of the import replaces it.
         reported_at = None if arrival.side is Side.BROKER else _get_reported_time(message)
@@ -146,7 +163,8 @@ class RowBuilder:
         delay = failed_at - recovered_at if failed_at and recovered_at else timedelta(0)
         if delay < -MAX_CLOCK_SKEW:
             return {}  # Another copy of the message, which failed before the recovery.
-        # A run must count the failure, but the recovered copy may have succeeded, so the letter keeps that warning.
+        # The recovery run counts this failure in any case. But a message without a token may be another copy, while the
+        # recovered copy has succeeded. So the failure ends the recovery only if the connector never returns tokens.
         needs_no_token = letter.source == self.connector.name and not self.connector.carries_tokens
         return {
             "ends_recovery": needs_no_token and delay >= timedelta(0),
@@ -155,16 +173,21 @@ class RowBuilder:
         }
 
     def compute_call_digest(self, arrival: Arrival, headers: dict[str, Any]) -> str | None:
-        """Return the digest that identical calls share, or None if the message is not known to be a call."""
+        """Return a hash of the task and its arguments, by which recovery finds duplicate letters.
+
+        Returns None if the message is not known to be a task call.
+        """
         message = arrival.message
         if self.connector.kind is SourceKind.REMOTE_WORKER and message.message_format != CELERY_FORMAT:
             return compute_generic_digest(message.type, message.identity, message.body, headers, message.properties)
         return compute_digest(arrival.task, message.body, headers) if arrival.task else None
 
     def describe_message(self, arrival: Arrival, letter: Candidate | None) -> dict[str, Any]:
+        """Return the row's keys for the message itself: its type, body, headers, destination, origin and error."""
         message = arrival.message
         source = self.connector.name
         event_data, worker_view = self.encode_body(message)
+        # Leave out the headers that Deadletters adds to each recovery.
         headers = {
             key: value
             for key, value in message.headers.items()
@@ -183,8 +206,9 @@ class RowBuilder:
         destination = message.destination or None
         unrecoverable_reason = message.unrecoverable_reason
         if destination and destination != self.excerpt(destination, _MAX_NOTICE_LENGTH):
-            destination, unrecoverable_reason = None, ""  # An operator can choose another.
+            destination, unrecoverable_reason = None, ""  # It cannot be stored exactly, so an operator must choose one.
         warnings = list(message.warnings)
+        # `typed_json` marks each value that it could store only as text.
         if f'{{"{typed_json.APPROXIMATE}":' in json.dumps(metadata):
             warnings.append("A header or property could not be stored exactly. Recovery sends it as text.")
         origin = self.describe_origin(arrival, headers, destination, unrecoverable_reason)
@@ -205,7 +229,11 @@ class RowBuilder:
         }
 
     def encode_body(self, message: ImportedMessage) -> tuple[str, str | None]:
-        """Return the JSON to store for a body and, if that is only a placeholder, the JSON of `message.decoded`."""
+        """Return two JSON texts to store for a message: its body, and the worker's decoded view of the body.
+
+        If the body can be stored as JSON, the view is None. Otherwise the first text is a placeholder, and the view is
+        `message.decoded`, or None if the worker has not reported a list or a dictionary.
+        """
         try:
             return encode_bytes(message.body, limits=self.limits).json, None
         except InvalidMessage:
@@ -217,7 +245,10 @@ class RowBuilder:
     def describe_failure(
         self, arrival: Arrival, letter: Candidate | None, metadata: dict[str, Any], worker_view: str | None
     ) -> dict[str, Any]:
-        """Return the reason, the error and a fingerprint that does not depend on the message's secrets."""
+        """Return the row's keys for the failure's reason, error and fingerprint.
+
+        If the error quotes a secret from the message, the fingerprint is computed again with that secret hidden.
+        """
         message = arrival.message
         failure, fingerprint, hashed_texts = self.prepare_failure(message)
         secrets = self.find_secrets(arrival, letter, json.dumps(metadata), worker_view) if hashed_texts else None
@@ -264,9 +295,12 @@ class RowBuilder:
     def find_secrets(
         self, arrival: Arrival, letter: Candidate | None, metadata: str, worker_view: str | None
     ) -> Secrets | None:
-        """Return the values that must not affect a fingerprint, or None if a quick look finds no sign of any."""
+        """Return the secrets in a message's payload and metadata, which must not affect its fingerprint.
+
+        Returns None without parsing the payload if a quick text search finds no sign of a secret.
+        """
         message = arrival.message
-        if letter and letter.digest != arrival.digest:  # The message may carry an edit.
+        if letter and letter.digest != arrival.digest:  # The message may be an edited version of the letter.
             return load_letter_secrets([letter.id])[letter.id]
         body = message.body[: MAX_PAYLOAD_BYTES + 1]
         text = worker_view or body.decode(errors="replace")
@@ -296,9 +330,11 @@ class RowBuilder:
         )
 
     def prepare_failure(self, message: ImportedMessage) -> tuple[Failure, Fingerprint, list[str]]:
-        """Escape, truncate and fingerprint a failure, as the drainer does for our own exceptions.
+        """Escape, truncate and fingerprint a message's failure. The work is cached for identical errors.
 
-        Also returns the texts on which the fingerprint depends. It is not valid if they quote a secret of the message.
+        Returns:
+            The cleaned failure, its fingerprint, and the texts that were hashed for the fingerprint. If one of those
+            texts quotes a secret of the message, the caller must compute the fingerprint again with the secret hidden.
         """
         original = message.failure or Failure(message="")
         limits = DEFAULT_LIMITS
@@ -329,11 +365,14 @@ class RowBuilder:
 
 
 def _list_hidden_parts(arrival: Arrival) -> list[str]:
-    """Return "args", "kwargs", both or neither: the parts of a task that its sender has hidden from logs."""
+    """Return which of "args" and "kwargs" the task's sender has hidden from logs.
+
+    A sender hides them by setting Celery's `argsrepr` or `kwargsrepr` header to a text that omits their values.
+    """
     message, task = arrival.message, arrival.task
     if task is None:
         return []
-    # A worker that reports a decoded body has already compared it with the reprs.
+    # If only the worker could decode the body, it has already compared the arguments with these headers.
     is_compared = not task.is_checked and message.decoded is not None
     reprs = REPR_HEADERS.values() if is_compared else find_hiding_reprs(message.headers, task.args, task.kwargs)
     headers = remove_reprs(message.headers, kept=reprs)
@@ -341,7 +380,12 @@ def _list_hidden_parts(arrival: Arrival) -> list[str]:
 
 
 def _describe_hidden(arrival: Arrival, parts: list[str]) -> str:
-    """Return the `hidden_arguments` of a task with these hidden parts. See `HIDDEN`."""
+    """Return the `hidden_arguments` metadata, which tells masking which arguments of a task to hide.
+
+    The result lists the hidden `parts`, followed by any arguments that the sender's `argsrepr` or `kwargsrepr` header
+    still shows. For example, the text "args kwargs args:0 kwargs:order_id" hides everything except the first argument
+    and `order_id`.
+    """
     text = " ".join(parts)
     for part in parts:
         for key in list_shown_arguments(arrival.message.headers[REPR_HEADERS[part]], getattr(arrival.task, part)):
@@ -352,16 +396,20 @@ def _describe_hidden(arrival: Arrival, parts: list[str]) -> str:
 
 
 def _is_periodic(arrival: Arrival) -> bool:
+    """Return True if the message is a Celery task that Celery beat has sent."""
     message = arrival.message
     if arrival.side is Side.WORKER:
         task_id = message.identity
-    else:  # The identity may be the broker's own.
+    else:  # The identity may be the broker's message ID instead of the task's ID.
         task_id = get_task_id(message.headers, message.body, message.properties) if arrival.task else None
     return bool(arrival.task) and is_sent_by_beat(message.headers, message.properties, task_id)
 
 
 def _select_warnings(reported: list[LetterWarning | str]) -> Iterator[tuple[str, str]]:
-    """Yield the code and the text of the first `MAX_WARNINGS` warnings, and then of those that have a new code."""
+    """Yield (code, text) for the warnings to store.
+
+    After the first `MAX_WARNINGS`, a warning is kept only if no earlier warning has its code.
+    """
     codes: set[str] = set()
     for index, warning in enumerate(reported):
         code, text = ("", warning) if isinstance(warning, str) else warning
@@ -384,21 +432,27 @@ def _choose_failure_time(message: ImportedMessage) -> datetime | None:
     failed_at = _get_reported_time(message)
     if failed_at is None or not message.is_crash:
         return failed_at
-    # A crash has the time at which its task started, which alerts would take for old news. The time of the import is
-    # closer, but a receipt or an erasure since the start must still count as later.
+    # A crash's `failed_at` is when its task started, which may be too long ago for alerts to notice. So prefer the time
+    # of the import. Keep the start if a receipt or an erasure of personal data may have come since, because those must
+    # still count as later than the failure.
     if message.token or Erasure.objects.filter(started_at__gte=failed_at).exists():
         return failed_at
     return None
 
 
 def _update_sightings(arrival: Arrival, match: Match) -> Sightings | None:
-    """Return the letter's sightings after this import, or None if there is nothing to store."""
+    """Return the letter's `origin["sightings"]` with this report added, or None if nothing needs to be stored.
+
+    That value records which failures of a task the worker and the broker have each reported.
+    """
     letter, token = match.letter, arrival.message.token
     if arrival.side is None:
         return None
     delivery_count = _count_deliveries(arrival.message, arrival.side)
     if letter is None:
-        if not token and not delivery_count:  # With a token, the token's own letter has been purged.
+        # `Sightings.load` assumes a first report without a token, so that need not be stored. A new letter can have a
+        # token if the token's own letter has been purged.
+        if not token and not delivery_count:
             return None
         sightings = Sightings().add(arrival.side, token, 1)
     elif match.counterpart:
@@ -409,7 +463,11 @@ def _update_sightings(arrival: Arrival, match: Match) -> Sightings | None:
 
 
 def _count_deliveries(message: ImportedMessage, side: Side) -> DeliveryCount | None:
-    """Return what a report adds to the delivery_count of its message. A crash is not known to be a failure."""
+    """Return the deliveries or the failure that this report adds to its message's count, or None.
+
+    A broker reports how often it delivered the message. A worker reports one failure, if it left the message in the
+    queue. A crash is not counted, because the task may have finished its work.
+    """
     if side is Side.BROKER and message.reason is SourceReason.MAX_RECEIVES_EXCEEDED:
         return DeliveryCount(get_message_key(message.token, message.headers), deliveries=message.attempts)
     is_queued = any(code == WarningCode.IN_FLIGHT for code, _ in _select_warnings(list(message.warnings)))

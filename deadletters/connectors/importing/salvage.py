@@ -1,4 +1,8 @@
-"""Keep a message that cannot be stored as it is, so that it does not block its source."""
+"""Keep a message that cannot be stored normally, so that it neither gets lost nor blocks its source's import.
+
+If storing a batch fails because of its contents, the batch is halved repeatedly until the bad message is found. A raw
+copy of that message is then stored in one or more letters that cannot be recovered.
+"""
 
 import json
 from collections.abc import Iterator, Sequence
@@ -17,14 +21,17 @@ from queues.masking.text import mask_and_truncate, mask_tokens
 log = get_logger(__name__)
 
 MAX_BYTES = 256 * 1024 * 1024
-"""The most body bytes in one statement. They double on the wire, and PostgreSQL disconnects above 1 GB."""
+"""The maximum size of the bodies in one statement. Encoding doubles it, and PostgreSQL disconnects above 1 GB."""
 PART_BYTES = 32 * 1024 * 1024
 
 _LIMIT_SQLSTATES = ("54", "XX000")  # "Program limit exceeded", and the failure to allocate more than 1 GB.
 
 
 def store_or_salvage(connector: Connector, messages: Sequence[ImportedMessage]) -> list[StoredMessage]:
-    """Store messages as `store_messages` does. One that is rejected becomes unrecoverable letters with all its data."""
+    """Store messages with `store_messages`, and keep a raw copy of any message that is too large or malformed.
+
+    The copy is split into unrecoverable letters of at most `PART_BYTES`, so there can be more results than messages.
+    """
     if not messages:
         return []
     try:
@@ -44,7 +51,11 @@ def store_or_salvage(connector: Connector, messages: Sequence[ImportedMessage]) 
 
 
 def _split(message: ImportedMessage, problem: str) -> Iterator[ImportedMessage]:
-    """Yield messages whose bodies, joined, are a line of JSON with the message's other fields, and then its body."""
+    """Yield a raw copy of `message`, as placeholder messages with bodies of at most `PART_BYTES`.
+
+    The copy is a line of JSON with all the fields except the body, followed by the body. `problem` says why the
+    original could not be stored.
+    """
     values = {field.name: getattr(message, field.name) for field in fields(message)}
     body = values.pop("body")
     values |= {"token": None, "decoded": None, "failure": getattr(message.failure, "text", None)}

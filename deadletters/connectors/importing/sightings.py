@@ -1,8 +1,12 @@
-"""Pair the two reports of a Celery task that a worker rejects into a dead-letter queue.
+"""Pair the worker's report and the broker's report of the same failed Celery task, so that it counts once.
 
-The Celery connector sees that failure in the worker, and a broker's connector sees it in the queue. Either can come
-first, and either can be the only one. A letter therefore remembers the sightings that the other side has not reported
-yet, in `origin["sightings"]`. It also counts the deliveries that each side knows, for `evidence`.
+When a worker rejects a task into a dead-letter queue, the failure is seen from two *sides*: the Celery connector sees
+it in the worker, and a broker's connector finds it in the queue. Each report is a *sighting*. Either sighting can come
+first, and either can be the only one. A letter therefore remembers, in `origin["sightings"]`, the sightings that the
+other side has not reported yet.
+
+The same JSON holds the `DeliveryCount` of each message. `evidence.py` uses these counts to decide whether a delivery
+that nobody reported may have done the work.
 """
 
 import json
@@ -13,28 +17,39 @@ from typing import Any, NamedTuple, Self
 from uuid import UUID
 
 MAX_REMEMBERED = 20
+"""The maximum length of each tuple in `Sightings`. The oldest items are dropped."""
 
 
 class Side(StrEnum):
-    """Where a failure was seen. A broker's message has a side only if it is a Celery task."""
+    """Who has reported a Celery task's failure: its worker, or the broker whose dead-letter queue has the task."""
 
     WORKER = "worker"
     BROKER = "broker"
 
 
 class Sighting(NamedTuple):
+    """One report of a failure, by the worker or by the broker.
+
+    Attributes:
+        side: Who reported the failure.
+        token_hash: The hash of the message's recovery token, or None if it had no token.
+        occurrence_number: Which of the letter's failures this is, counting from 1.
+    """
+
     side: Side
     token_hash: str | None
     occurrence_number: int
 
 
 class DeliveryCount(NamedTuple):
-    """The deliveries of one message. Each retry and each recovery of a task is another message.
+    """How often one message was delivered, and how many of those deliveries are known to have failed.
+
+    Each retry and each recovery of a task is a separate message, with its own count.
 
     Attributes:
-        key: The result of `get_message_key`.
-        failures: How many deliveries a worker has reported as failed, and left in the queue.
-        deliveries: How many there were according to SQS, or 0 until the message is found in a dead-letter queue.
+        key: Identifies the message. See `get_message_key`.
+        failures: The deliveries that a worker has reported as failed, while leaving the message in the queue.
+        deliveries: All deliveries according to SQS, or 0 until the message is found in a dead-letter queue.
     """
 
     key: str
@@ -43,12 +58,14 @@ class DeliveryCount(NamedTuple):
 
 
 class Sightings(NamedTuple):
-    """The failures of one task letter.
+    """The contents of `origin["sightings"]`: which failures of a task the worker and the broker have reported.
 
     Attributes:
-        unpaired: The failures that only one side has reported.
-        paired: The import keys of reports that completed a pair. They have no occurrence of their own.
-        delivery_counts: Those of the messages that the broker may have delivered again.
+        unpaired: The failures that only one of the two has reported so far.
+        paired: The `Arrival.import_key` of each report that completed a pair. Such a report creates no occurrence, so
+            its key is kept here to recognise a repeated import.
+        delivery_counts: A count for each message that the broker may have delivered more than once. Its JSON key is
+            "tallies".
     """
 
     unpaired: tuple[Sighting, ...] = ()
@@ -57,7 +74,10 @@ class Sightings(NamedTuple):
 
     @classmethod
     def load(cls, text: str | None, first_side: Side | None) -> Self:
-        """Parse a letter's sightings. If none are stored, it has only that of the side that created it."""
+        """Parse the JSON text of a letter's `origin["sightings"]`.
+
+        If `text` is None, assume a single sighting without a token: that of `first_side`, which created the letter.
+        """
         if text is None:
             return cls().add(first_side, None, 1) if first_side else cls()
         stored = json.loads(text)
@@ -72,17 +92,22 @@ class Sightings(NamedTuple):
         return self._replace(unpaired=(*self.unpaired, sighting)[-MAX_REMEMBERED:])
 
     def find_counterpart(self, side: Side, token: object) -> Sighting | None:
-        """Return the other side's oldest unpaired sighting with the same token, or likewise without one."""
+        """Return the oldest unpaired report that is not from `side` and has the same recovery token, or None.
+
+        Two reports without a token also match.
+        """
         for sighting in self.unpaired:
             if sighting.side != side and sighting.token_hash == _hash(token):
                 return sighting
         return None
 
     def pair(self, counterpart: Sighting, import_key: UUID) -> Self:
+        """Return a copy in which `counterpart` is paired with the report that has `import_key`."""
         unpaired = tuple(sighting for sighting in self.unpaired if sighting != counterpart)
         return self._replace(unpaired=unpaired, paired=(*self.paired, import_key)[-MAX_REMEMBERED:])
 
     def add_delivery_count(self, new: DeliveryCount) -> Self:
+        """Return a copy in which the numbers of `new` are added to the count with the same key."""
         old = next((count for count in self.delivery_counts if count.key == new.key), DeliveryCount(new.key))
         total = DeliveryCount(new.key, old.failures + new.failures, old.deliveries + new.deliveries)
         others = (count for count in self.delivery_counts if count.key != new.key)
@@ -90,12 +115,15 @@ class Sightings(NamedTuple):
 
 
 def read_delivery_counts(stored: Mapping[str, Any]) -> tuple[DeliveryCount, ...]:
-    """Return the tallies in a letter's `origin["sightings"]`."""
+    """Return the delivery counts in `stored`, which is a letter's `origin["sightings"]`."""
     return tuple(DeliveryCount(*values) for values in stored.get("tallies", ()))
 
 
 def get_message_key(token: object, headers: Mapping[str, Any]) -> str:
-    """Return what tells a message from the others of its task. It is also the `delivery` of a warning about it."""
+    """Return a key that distinguishes a task's message from the task's other retries and recoveries.
+
+    A stored warning about the message has this key as its `delivery` value.
+    """
     return f"message-{_hash([token or None, headers.get('retries') or 0])}"
 
 

@@ -1,4 +1,8 @@
-"""Turn imported messages into dead letters: `matching` decides, `rows` describes, and this module locks and writes."""
+"""Turn imported messages into dead letters. Start with `store_messages`.
+
+`matching.py` decides which letter each message belongs to, and `rows.py` builds the values to store. This module takes
+the locks, writes the rows, and then runs the follow-up steps, such as importing notes and updating warnings.
+"""
 
 import json
 from collections import Counter
@@ -81,11 +85,13 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
         return []
     builder = RowBuilder(connector)
     arrivals = [Arrival.build(message, connector.kind) for message in messages]
-    for arrival in arrivals:  # Parsing takes most of the time, and other sources may need the locks.
+    # Fill the builder's cache of errors before locking. This is the slow part, and other sources may need the locks.
+    for arrival in arrivals:
         builder.prepare_failure(arrival.message)
     lock_imports(connector, messages)
     tokens = find_tokens((message.token for message in messages), connector)
     arrivals = [arrival._replace(token=tokens.get(parse_token(arrival.message.token))) for arrival in arrivals]
+    # An untrusted source may not change a broker's letter for the same task, so it gets its own, with a warning.
     copy_indexes = [] if connector.kind.is_trusted else _find_broker_copies(arrivals)
     for index in copy_indexes:
         message = arrivals[index].message
@@ -101,6 +107,8 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     )
     successes = MessageSuccess.objects.filter(source_id__in=[arrival.source_id for arrival in arrivals])
     succeeded = set(successes.values_list("source_id", flat=True))
+    # Update warnings and statuses from earlier reports. A new letter has such reports only if it is a crash, or if a
+    # success with its ID is known.
     evidence.settle(
         {
             result.dead_letter_id
@@ -115,6 +123,7 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     store_triage(connector.name, triage)
 
     letter_ids = list(dict.fromkeys(result.dead_letter_id for result in results.values()))
+    # Extract the letters' subjects, and purge the letters whose subjects have had their personal data erased.
     scan.apply_on_arrival(letter_ids)
     sent_at = {
         result.dead_letter_id: time
@@ -133,7 +142,11 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
 
 
 def _store_one_per_letter(builder: RowBuilder, arrivals: dict[int, Arrival]) -> dict[int, StoredMessage]:
-    """Return the results by index. A second message for a letter has none, because the first can change its match."""
+    """Store at most one message for each letter, and return the results under the keys of `arrivals`.
+
+    A second message for the same letter is left for the next pass and has no result, because storing the first message
+    can change how the second is matched.
+    """
     connector = builder.connector
     matcher = Matcher(connector, arrivals.values())
     results = {}
@@ -164,7 +177,12 @@ def _store_one_per_letter(builder: RowBuilder, arrivals: dict[int, Arrival]) -> 
 
 
 def _must_end_pass(connector: Connector, match: Match, changed: set[UUID]) -> bool:
-    """Return True if a message waits for the next pass, and may get a letter that must precede those behind it."""
+    """Return True if this message and all later ones must wait for the next pass, to keep letters in order.
+
+    That is the case if the current pass already creates a letter with the message's ID. In the next pass the message
+    may get a second letter, which must not be created after the letters of later messages. Workers' reports are exempt,
+    because their order does not matter.
+    """
     return match.letter is None and match.source_id in changed and not connector.kind.is_worker
 
 
@@ -175,7 +193,15 @@ def _write_rows(
     pairs: list[dict[str, Any]],
     other_letters: list[dict[str, Any]],
 ) -> None:
-    """Create or reopen letters, pair sightings, and record the tokens that have returned with another letter."""
+    """Write the results of one pass to the database.
+
+    Args:
+        source: The connector's name.
+        rows: The letters to create or reopen.
+        bodies: The message body for each of `rows`.
+        pairs: Second reports of failures that are already stored. See `sightings.py`.
+        other_letters: The tokens that came back in a message which belongs to another letter than the token's.
+    """
     if rows:
         arguments = [source, json.dumps(rows, default=str), bodies]
         fetch_all("SELECT deadletters_import(%s, %s, %s::bytea[])", arguments)
@@ -187,10 +213,14 @@ def _write_rows(
 
 
 def lock_imports(connector: Connector, messages: Sequence[ImportedMessage]) -> None:
-    """Keep other transactions from storing the same messages. Call it before locking any letter."""
+    """Take the advisory locks that keep other transactions from storing the same messages.
+
+    Call this before locking any letter. It also blocks erasures of personal data until the transaction ends.
+    """
     erased.lock_erasures(is_shared=True)
     execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_import'), hashtext(%s))", [connector.name])
-    # A broker can have the same task as any worker, but the workers of two sources have nothing in common.
+    # A broker can report the same task as any worker, so its lock is exclusive. The workers of two sources never report
+    # the same task, so they share the lock.
     if connector.kind.is_worker:
         execute("SELECT pg_advisory_xact_lock_shared(hashtext('deadletters_import_tasks'))")
     elif any(identify_broker_task(message, connector.kind) for message in messages):
@@ -198,13 +228,13 @@ def lock_imports(connector: Connector, messages: Sequence[ImportedMessage]) -> N
 
 
 def try_lock_source(connector: Connector) -> bool:
-    """Take the first lock of `lock_imports`, or return False if another transaction has it."""
+    """Try to take the connector's own import lock without waiting. Return False if another transaction has it."""
     sql = "SELECT pg_try_advisory_xact_lock(hashtext('deadletters_import'), hashtext(%s))"
     return bool(fetch_value(sql, [connector.name]))
 
 
 def find_succeeded_letters(connector: Connector, successes: Sequence[Success]) -> list[UUID]:
-    """Return the letters that have the ID of one of the successes, and that the connector may change."""
+    """Return the ids of the letters whose messages are among `successes`, and that the connector may change."""
     if not successes:
         return []
     source_ids = [get_source_id(success.identity) for success in successes]
@@ -219,12 +249,13 @@ def find_succeeded_letters(connector: Connector, successes: Sequence[Success]) -
 
 
 def _may_be_dead_lettered(message: ImportedMessage) -> bool:
+    """Return True if a worker has rejected the message or left it in its queue, so the broker may dead-letter it."""
     codes = (warning.code for warning in message.warnings if isinstance(warning, LetterWarning))
     return message.is_rejected or WarningCode.IN_FLIGHT in codes
 
 
 def _find_broker_copies(arrivals: Sequence[Arrival]) -> list[int]:
-    """Return the indexes of the tasks that have a broker's letter, which a remote source may not change."""
+    """Return the indexes of the arrivals whose task also has an unrecovered letter from a broker's connector."""
     rejected = {index: arrival for index, arrival in enumerate(arrivals) if _may_be_dead_lettered(arrival.message)}
     if not rejected:
         return []
@@ -235,5 +266,6 @@ def _find_broker_copies(arrivals: Sequence[Arrival]) -> list[int]:
 
 
 def _find_imported(source_ids: Sequence[UUID]) -> list[UUID]:
+    """Return the ids of the imported letters that have one of these source IDs, or had it before an edit."""
     rows = fetch_all("SELECT deadletters_find_imported(%s::uuid[])", [uuid_array(source_ids)])
     return [letter_id for (letter_id,) in rows]

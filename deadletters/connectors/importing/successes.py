@@ -1,7 +1,13 @@
-"""Remember the messages that have succeeded without a token, for their present and future letters.
+"""Remember the messages that have succeeded without a recovery token, for example on a second delivery.
 
-A success always has a `MessageSuccess` under its message's ID. If it has a digest or has logged a problem, its time is
-kept in a second one, whose key includes these. A success of one call therefore never replaces that of another.
+Such a success closes the message's letter or adds a warning to it (see `evidence.py`). It is stored as a
+`MessageSuccess`, because the failure may be imported only later.
+
+Two different calls can have the same message ID, so a success is stored in up to two rows:
+
+- A row under the message's ID always exists. It shows that some call with this ID has succeeded.
+- If the report has a digest of the call or `has_logged_problem`, its time goes in a second row, whose key includes both
+  values. The success of one call therefore never overwrites that of another.
 """
 
 from collections.abc import Iterable, Sequence
@@ -17,12 +23,12 @@ from deadletters.models import MessageSuccess
 
 
 class SuccessTimes(NamedTuple):
-    """When a message last succeeded.
+    """When a message last succeeded, for each kind of report. None means that no time is known.
 
     Attributes:
-        unknown_call: The report had no digest.
-        same_call: With the same type, queue and body, and without logging a problem.
-        logged_problem: The same call logged a warning or an error, and returned.
+        unknown_call: The report had no digest, so it may be about another call with the same ID.
+        same_call: The report had the same digest (type, queue and body), and the task logged no problem.
+        logged_problem: The report had the same digest, but the task logged a warning or an error before it returned.
     """
 
     unknown_call: datetime | None = None
@@ -30,6 +36,7 @@ class SuccessTimes(NamedTuple):
     logged_problem: datetime | None = None
 
     def settles_crash(self, started_at: datetime | None) -> bool:
+        """Return True if the message has succeeded since `started_at`, the start of a delivery that crashed."""
         return any(time and started_at and time >= started_at for time in (self.unknown_call, self.same_call))
 
 
@@ -38,12 +45,15 @@ def _get_key(source_id: UUID, digest: str, *, has_logged_problem: bool) -> UUID:
 
 
 def _list_keys(source_id: UUID, digest: str) -> list[UUID]:
-    """Return a key for each field of `SuccessTimes`."""
+    """Return the three `MessageSuccess.source_id` keys of a call, in the order of the fields of `SuccessTimes`."""
     return [source_id, *(_get_key(source_id, digest, has_logged_problem=flag) for flag in (False, True))]
 
 
 def save_successes(source: str, successes: Sequence[Success]) -> None:
-    """Store successes. The caller has called `lock_imports`, so a concurrent import of a failure cannot miss them."""
+    """Store successes, keeping the latest time under each key.
+
+    Call `lock_imports` first, so that a concurrent import of the failure cannot miss the success.
+    """
     if not successes:
         return
     reported: list[tuple[UUID, datetime | None]] = []
@@ -69,7 +79,11 @@ def save_successes(source: str, successes: Sequence[Success]) -> None:
 
 
 def find_successes(messages: Iterable[tuple[UUID, str]]) -> dict[tuple[UUID, str], dict[str, SuccessTimes]]:
-    """Return the successes of each (source ID, digest), by the name of the source that reported them."""
+    """Look up the stored successes of messages, each given as (source ID, digest).
+
+    Returns:
+        For each message, its `SuccessTimes` by the name of each source that has reported a success with that ID.
+    """
     keys = {message: _list_keys(*message) for message in messages}
     rows = MessageSuccess.objects.filter(source_id__in=[key for own_keys in keys.values() for key in own_keys])
     times = {(row.connector, row.source_id): row.succeeded_at for row in rows}

@@ -1,4 +1,4 @@
-"""Import the holds and notes that failures have in their source."""
+"""Copy the holds and notes that operators have put on failures in another system to the imported letters."""
 
 from collections.abc import Mapping
 from uuid import UUID
@@ -18,9 +18,13 @@ MAX_ACTOR_LENGTH = 200
 
 
 def store_triage(source: str, triage_by_letter: Mapping[UUID, Triage]) -> None:
-    """Apply what has changed in the source since the last import, so that reading a failure again undoes nothing here.
+    """Apply the holds and notes that are new in the source since the last import.
 
-    A hold is never released, because an operator may have confirmed it here. Locks: the letters, in id order.
+    Each letter's `origin` remembers the values that were last imported, so importing them again does not undo what an
+    operator has done in the dashboard. A hold that was removed in the source is not released, because an operator may
+    have confirmed it in the dashboard.
+
+    Locks: the letters, in id order.
     """
     held_ids = []
     letters = DeadLetter.objects.filter(pk__in=triage_by_letter, source_table=source)
