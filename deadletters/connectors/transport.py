@@ -32,7 +32,8 @@ from queues.transports.base import OutgoingMessage
 # jsonb, without `envelope_raw`. "LATERAL (... LIMIT 1)" forces a lookup by key.
 _LETTERS_SQL = f"""
 SELECT t.secret, l.source_table AS source, l.message_type AS type, l.destination, l.origin ->> 'identity' AS identity,
-       -- Without its original route, a worker of any version sends a task and its retries to the chosen queue.
+       -- If an operator has chosen a queue for a Celery task, remove the original exchange and routing key.
+       -- A worker of any version then sends the task and its retries to the chosen queue.
        CASE WHEN l.origin -> 'route' ? 'chosen' AND jsonb_typeof(l.metadata #> '{{properties, deadletters}}') = 'object'
             THEN l.metadata #- '{{properties, exchange}}' #- '{{properties, routing_key}}'
                             #- '{{properties, deadletters, routing}}'
