@@ -19,9 +19,9 @@ class BrokerConnector(Connector):
 
     Args:
         queues: The dead-letter queues to import.
-        destinations: Maps a dead-letter queue to the name of a queue, or to a list of rules such as `{"type":
-            "billing.*", "queue": "billing"}`. The first rule whose glob patterns for `type`, `routing_key` and
-            `headers` all match the message gives the queue.
+        destinations: Maps a dead-letter queue to the name of a queue, or to a list of rules. The first rule whose glob
+            patterns for `type`, `routing_key` and `headers` all match the message gives the queue. An example of a rule
+            is `{"type": "billing.*", "queue": "billing"}`.
         known_queues: Further queues that an operator can choose as a destination.
         custom_format: Reads a custom dead-letter format, as the options `header_names` and `envelope_reader` describe.
     """

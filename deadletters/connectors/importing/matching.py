@@ -255,7 +255,8 @@ class Candidate(NamedTuple):
         has_same_identity = arrival.identity is not None and arrival.identity == self.identity
         if arrival.side is Side.WORKER and has_same_identity:
             return True  # A task keeps its ID if it retries in another queue, or replaces itself with another task.
-        # If this header is present, the Celery client has checked that the token belongs to the task that it names.
+        # `RECOVERED_TASK_HEADER` names the task that the token was issued for. The reporting connector has already
+        # checked that this message is that task.
         is_same_task = message.headers.get(RECOVERED_TASK_HEADER) or arrival.digest == self.digest
         if is_same_task and arrival.side and self.side and Side.BROKER in (arrival.side, self.side):
             return True
