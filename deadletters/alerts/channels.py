@@ -122,7 +122,8 @@ def _load_service(url: str) -> Any:
     from apprise import Apprise  # An optional dependency, and slow to import.
 
     logger = logging.getLogger("apprise")
-    was_disabled, logger.disabled = logger.disabled, True  # Apprise logs parts of a URL that it rejects.
+    was_disabled = logger.disabled
+    logger.disabled = True  # Apprise logs parts of a URL that it rejects.
     try:
         client = Apprise()
         return client[0] if client.add(url) else None

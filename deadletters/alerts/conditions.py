@@ -84,14 +84,14 @@ def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     # Automatic recovery would otherwise announce the same failure again with its own sends.
     is_repeat = Q(run__has_gate=True) | Q(run__kind=RunKind.BUILD_RETRY, state=ItemState.FAILED_AGAIN)
     was_repeated = Exists(RecoveryItem.objects.filter(is_repeat, pk=OuterRef("current_item_id")))
-    recent = _get_letters(rule).filter(
+    recent_letters = _get_letters(rule).filter(
         Q(first_dead_lettered_at__gte=since) | Q(current_item_id=None) | ~was_repeated,
         ~Q(cause=Cause.OPERATOR),
         error_fingerprint=OuterRef("fingerprint"),
         error_fingerprint_version=OuterRef("version"),
         dead_lettered_at__gte=since,
     )
-    count = Subquery(recent.values("error_fingerprint").annotate(count=Count("*")).values("count"))
+    count = Subquery(recent_letters.values("error_fingerprint").annotate(count=Count("*")).values("count"))
     totals = GroupFingerprint.objects.filter(group__in=groups).values("group").alias(total=Sum(count))
     spiking = groups.filter(pk__in=totals.filter(total__gte=rule.threshold))
     for group, types in _list_types(rule, spiking):
@@ -132,12 +132,12 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         fingerprints = fingerprints.filter(fingerprint__in=open_counts.values("fingerprint"))
     groups = groups.annotate(old_type=Subquery(fingerprints.filter(old_type__isnull=False).values("old_type")[:1]))
     for group, types in _list_types(rule, groups.filter(Q(old_type__isnull=False))):
-        waiting = [each for each in types if each.name == group.old_type]
-        yield _describe_types(rule, group, waiting or types, f"Open for more than {rule.minutes:,} min")
+        old_types = [group_type for group_type in types if group_type.name == group.old_type]
+        yield _describe_types(rule, group, old_types or types, f"Open for more than {rule.minutes:,} min")
 
 
 def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterator[Finding]:
-    old = (
+    old_letters = (
         _get_letters(rule)
         .filter(error_fingerprint=OuterRef("fingerprint"), error_fingerprint_version=OuterRef("version"))
         .filter(recovery_status=RecoveryStatus.HELD, hold_reason__isnull=False)
@@ -146,8 +146,8 @@ def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterato
         .order_by("hold_reason")  # Only the index of the system's holds fits this ordering.
     )
     counts = GroupCount.objects.filter(recovery_status=RecoveryStatus.HELD, n__gt=0)
-    with_old = counts.alias(reason=Subquery(old.values("hold_reason")[:1])).filter(reason__isnull=False)
-    group_ids = GroupFingerprint.objects.filter(fingerprint__in=with_old.values("fingerprint")).values("group")
+    old_counts = counts.alias(reason=Subquery(old_letters.values("hold_reason")[:1])).filter(reason__isnull=False)
+    group_ids = GroupFingerprint.objects.filter(fingerprint__in=old_counts.values("fingerprint")).values("group")
     groups = _take_groups(rule, _get_groups(rule, now).filter(pk__in=group_ids))
     waits = count_waits([group.pk for group in groups], source=rule.source, prefix=rule.message_type, now=now)
     label = f"Held, and older than {rule.minutes:,} min"
@@ -163,11 +163,12 @@ def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterato
 def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     """A run that has paused itself counts too, because it sends nothing more without an operator."""
     has_stopped = Q(state=RunState.STOPPED, finished_at__gte=_get_window_start(rule, now))
+    has_paused_itself = Q(state=RunState.PAUSED) & ~Q(pause_reason="")
     alert_letters = DeadLetter.objects.filter(_IS_NOTIFICATION, pk=OuterRef("dead_letter_id"))
     items = RecoveryItem.objects.filter(run=OuterRef("pk"))
     runs = (
         sources.get_runs(rule.source or None)
-        .filter(has_stopped | Q(state=RunState.PAUSED) & ~Q(pause_reason=""))
+        .filter(has_stopped | has_paused_itself)
         .exclude(stop_reason__in=[StopReason.BY_USER, StopReason.PACE_REMOVED])  # An incident reports the latter.
         .filter(~Exists(items) | Exists(items.exclude(Exists(alert_letters))))
     )
@@ -206,7 +207,8 @@ def find_silent_workers(rule: AlertRule, now: datetime) -> Iterator[Finding]:
 
 
 def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
-    silence, path = timedelta(minutes=rule.minutes), reverse("deadletters:source_list")
+    silence = timedelta(minutes=rule.minutes)
+    path = reverse("deadletters:source_list")
     receptions = Reception.objects.in_bulk()
     errors = _get_import_errors(cutoff=get_heard_until(DATABASE, receptions, now) - silence)
     added_at = dict(RemoteSource.objects.values_list("name", "created_at"))
@@ -232,7 +234,7 @@ def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
             summary = f"A worker of {name} has gone with {workers.abandoned:,} records in its spool"
             yield Finding(key=f"{name}:abandoned", summary=summary, path=path)
         yield from _find_lost_records(name, workers, path)
-    yield from _find_unheard_sources(rule)
+    yield from _find_delayed_sources(rule)
 
 
 def _get_import_errors(*, cutoff: datetime) -> dict[str, str]:
@@ -261,9 +263,11 @@ def _find_lost_records(name: str, workers: WorkerSummary | None, path: str) -> I
         yield Finding(key=f"{name}:dropped:{workers.last_dropper_id}", summary=summary, path=path)
 
 
-def _find_unheard_sources(rule: AlertRule) -> Iterator[Finding]:
+def _find_delayed_sources(rule: AlertRule) -> Iterator[Finding]:
     failing = Reception.objects.filter(failed_at__gte=F("failing_since") + timedelta(minutes=rule.minutes))
-    for reception in failing.filter(source=rule.source) if rule.source else failing:
+    if rule.source:
+        failing = failing.filter(source=rule.source)
+    for reception in failing:
         yield Finding(
             key=f"{reception.source}:behind",
             summary=f"The dashboard has been behind with {reception.source} for {rule.minutes:,} min",
@@ -332,7 +336,8 @@ def _take_groups(rule: AlertRule, matching: QuerySet[FailureGroup]) -> list[Any]
     if len(groups) < MAX_FINDINGS:
         return groups
     counts = SourceCount.objects.filter(n__gt=0)
-    for source in [rule.source] if rule.source else counts.values_list("source_table", flat=True).distinct():
+    source_tables = [rule.source] if rule.source else counts.values_list("source_table", flat=True).distinct()
+    for source in source_tables:
         in_source = GroupCount.objects.filter(source_table=source, n__gt=0).values("fingerprint")
         group_ids = GroupFingerprint.objects.filter(fingerprint__in=in_source).values("group")
         groups += matching.filter(pk__in=group_ids)[:MAX_PER_SOURCE]
@@ -344,17 +349,23 @@ def _list_types(rule: AlertRule, matching: QuerySet[FailureGroup]) -> Iterator[t
     groups = _take_groups(rule, matching)
     types = group_types.list_types([group.pk for group in groups], prefix=rule.message_type, source=rule.source)
     for group in groups:
-        if matching_types := [each for each in types[group.pk] if _is_covered(rule, each.source, each.name)]:
+        matching_types = [
+            group_type for group_type in types[group.pk] if _is_covered(rule, group_type.source, group_type.name)
+        ]
+        if matching_types:
             yield group, matching_types
 
 
 def keep_failing(group: FailureGroup, types: Sequence[GroupType], since: datetime) -> list[GroupType]:
     """Return the types that have failed since a time. Failures from before an upgrade are not reported again."""
-    return [each for each in types if each.last_seen_at >= max(since, group.upgraded_at or since)]
+    cutoff = max(since, group.upgraded_at or since)
+    return [group_type for group_type in types if group_type.last_seen_at >= cutoff]
 
 
 def _describe_types(rule: AlertRule, group: FailureGroup, types: Sequence[GroupType], label: str) -> Finding:
-    return _describe_group(rule, group, label, names=[t.name for t in types], source_tables=[t.source for t in types])
+    names = [group_type.name for group_type in types]
+    source_tables = [group_type.source for group_type in types]
+    return _describe_group(rule, group, label, names=names, source_tables=source_tables)
 
 
 def _describe_group(
@@ -378,4 +389,5 @@ def name_error(group: FailureGroup, tasks: Sequence[str]) -> str:
 def name_tasks(tasks: Sequence[str]) -> str:
     """Return the first few tasks, masked."""
     tasks = list(dict.fromkeys(tasks))
-    return ", ".join(map(mask_text, tasks[:MAX_NAMES])) + (" and other tasks" if tasks[MAX_NAMES:] else "")
+    suffix = " and other tasks" if len(tasks) > MAX_NAMES else ""
+    return ", ".join(map(mask_text, tasks[:MAX_NAMES])) + suffix

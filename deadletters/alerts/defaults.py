@@ -43,5 +43,5 @@ def _list_used_channels() -> set[str]:
 
 def _create_rule(**fields: str) -> None:
     rule = AlertRule.objects.create(**fields)
-    values = {"id": rule.pk, "name": rule.name, "kind": rule.kind, "channel": rule.channel}
-    log.record(actor=ACTOR, action="alert_rule_added", after=values)
+    audited_fields = {"id": rule.pk, "name": rule.name, "kind": rule.kind, "channel": rule.channel}
+    log.record(actor=ACTOR, action="alert_rule_added", after=audited_fields)

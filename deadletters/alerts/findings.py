@@ -71,44 +71,48 @@ def summarize(findings: Sequence[Finding], *, path: str) -> Iterator[Finding]:
     for finding in findings:
         by_topic[finding.topic].append(finding)
     for finding in findings:
-        alike = by_topic[finding.topic]
-        if len(alike) <= MAX_SEPARATE:
+        same_topic = by_topic[finding.topic]
+        if len(same_topic) <= MAX_SEPARATE:
             yield finding
-        elif finding is alike[0]:
-            yield _combine(alike, path)
+        elif finding is same_topic[0]:
+            yield _combine(same_topic, path)
 
 
 def _combine(findings: Sequence[Finding], path: str) -> Finding:
-    lines = [*(each.summary for each in findings[:MAX_SEPARATE]), "…"]
-    if lanes := dict.fromkeys(lane for each in findings for lane in each.lanes):
+    lines = [*(finding.summary for finding in findings[:MAX_SEPARATE]), "…"]
+    if lanes := dict.fromkeys(lane for finding in findings for lane in finding.lanes):
         lines.append(f"Affected: {', '.join(lanes)}")
-    actions = {each.action for each in findings}
-    if counts := sum((Counter(each.counts) for each in findings), Counter[str]()):
+    actions = {finding.action for finding in findings}
+    counts = sum((Counter(finding.counts) for finding in findings), Counter[str]())
+    if counts:
         lines.insert(0, f"{format_letters(counts.total())}: {format_counts(counts)}.")
     return Finding(
         key="",
         action=next((action for action in BY_URGENCY if action in actions), findings[0].action),
-        waits={task: sentence for each in findings for task, sentence in each.waits.items()},
+        waits={task: sentence for finding in findings for task, sentence in finding.waits.items()},
         summary=f"{len(findings):,} {findings[0].topic}",
         detail="\n".join(lines),
         path=path,
-        retry_at=min((each.retry_at for each in findings if each.retry_at), default=None),
-        escalates_at=min((each.escalates_at for each in findings if each.escalates_at), default=None),
-        is_success=all(each.is_success for each in findings),
+        retry_at=min((finding.retry_at for finding in findings if finding.retry_at), default=None),
+        escalates_at=min((finding.escalates_at for finding in findings if finding.escalates_at), default=None),
+        is_success=all(finding.is_success for finding in findings),
     )
 
 
 def build_notification(rule: AlertRule, finding: Finding) -> Notification:
     """Return the masked text of a finding, with its sources and a link to its page."""
-    title, lines = f"{finding.action}. {finding.summary}", [finding.detail, finding.sample]
+    title = f"{finding.action}. {finding.summary}"
+    lines = [finding.detail, finding.sample]
     if finding.waits:
         title, reasons = _describe_waits(finding.waits)
-        lines[:0] = [finding.summary, *reasons]
+        lines = [finding.summary, *reasons, *lines]
     elif finding.action in (RETRYING, PAUSED):
         lines.insert(0, _describe_retry(finding))
     text = excerpt(mask_text("\n".join(filter(None, lines))), MAX_TEXT_LENGTH)
     footer = f"Rule: {rule.name}"
-    if sources := [SHORT_NAMES.get(table, table) for table in ([rule.source] if rule.source else finding.sources)]:
+    source_tables = [rule.source] if rule.source else finding.sources
+    sources = [SHORT_NAMES.get(table, table) for table in source_tables]
+    if sources:
         footer += f"\nSource: {excerpt(mask_text(', '.join(sources)), 100)}"
     # Several installations and rules can share a pager.
     key = sha256(f"{conf().base_url} {rule.pk} {finding.key}".encode()).hexdigest()[:32]
@@ -140,9 +144,10 @@ def _describe_waits(waits: Mapping[str, str]) -> tuple[str, list[str]]:
     titles = [f"Action needed for {', '.join(tasks)}. {sentence}" for sentence, tasks in by_sentence.items()]
     if len(titles) == 1 and len(titles[0]) <= MAX_TITLE_LENGTH:
         return titles[0], []
-    first, *others = waits
-    named = f"{first} and {len(others):,} more" if others else first
-    return f"Action needed for {named}", [f"For {', '.join(tasks)}. {each}" for each, tasks in by_sentence.items()]
+    first_task, *other_tasks = waits
+    task_summary = f"{first_task} and {len(other_tasks):,} more" if other_tasks else first_task
+    reasons = [f"For {', '.join(tasks)}. {sentence}" for sentence, tasks in by_sentence.items()]
+    return f"Action needed for {task_summary}", reasons
 
 
 def format_time(value: datetime) -> str:

@@ -70,7 +70,8 @@ def check_rules(send: Sender = channels.enqueue) -> tuple[int, int]:
 
 
 def _check_rule(rule: AlertRule, send: Sender) -> int:
-    now, is_pager = database_now(), channels.is_pager(rule.channel)
+    now = database_now()
+    is_pager = channels.is_pager(rule.channel)
     if rule.kind == AlertKind.INCIDENT:
         findings = [*_check_beat(rule, now), *check_incidents(rule, now, is_pager=is_pager)]
     else:
@@ -101,10 +102,16 @@ def _mention_pause(rule: AlertRule, finding: Finding, paused: AllowedSources) ->
 
 def _check_beat(rule: AlertRule, now: datetime) -> list[Finding]:
     """Return the news that beat has stopped or runs again. It concerns the rules that cover a built-in queue."""
-    alert, path = rule.alerts.filter(key=BEAT), reverse("deadletters:worker_list")
-    if (rule.source and not is_queue(rule.source)) or ticks.is_beat_stopped() == alert.exists():
+    alert = rule.alerts.filter(key=BEAT)
+    path = reverse("deadletters:worker_list")
+    if rule.source and not is_queue(rule.source):
         return []
-    if alert.delete()[0]:
+    is_stopped = ticks.is_beat_stopped()
+    was_reported_stopped = alert.exists()
+    if is_stopped == was_reported_stopped:
+        return []
+    deleted_count, _counts_by_model = alert.delete()
+    if deleted_count:
         return [Finding(key=BEAT, action=RESOLVED, summary="Celery beat is running again", path=path, is_success=True)]
     rule.alerts.create(key=BEAT, last_seen_at=now)
     detail = "Start it again. Until then, the workers retry and recover messages, but your own schedules do not run."
@@ -117,15 +124,20 @@ def _check_condition(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[
     findings = {f"{prefix}:{finding.key}": finding for finding in CONDITIONS[rule.kind](rule, now)}
     # Alerts are refreshed before they expire, so that a pause in the checks does not repeat them.
     current = rule.alerts.filter(key__in=findings)
-    reported = set(current.values_list("key", flat=True))
+    reported_keys = set(current.values_list("key", flat=True))
     current.update(last_seen_at=now)
     expired = rule.alerts.filter(last_seen_at__lt=now - REARM_AFTER_BY_KIND.get(rule.kind, REARM_AFTER))
-    over = list(expired.values_list("key", flat=True)) if is_pager else []
+    ended_keys = list(expired.values_list("key", flat=True)) if is_pager else []
     expired.delete()
 
-    new = [replace(each, key=key, action=ACTIONS[rule.kind]) for key, each in findings.items() if key not in reported]
-    Alert.objects.bulk_create(Alert(rule=rule, key=finding.key, last_seen_at=now) for finding in new)
-    return [*new, *(Finding(key=key, action=RESOLVED, summary="It is over", is_success=True) for key in over)]
+    new_findings = [
+        replace(finding, key=key, action=ACTIONS[rule.kind])
+        for key, finding in findings.items()
+        if key not in reported_keys
+    ]
+    Alert.objects.bulk_create(Alert(rule=rule, key=finding.key, last_seen_at=now) for finding in new_findings)
+    resolutions = [Finding(key=key, action=RESOLVED, summary="It is over", is_success=True) for key in ended_keys]
+    return [*new_findings, *resolutions]
 
 
 def send_test(rule: AlertRule) -> None:

@@ -63,7 +63,8 @@ class Operation:
 
     def get_permissions(self) -> list[str]:
         """Return all the permissions that the operation needs."""
-        return list(dict.fromkeys([VIEW, *self.permissions] if self.needs_view else self.permissions))
+        permissions = [VIEW, *self.permissions] if self.needs_view else self.permissions
+        return list(dict.fromkeys(permissions))
 
     def __call__(self, method: Callable[..., Any]) -> Callable[..., HttpResponse]:
         @wraps(method)
@@ -126,7 +127,8 @@ class Endpoint(APIView):
     schema: Any = None  # Keeps the view out of a host project's own schema.
 
     def get_operation(self, method: str) -> Operation | None:
-        return getattr(getattr(self, method.lower(), None), "operation", None)
+        view_method = getattr(self, method.lower(), None)
+        return getattr(view_method, "operation", None)
 
     def dispatch(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         self.http_request = request  # REST framework replaces `self.request` with its own class.
@@ -143,7 +145,8 @@ class Endpoint(APIView):
         if isinstance(exc, PermissionDenied):
             record_denied(self.request)
         operation = self.get_operation(self.request.method)
-        response = respond_to_exception(exc, _get_field_names(operation.body()) if operation and operation.body else {})
+        field_names = _get_field_names(operation.body()) if operation and operation.body else {}
+        response = respond_to_exception(exc, field_names)
         if response is None:
             raise exc
         return response

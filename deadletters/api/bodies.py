@@ -106,7 +106,9 @@ class TriageChanges(VersionedBody):
                 choices: Any = form_field.choices
                 fields[name] = serializers.ChoiceField(list(dict(choices)), **options)
             else:
-                field_class = next(api for form, api in FIELD_CLASSES.items() if isinstance(form_field, form))
+                field_class = next(
+                    api_class for form_class, api_class in FIELD_CLASSES.items() if isinstance(form_field, form_class)
+                )
                 fields[name] = field_class(allow_null=True, **options)
         return fields
 

@@ -34,8 +34,9 @@ def respond_once(request: Request, respond: Callable[[], HttpResponse]) -> HttpR
         return error_response(HTTPStatus.BAD_REQUEST, "invalid_idempotency_key", message)
 
     request_digest = sha256(json.dumps([request.method, request.path]).encode() + request.body).hexdigest()
+    key_digest = sha256(json.dumps([str(request.user.pk), key]).encode()).hexdigest()
     stored, is_new = IdempotencyKey.objects.get_or_create(
-        digest=sha256(json.dumps([str(request.user.pk), key]).encode()).hexdigest(),
+        digest=key_digest,
         defaults={"request_digest": request_digest},
     )
     if stored.request_digest != request_digest:
@@ -47,7 +48,8 @@ def respond_once(request: Request, respond: Callable[[], HttpResponse]) -> HttpR
 
     response = respond()
     if response.status_code < HTTPStatus.BAD_REQUEST:
-        stored.status, stored.content = response.status_code, response.content.decode()
+        stored.status = response.status_code
+        stored.content = response.content.decode()
         stored.save(update_fields=["status", "content"])
     else:
         stored.delete()

@@ -82,8 +82,14 @@ class OperationSchema(AutoSchema):
         shape: Any = self.operation.response
         if isinstance(shape, shapes.Shape):
             shape = _describe_shape(shape)
-        statuses = WRITE_ERRORS if self.operation.body else READ_ERRORS
-        errors = dict.fromkeys(WORKER_ERRORS if self.is_for_workers else statuses, _describe_shape(ERROR))
+        error_statuses: Sequence[int]
+        if self.is_for_workers:
+            error_statuses = WORKER_ERRORS
+        elif self.operation.body:
+            error_statuses = WRITE_ERRORS
+        else:
+            error_statuses = READ_ERRORS
+        errors = dict.fromkeys(error_statuses, _describe_shape(ERROR))
         return {
             int(status): OpenApiResponse(serializer, description=HTTPStatus(status).phrase)
             for status, serializer in {self.operation.status: shape, **errors}.items()
@@ -105,7 +111,8 @@ def _describe_field(field: shapes.Field) -> Any:
             options["child"] = _describe_field(field.child)
         case shapes.Choice():
             options["choices"] = list(field.names.values())
-    return next(api for kind, api in _FIELD_CLASSES.items() if isinstance(field, kind))(**options)
+    field_class = next(api_class for shape_class, api_class in _FIELD_CLASSES.items() if isinstance(field, shape_class))
+    return field_class(**options)
 
 
 class Enumerator(EndpointEnumerator):

@@ -23,8 +23,11 @@ def get_triage_shape() -> Shape:
         "group_id": Id(null=True, help_text="Null until a worker has grouped the letter."),
     }
     for column, form_field in LetterTriageForm.base_fields.items():
-        if (name := get_field_name(column)) not in letters.LETTER.fields:
-            field_class = next(api for form, api in _FIELD_CLASSES.items() if isinstance(form_field, form))
+        name = get_field_name(column)
+        if name not in letters.LETTER.fields:
+            field_class = next(
+                shape_class for form_class, shape_class in _FIELD_CLASSES.items() if isinstance(form_field, form_class)
+            )
             fields[name] = field_class(column, null=True)
     return Shape("Triage", **fields)
 
@@ -91,7 +94,7 @@ TRIAGE_OUTCOME = Shape(
 TRIAGED_GROUP = Shape("TriagedGroup", **records.GROUP.fields, **CANCELLATION.fields)
 STOPPED_RUN = Shape("StoppedRun", **records.RUN_STATUS.fields, **CANCELLATION.fields)
 REPORT_OUTCOME = Shape(
-    "ReportOutcome", dead_letter_id=Id(), outcome=Choice({each.value: each for each in ImportOutcome})
+    "ReportOutcome", dead_letter_id=Id(), outcome=Choice({outcome.value: outcome for outcome in ImportOutcome})
 )
 
 _LOGGING_TASK = Shape("LoggingTask", task=Masked(), returns=Integer(), last_reported_at=Time())

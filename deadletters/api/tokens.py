@@ -47,7 +47,8 @@ def create_token(*, user: Any, owner: Any, days: int, name: str = "", reason: st
     actor = log.authorize(user, "knox.add_authtoken")
     if not 1 <= days <= MAX_DAYS:
         raise field_error("days", _("must be a whole number from 1 to %(limit)s") % {"limit": MAX_DAYS})
-    if len(name := escape_controls(name.strip())) > MAX_NAME_LENGTH:
+    name = escape_controls(name.strip())
+    if len(name) > MAX_NAME_LENGTH:
         raise field_error("name", _("must have at most %(limit)s characters") % {"limit": MAX_NAME_LENGTH})
     token, secret = get_token_model().objects.create(user=owner, expiry=timedelta(days=days))
     if name:

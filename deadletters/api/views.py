@@ -102,7 +102,7 @@ class LetterDetail(Endpoint):
         """Read a letter with its history and masked payload."""
         letter = detail.get_letter(dead_letter_id)
         group = lookup.get_by_fingerprint(letter.error_fingerprint or "", letter.error_fingerprint_version)
-        triage = shapes.get_triage_shape().serialize(letter, group_id=group and group.pk)
+        triage = shapes.get_triage_shape().serialize(letter, group_id=group.pk if group else None)
         return serialize_detail(letter) | triage | shapes.LETTER_RISKS.serialize(letter, **detail.get_notices(letter))
 
     @Operation(id="triage_letter", body=bodies.LetterChanges, response=shapes.TRIAGE_OUTCOME)
@@ -112,7 +112,8 @@ class LetterDetail(Endpoint):
         Each change also needs its own permission, which is `deadletters.triage` except for `retry_now` and
         `reopen_recovered`. Only the latter reopens a recovered letter, and it needs a `comment`.
         """
-        reason, version = data.pop("reason", ""), data.pop("row_version", None)
+        reason = data.pop("reason", "")
+        version = data.pop("row_version", None)
         action = data.pop("action", "")
         changes = services.change_letter(
             dead_letter_id=dead_letter_id,
@@ -175,7 +176,8 @@ class GroupDetail(Endpoint):
     @Operation(id="triage_group", permissions=CAN_TRIAGE, body=bodies.GroupChanges, response=shapes.TRIAGED_GROUP)
     def patch(self, request: Request, group_id: UUID, data: JSON) -> JSON:
         """Assign, mute, hold or resolve a group. Of these, only a hold affects recovery."""
-        reason, version = data.pop("reason", ""), data.pop("row_version", None)
+        reason = data.pop("reason", "")
+        version = data.pop("row_version", None)
         changes = change_group(group_id=group_id, user=request.user, changes=data, reason=reason, row_version=version)
         return _serialize_group(group_id) | shapes.CANCELLATION.serialize(changes.cancellation)
 
@@ -375,7 +377,8 @@ def _list_notes(filters: NoteFilter, **target: Any) -> JSON:
         queryset = queryset.filter(Q(written_at__lt=after.at) | Q(written_at=after.at, id__lt=after.position))
     fetched = list(queryset[: filters.size + 1])
     notes = fetched[: filters.size]
-    cursor = NumberedCursor(at=notes[-1].written_at, position=notes[-1].pk) if len(fetched) > len(notes) else None
+    has_next_page = len(fetched) > len(notes)
+    cursor = NumberedCursor(at=notes[-1].written_at, position=notes[-1].pk) if has_next_page else None
     return shapes.NOTE_PAGE.serialize(CursorPage(rows=notes, next=cursor))
 
 

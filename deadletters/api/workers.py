@@ -91,8 +91,10 @@ class WorkerOperation(Operation):
     def __call__(self, method: Callable[..., Any]) -> Callable[..., HttpResponse]:
         @wraps(method)
         def wrapper(view: Endpoint, request: Request) -> HttpResponse:
-            source, length = request.auth.name, request.headers.get("Content-Length", "")
-            with nullcontext() if WAS_QUEUED in request.META else admission.limit_reads(source, length):
+            source = request.auth.name
+            length = request.headers.get("Content-Length", "")
+            read_limit = nullcontext() if WAS_QUEUED in request.META else admission.limit_reads(source, length)
+            with read_limit:
                 body = check_body(view.http_request, ["application/json"], max_bytes=self.get_max_bytes())
             return JsonResponse(method(view, source, body))
 
@@ -274,7 +276,8 @@ class Records(WorkerEndpoint):
     def post(self, source: str, body: bytes) -> dict[str, Any]:
         """Store failures, receipts and acknowledgements. A bad record is refused alone, and repeating is safe."""
         throttle.allow_for_upload(source, body)
-        if is_paced := batches.is_paced(body):
+        is_paced = batches.is_paced(body)
+        if is_paced:
             if upload_pace.get_upload_seconds(source) and (worker := batches.find_worker(body)):
                 throttle.charge(source, worker, "records")
             upload_pace.count_upload(source)
@@ -307,17 +310,19 @@ class Claims(WorkerEndpoint):
         data = {"brokers": [], "limit": DEFAULT_CLAIM_SIZE, **data}
         if data["limit"] < 1:
             raise ValidationError(_('"limit" must be at least 1'))
-        worker_id, has_broker = data["worker_id"], data.pop("has_broker", True)
+        worker_id = data["worker_id"]
+        has_broker = data.pop("has_broker", True)
         throttle.charge(source, worker_id, "claims")
         with statement_timeout(conf().page_timeout_seconds):
             recoveries = claims.claim(source, **data)
             is_poller = pace.renew_poller(source, worker_id, has_broker=has_broker)
         if recoveries:
             throttle.reset(source, worker_id, "claims")
+        poll_interval = pace.POLL_INTERVAL if is_poller else pace.HEARTBEAT_INTERVAL
         return {
             "recoveries": recoveries,
             "lease_seconds": queues_conf().lease_seconds,
-            "poll_seconds": (pace.POLL_INTERVAL if is_poller else pace.HEARTBEAT_INTERVAL).seconds,
+            "poll_seconds": poll_interval.seconds,
             "is_poller": is_poller,
         }
 
@@ -362,13 +367,13 @@ def _parse(
 ) -> dict[str, Any]:
     """Return the known fields of a JSON object. `ids` are required UUIDs, and each list holds strings."""
     try:
-        values = json.loads(body)
+        document = json.loads(body)
     except (ValueError, RecursionError):
-        values = None
-    if not isinstance(values, dict):
+        document = None
+    if not isinstance(document, dict):
         raise ParseError(_("The body must be a JSON object."))
     try:
-        fields = read_fields(values, types, required) | {name: read_uuid(values, name) for name in ids}
+        fields = read_fields(document, types, required) | {name: read_uuid(document, name) for name in ids}
         if not all(isinstance(queue, str) for queue in fields.get("routes", {}).values()):
             raise ValidationError(_('"routes" must have a string for each task'))
         if fields.get("task_counts"):
@@ -382,7 +387,8 @@ def _parse(
 
 
 def _read_counts(status: Mapping[str, Any]) -> dict[str, dict[str, int]]:
-    counts, types = status["task_counts"], dict.fromkeys(COUNT_FIELDS, int)
-    if "counts_sequence" not in status or not all(isinstance(values, dict) for values in counts.values()):
+    counts = status["task_counts"]
+    types = dict.fromkeys(COUNT_FIELDS, int)
+    if "counts_sequence" not in status or not all(isinstance(task_counts, dict) for task_counts in counts.values()):
         raise ValueError('"task_counts" needs "counts_sequence", and an object for each task')
-    return {name: read_fields(values, types) for name, values in counts.items()}
+    return {name: read_fields(task_counts, types) for name, task_counts in counts.items()}

@@ -131,16 +131,17 @@ class LatestIncidents:
         # A group has several fingerprints after a merge, or after an edit of the failing line.
         group_ids = GroupFingerprint.objects.filter(fingerprint__in=fingerprints).values("group")
         related = GroupFingerprint.objects.filter(group__in=group_ids).select_related("group")
-        self.groups = {each.fingerprint: each.group for each in related}
+        self.groups = {link.fingerprint: link.group for link in related}
         incidents = self.rule.incidents.filter(fingerprint__in={*fingerprints, *self.groups})
         self.latest: dict[IncidentKey, Incident] = {}
         self.regression_times: dict[str, datetime] = {}
-        for each in incidents.order_by(F("last_failed_at").asc(nulls_first=True)):
-            error = self._get_error(each.fingerprint)
-            self.latest[IncidentKey(each.source, each.lane, each.category, error, each.has_own_failures)] = each
-            if each.regressed_at:
+        for incident in incidents.order_by(F("last_failed_at").asc(nulls_first=True)):
+            error = self._get_error(incident.fingerprint)
+            key = IncidentKey(incident.source, incident.lane, incident.category, error, incident.has_own_failures)
+            self.latest[key] = incident
+            if incident.regressed_at:
                 self.regression_times[error] = max(
-                    each.regressed_at, self.regression_times.get(error, each.regressed_at)
+                    incident.regressed_at, self.regression_times.get(error, incident.regressed_at)
                 )
         self.known_errors = {key.error for key in self.latest if key.has_own_failures}
         self.changed: set[Incident] = set()
@@ -198,7 +199,9 @@ class LatestIncidents:
         if previous:
             incident.notified_at = previous.notified_at
             if not rules.is_quiet(previous, failure.first_failed_at, self.context):
-                incident.recurrences = previous.recurrences + int(previous.is_announced)
+                incident.recurrences = previous.recurrences
+                if previous.is_announced:
+                    incident.recurrences += 1
             if previous.is_finished:
                 self.replaced.add(previous)
         elif failure.is_new and (group := self.groups.get(failure.fingerprint)):
@@ -220,19 +223,23 @@ def assign_queued_messages(
 ) -> None:
     """Add a lane's failing messages to incidents, unless they already have one."""
     rule = context.rule
-    candidates = {message_id: messages for messages in lane.failing for message_id in messages.failed_ids}
+    candidates = {message_id: summary for summary in lane.failing for message_id in summary.failed_ids}
     known = rule.incident_messages.filter(message_id__in=candidates, incident__source=source)
-    errors = load_queued_errors(source, candidates.keys() - set(known.values_list("message_id", flat=True)))
+    known_ids = set(known.values_list("message_id", flat=True))
+    errors = load_queued_errors(source, candidates.keys() - known_ids)
     failures = []
     for error in errors.values():
-        messages = candidates[error.message_id]
+        summary = candidates[error.message_id]
         if not _covers(rule, lane, error):
             continue
-        if messages.state == QueueState.UNREACHABLE:
-            failures.append((Failure(source, lane.name, categorize_unreachable(lane.name), "", messages.since), error))
+        if summary.state == QueueState.UNREACHABLE:
+            category = categorize_unreachable(lane.name)
+            failure = Failure(source, lane.name, category, fingerprint="", first_failed_at=summary.since)
+            failures.append((failure, error))
         elif error.failing_since:
             category = categorizer.get_category(error.facts)
-            failures.append((Failure(source, lane.name, category, error.fingerprint.value, error.failing_since), error))
+            failure = Failure(source, lane.name, category, error.fingerprint.value, error.failing_since)
+            failures.append((failure, error))
     if not failures:
         return
 
@@ -262,7 +269,7 @@ def start_not_drained_incident(context: rules.Context, source: str, lane: Lane) 
     key = {"source": source, "lane": lane.name, "category": IncidentCategory.NOT_DRAINED, "fingerprint": ""}
     if rule.created_at > now - rules.REPORT_AFTER or rule.incidents.filter(**key, due_at__isnull=False).exists():
         return
-    oldest = load_queued_errors(source, [messages.message_id for messages in lane.messages])
+    oldest = load_queued_errors(source, [summary.message_id for summary in lane.messages])
     if any(_covers(rule, lane, error) for error in oldest.values()):
         due_at = now + CONFIRMED_AFTER if ServiceInstance.objects.live().exists() else now
         rule.incidents.create(**key, error_title=NOT_DRAINED_TITLE, started_at=now, last_failed_at=now, due_at=due_at)
@@ -287,10 +294,11 @@ def _filter_noted_letters(rule: AlertRule, rows: Sequence[Row]) -> list[Row]:
     covered_types = {name for name in message_types if matches_type(rule, name)}
     groups = get_settled_groups().filter(pk__in={row.group_id for row in rows} - {None})
     settled_group_ids = set(groups.values_list("pk", flat=True))
-    rows_by_letter, needless_ids = {}, []
+    rows_by_letter = {}
+    needless_ids = []
     for row in rows:
-        is_no_news = row.failed_again_after_deploy or row.is_removed_without_block
-        if row.message_type not in covered_types or row.dead_letter_id in rows_by_letter or is_no_news:
+        is_expected = row.failed_again_after_deploy or row.is_removed_without_block
+        if row.message_type not in covered_types or row.dead_letter_id in rows_by_letter or is_expected:
             needless_ids.append(row.id)
         else:
             rows_by_letter[row.dead_letter_id] = row
@@ -304,17 +312,21 @@ def _assign_batch(context: rules.Context, rows: Sequence[Row], categorizer: Cate
     lanes = read_lane_facts({(row.source_table, row.lane) for row in rows}, {}, context.now)
     incidents = LatestIncidents(context, {row.fingerprint for row in rows}, lanes)
     known_incidents = Incident.objects.in_bulk({row.known_incident_id for row in rows} - {None})
-    updates, moved_letters, regressed_ids = [], Counter[Incident](), set()
+    updates = []
+    moved_letters = Counter[Incident]()
+    regressed_ids = set()
     for row in rows:
         category = categorizer.get_category(get_letter_facts(row))
-        known = known_incidents.get(row.known_incident_id)
-        if known and not rules.leaves_incident(known, category):
-            incident, first_failed_at = known, None
+        current_incident = known_incidents.get(row.known_incident_id)
+        if current_incident and not rules.leaves_incident(current_incident, category):
+            incident = current_incident
+            first_failed_at = None  # The row keeps its time.
         else:
             failure = _build_failure(row, category)
-            incident, first_failed_at = incidents.add(failure), failure.first_failed_at
-            if known:
-                moved_letters[known] += 1
+            incident = incidents.add(failure)
+            first_failed_at = failure.first_failed_at
+            if current_incident:
+                moved_letters[current_incident] += 1
         updates.append((row.known_id or row.id, incident.pk, row.dead_letter_id, first_failed_at))
         if row.regressed_at and row.regressed_at > (incident.regressed_at or context.rule.created_at):
             regressed_ids.add(incident.pk)
@@ -348,4 +360,4 @@ def _is_new_error(rule: AlertRule, group: FailureGroup) -> bool:
     if not rule.message_type:
         return False
     types = group_types.list_types([group.pk], prefix=rule.message_type, source=rule.source)[group.pk]
-    return all(each.first_seen_at >= since for each in types)
+    return all(group_type.first_seen_at >= since for group_type in types)

@@ -47,7 +47,7 @@ def find_event(facts: IncidentFacts, verdict: Verdict, context: Context) -> Even
 
 def _find_event_at_new_severity(facts: IncidentFacts, verdict: Verdict) -> Event | None:
     if verdict.severity > facts.incident.severity:
-        return Event.ESCALATED if facts.incident.severity else Event.STARTED
+        return Event.STARTED if facts.incident.severity == Severity.NONE else Event.ESCALATED
     if facts.open_cohorts:
         return None  # Another error has turned out to be the emergency, and this incident goes on.
     is_muted = bool(facts.cohorts) and all(cohort.is_muted for cohort in facts.cohorts)

@@ -67,10 +67,12 @@ def check_incidents(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[F
     all_facts = _read_facts(context)
     verdicts = rules.decide(all_facts, context)
 
-    changes, new_emergencies = [], []
+    changes = []
+    new_emergencies = []
     former_emergencies: dict[int, list[Incident]] = defaultdict(list)
     for facts in all_facts:
-        incident, verdict = facts.incident, verdicts[facts.incident.pk]
+        incident = facts.incident
+        verdict = verdicts[incident.pk]
         event = find_event(facts, verdict, context)
         if event:
             changes.append(Change(facts, verdict, event))
@@ -111,7 +113,8 @@ def _read_facts(context: Context) -> list[IncidentFacts]:
     incidents = _list_due_incidents(context)
     lane_facts = read_lane_facts({(incident.source, incident.lane) for incident in incidents}, lanes, now)
     deadline = time.monotonic() + CHECK_SECONDS
-    all_facts, visited_ids = [], []
+    all_facts = []
+    visited_ids = []
     for incident in incidents:
         if incident.category == IncidentCategory.NOT_DRAINED and incident.source in unread_sources:
             continue
@@ -192,9 +195,11 @@ def _list_due_incidents(context: Context) -> list[Incident]:
     all_quiet = due.exclude(is_recent)
     quiet = list(all_quiet[:MIN_QUIET_INCIDENTS])
     if len(quiet) == MIN_QUIET_INCIDENTS:
-        quiet += all_quiet[MIN_QUIET_INCIDENTS : max(all_quiet.count() // QUIET_TURNS + 1, MIN_QUIET_INCIDENTS)]
+        quiet_limit = max(all_quiet.count() // QUIET_TURNS + 1, MIN_QUIET_INCIDENTS)
+        quiet += all_quiet[MIN_QUIET_INCIDENTS:quiet_limit]
         # An earlier failure in the same lane can make a recent one an emergency, so it cannot wait for its turn.
-        earlier = all_quiet.filter(lane__in={each.lane for each in recent}, page=None, last_failed_at__isnull=False)
+        recent_lanes = {incident.lane for incident in recent}
+        earlier = all_quiet.filter(lane__in=recent_lanes, page=None, last_failed_at__isnull=False)
         quiet += earlier.order_by("-last_failed_at")[:MIN_QUIET_INCIDENTS]
     incidents = sorted(dict.fromkeys(recent + quiet), key=attrgetter("due_at"))
     if len(incidents) < BACKLOG_INCIDENTS:
@@ -202,28 +207,30 @@ def _list_due_incidents(context: Context) -> list[Incident]:
     newest_ids = find_newest_work(_INCIDENT_SQL.format(rule_id=rule.pk), MAX_FINDINGS)
     by_id = due.filter(is_recent).in_bulk(newest_ids)
     newest = [by_id[pk] for pk in newest_ids if pk in by_id]
-    return list(dict.fromkeys(filter(None, chain.from_iterable(zip_longest(newest, incidents)))))
+    interleaved = chain.from_iterable(zip_longest(newest, incidents))  # The shorter list is padded with None.
+    return list(dict.fromkeys(filter(None, interleaved)))
 
 
 def _save(facts: IncidentFacts, verdict: Verdict, event: Event | None, context: Context) -> None:
     """Store a verdict, and stop watching the finished messages. `facts.incident` keeps its earlier values."""
     incident = facts.incident
-    values: dict[str, object] = {}
+    updates: dict[str, object] = {}
     if verdict.severity != incident.severity:
-        values.update(severity=verdict.severity, emergency=verdict.emergency or "", page=None)
+        updates.update(severity=verdict.severity, emergency=verdict.emergency or "", page=None)
     if event:
-        values.update(notified_at=context.now, announced_size=max(facts.size, 1))
+        updates.update(notified_at=context.now, announced_size=max(facts.size, 1))
     if facts.finished_row_ids:
-        values.update(outcomes=facts.outcomes)
+        updates.update(outcomes=facts.outcomes)
     if any(cohort.has_succeeded for cohort in facts.cohorts):
-        values.update(has_successes=True)
+        updates.update(has_successes=True)
     unfinished = sum(cohort.size for cohort in facts.unfinished_cohorts)
     if not unfinished and verdict.severity is Severity.NONE:
-        values.update(due_at=None)
+        updates.update(due_at=None)
     elif unfinished >= LARGE_INCIDENT:
-        values.update(due_at=context.now + min(unfinished // LARGE_INCIDENT * READ_INTERVAL, MAX_READ_INTERVAL))
-    if values:
-        Incident.objects.filter(pk=incident.pk).update(**values)
+        interval = min(unfinished // LARGE_INCIDENT * READ_INTERVAL, MAX_READ_INTERVAL)
+        updates.update(due_at=context.now + interval)
+    if updates:
+        Incident.objects.filter(pk=incident.pk).update(**updates)
 
     for start in range(0, len(facts.finished_row_ids), BATCH_SIZE):
         IncidentMessage.objects.filter(pk__in=facts.finished_row_ids[start : start + BATCH_SIZE]).delete()

@@ -57,8 +57,8 @@ class Categorizer:
 
 
 def _evaluate_policy(failure: LetterFacts) -> Row:
-    values = failure._asdict()
-    return fetch_all(_POLICY_SQL, {**values, "facts": json.dumps(values)})[0]
+    facts = failure._asdict()
+    return fetch_all(_POLICY_SQL, {**facts, "facts": json.dumps(facts)})[0]
 
 
 def get_letter_facts(row: Row) -> LetterFacts:
@@ -107,9 +107,12 @@ def load_queued_errors(source: str, message_ids: Collection[UUID]) -> dict[UUID,
     load_secrets = cache(lambda: load_message_secrets(source, message_ids))  # Most fingerprints do not need them.
 
     def describe(row: Row) -> QueuedError:
-        text, cause, reason = row.error or "", Cause.ATTEMPTS_EXHAUSTED, row.failure_reason
+        text = row.error or ""
+        cause = Cause.ATTEMPTS_EXHAUSTED
+        reason = row.failure_reason
         if reason == FailureReason.LEASE_EXPIRED:
-            text, cause = WORKER_LOST_MESSAGE, Cause.WORKER_LOST
+            text = WORKER_LOST_MESSAGE
+            cause = Cause.WORKER_LOST
         elif reason in (None, FailureReason.UNKNOWN):
             reason = FailureReason.MAX_ATTEMPTS_EXCEEDED
         fingerprint = compute_fingerprint(

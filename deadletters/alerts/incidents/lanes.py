@@ -49,7 +49,7 @@ class QueueState(StrEnum):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Messages:
+class MessageSummary:
     """The messages of a lane that are in one state, and have one class of error. See `queues/sql/stalls.sql`."""
 
     lane: str
@@ -66,29 +66,29 @@ class Lane:
     """A lane whose next messages fail, run or wait for a worker. Its name is not masked."""
 
     name: str
-    messages: Sequence[Messages]
+    messages: Sequence[MessageSummary]
 
     @property
-    def failing(self) -> list[Messages]:
-        return [each for each in self.messages if each.state in (QueueState.FAILING, QueueState.UNREACHABLE)]
+    def failing(self) -> list[MessageSummary]:
+        return [summary for summary in self.messages if summary.state in (QueueState.FAILING, QueueState.UNREACHABLE)]
 
     @property
     def is_running(self) -> bool:
-        return any(each.due_at is None for each in self.messages)
+        return any(summary.due_at is None for summary in self.messages)
 
     @property
     def due_at(self) -> datetime | None:
         """When the next attempt is due, or None if one is running."""
         if self.is_running:
             return None
-        return min(each.due_at for each in self.messages if each.due_at)
+        return min(summary.due_at for summary in self.messages if summary.due_at)
 
     def is_overdue(self, now: datetime) -> bool:
         """Return True if work waits, and nothing has tried it lately. A recent failure has a recent retry time."""
         cutoff = now - REPORT_AFTER
         if self.due_at is None or self.due_at > cutoff:
             return False
-        return all(each.last_due_at <= cutoff for each in self.failing)
+        return all(summary.last_due_at <= cutoff for summary in self.failing)
 
 
 def find_lanes(source: str, now: datetime) -> dict[LaneKey, Lane]:
@@ -107,10 +107,11 @@ def find_lanes(source: str, now: datetime) -> dict[LaneKey, Lane]:
     sql = f"""
         SELECT l.* FROM unnest(%s::text[]) AS q(name), queues_inspect_lanes_{source}(q.name, %s, %s, %s, %s, %s, %s) l
     """  # noqa: S608 - a constant
+    params = [_list_queues(source), skipped, now, until, SCAN_LIMIT, now - WATCH_AFTER, WATCH_LIMIT]
     by_name = defaultdict(list)
-    for row in fetch_all(sql, [_list_queues(source), skipped, now, until, SCAN_LIMIT, now - WATCH_AFTER, WATCH_LIMIT]):
+    for row in fetch_all(sql, params):
         if source != OUTBOX or not row.lane.startswith((ALERT_PREFIX, CONNECTOR_PREFIX)):
-            by_name[row.lane].append(Messages(**row._asdict()))
+            by_name[row.lane].append(MessageSummary(**row._asdict()))
     lanes = {name: Lane(name=name, messages=messages) for name, messages in by_name.items()}
     return {(source, name): lane for name, lane in _exclude_unhandled(source, lanes, now).items()}
 
@@ -138,10 +139,11 @@ def _exclude_unhandled(source: str, lanes: dict[str, Lane], now: datetime) -> di
 
 def _select_counts(source: str, since: datetime, now: datetime) -> QuerySet[TaskCount]:
     """Return the counts that can include outcomes since a time. A batch belongs to the hour in which it began."""
-    current = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
-    count = min(now - since, RETENTION) // timedelta(hours=1) + 2
+    current_hour = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
+    hour_count = min(now - since, RETENTION) // timedelta(hours=1) + 2
+    hours = [current_hour - timedelta(hours=age) for age in range(hour_count)]
     # A list, so that the index finds each row of a lane directly.
-    return TaskCount.objects.filter(source=source, hour__in=[current - timedelta(hours=age) for age in range(count)])
+    return TaskCount.objects.filter(source=source, hour__in=hours)
 
 
 def _get_last_deploy_time(source: str) -> datetime | None:
@@ -177,7 +179,7 @@ def read_lane_facts(
             if lane := queued_lanes.get((source, name)):
                 lane_facts = replace(
                     lane_facts,
-                    last_retry_at=max((each.last_due_at for each in lane.failing), default=None),
+                    last_retry_at=max((summary.last_due_at for summary in lane.failing), default=None),
                     has_due_work=lane.is_overdue(now) or not lane.failing,
                     is_overdue=lane.is_overdue(now) and not lane_facts.has_succeeded_since(now - REPORT_AFTER),
                 )

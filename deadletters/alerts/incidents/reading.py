@@ -49,23 +49,26 @@ def read_incident(incident: Incident, lane: LaneFacts, categorizer: Categorizer,
     sql = f"SELECT * FROM deadletters_read_incident_{table}(%s, %s, %s, %s, %s, %s, %s, %s)"  # noqa: S608 - a constant
     cohorts: list[Cohort] = []
     finished_row_ids: list[int] = []
-    after = 0
+    last_row_id = 0
     while rows := fetch_all(
-        sql, [incident.rule_id, incident.pk, after, BATCH_SIZE, now, REPORT_AFTER, EMERGENCY_SIZE, GRACE_PERIOD]
+        sql, [incident.rule_id, incident.pk, last_row_id, BATCH_SIZE, now, REPORT_AFTER, EMERGENCY_SIZE, GRACE_PERIOD]
     ):
         cohorts += _build_cohorts(incident, rows, categorizer, now)
         for row in rows:
             finished_row_ids += row.finished_row_ids
         if sum(row.size for row in rows) < BATCH_SIZE:
             break
-        after = max(row.last_row_id for row in rows)
+        last_row_id = max(row.last_row_id for row in rows)
     return IncidentFacts(incident=incident, lane=lane, cohorts=cohorts, finished_row_ids=finished_row_ids)
 
 
 def _build_cohorts(incident: Incident, rows: Sequence[Row], categorizer: Categorizer, now: datetime) -> list[Cohort]:
     unfinished = [row for row in rows if row.state != State.FINISHED]
-    decisions = decide(list({pk for row in unfinished if row.is_letter for pk in row.sample_ids}), now=now)
-    errors = load_queued_errors(incident.source, [row.sample_ids[0] for row in unfinished if not row.is_letter])
+    # `sample_ids` has the ID of a cohort's newest message, and then the ID of its oldest.
+    letter_ids = {pk for row in unfinished if row.is_letter for pk in row.sample_ids}
+    decisions = decide(list(letter_ids), now=now)
+    newest_queued_ids = [row.sample_ids[0] for row in unfinished if not row.is_letter]
+    errors = load_queued_errors(incident.source, newest_queued_ids)
     fingerprints = [_get_fingerprint(incident, row, errors.get(row.sample_ids[0])) for row in rows]
     groups = _load_groups(set(fingerprints), incident.source, now)
 
@@ -94,7 +97,8 @@ def _build_cohorts(incident: Incident, rows: Sequence[Row], categorizer: Categor
             cohort = replace(cohort, outcome=_get_outcome(row))
         elif row.is_letter:
             sample_decisions = [decisions[pk] for pk in row.sample_ids if pk in decisions]
-            cohort = _apply_decisions(_categorize_letters(cohort, row, incident, categorizer), sample_decisions, now)
+            cohort = _categorize_letters(cohort, row, incident, categorizer)
+            cohort = _apply_decisions(cohort, sample_decisions, now)
         elif group and group.is_held:
             cohort = replace(cohort, state=State.HELD)
         else:
@@ -123,7 +127,8 @@ def _get_outcome(row: Row) -> Outcome | None:
 
 def _categorize_letters(cohort: Cohort, row: Row, incident: Incident, categorizer: Categorizer) -> Cohort:
     facts = get_letter_facts(row)
-    category, state = categorizer.get_category(facts), cohort.state
+    category = categorizer.get_category(facts)
+    state = cohort.state
     if state is State.FAILING and leaves_incident(incident, category):
         unassigned = IncidentMessage.objects.filter(rule=incident.rule_id, incident=None)
         if unassigned.filter(dead_letter_id__in=row.sample_ids).exists():
@@ -159,11 +164,11 @@ def _apply_decisions(cohort: Cohort, decisions: Sequence[LetterDecision], now: d
     if not decisions:
         return cohort
     state = cohort.state
-    if all(each.decision is Decision.HELD for each in decisions):
+    if all(sample.decision is Decision.HELD for sample in decisions):
         state = State.HELD  # A group's hold counts before it has been copied to the letters.
-    elif state is State.FAILING and all(_is_in_run_paused_by_operator(each) for each in decisions):
+    elif state is State.FAILING and all(_is_in_run_paused_by_operator(sample) for sample in decisions):
         state = State.WAITING
-    decision = next((each for each in decisions if each.needs_attention), decisions[-1])
+    decision = next((sample for sample in decisions if sample.needs_attention), decisions[-1])
     retry_at = decision.waits_until
     if retry_at is None and decision.decision in _DUE_NOW:
         retry_at = now

@@ -151,7 +151,8 @@ def _find_clusters(
         last = first + size - 1
         # A type that has one message every few hours can be broken too.
         is_broken = category is IncidentCategory.ERROR and lane.has_only_failed_since(times[first])
-        if times[last] - times[first] <= CLUSTER_WINDOW or (is_broken and times[last] > now - COUNTS_TRUSTED_FOR):
+        is_within_window = times[last] - times[first] <= CLUSTER_WINDOW
+        if is_within_window or (is_broken and times[last] > now - COUNTS_TRUSTED_FOR):
             clustered.update(incident_ids[first : last + 1])
     return clustered
 
@@ -166,7 +167,8 @@ def _find_bystanders(
     thresholds = {Emergency.ERRORS: context.rule.emergency_threshold, Emergency.TERMINAL_LETTERS: EMERGENCY_SIZE}
     clusters = defaultdict(list)
     for facts in all_facts:
-        incident, emergency = facts.incident, verdicts[facts.incident.pk].emergency
+        incident = facts.incident
+        emergency = verdicts[incident.pk].emergency
         if emergency in thresholds:
             clusters[emergency, incident.source, incident.lane, incident.page_id].append(facts)
 
@@ -184,7 +186,9 @@ def _is_long_outage(failing: Sequence[Cohort], lane: LaneFacts, context: Context
     """Return True if an outage has not cleared within the rule's time. Messages with their own backoff may wait."""
     rule = context.rule
     cutoff = context.now - rule.outage_time
-    cohorts = [each for each in failing if each.category is IncidentCategory.OUTAGE and not each.has_own_backoff]
+    cohorts = [
+        cohort for cohort in failing if cohort.category is IncidentCategory.OUTAGE and not cohort.has_own_backoff
+    ]
     expired = [cohort for cohort in cohorts if cohort.failing_since <= cutoff]
     if not expired:
         return False
@@ -207,7 +211,8 @@ def _find_outage_of_whole_lane(candidates: Sequence[IncidentFacts], context: Con
     The incidents count together, because one outage often raises several errors.
     """
     lane = candidates[0].lane
-    cohorts, incident_ids = [], set()
+    cohorts = []
+    incident_ids = set()
     for facts in candidates:
         for cohort in facts.cohorts:
             waits_out_outage = cohort.category is IncidentCategory.OUTAGE and cohort.has_own_backoff
@@ -358,17 +363,21 @@ def choose_page(
         workers_seen_at: The latest heartbeat of any worker of the built-in queues.
     """
     incident = facts.incident
-    for other in paged:
-        page = other.page
+    for paged_incident in paged:
+        page = paged_incident.page
         assert page is not None
         if context.now - page.opened_at <= JOIN_PAGE_WITHIN:
             return page
-        if verdict.emergency == other.emergency == Emergency.OUTAGE:
+        if verdict.emergency == paged_incident.emergency == Emergency.OUTAGE:
             # One outage often raises several errors, such as timeouts and then HTTP 503.
-            is_same_lane = (incident.source, incident.lane) == (other.source, other.lane)
-            if is_same_lane and other.has_own_failures and continues(other, incident.started_at, facts.lane, context):
+            is_same_lane = (incident.source, incident.lane) == (paged_incident.source, paged_incident.lane)
+            if (
+                is_same_lane
+                and paged_incident.has_own_failures
+                and continues(paged_incident, incident.started_at, facts.lane, context)
+            ):
                 return page
-        if verdict.emergency == other.emergency == Emergency.NOT_DRAINED:
+        if verdict.emergency == paged_incident.emergency == Emergency.NOT_DRAINED:
             # While all workers are down, one lane after another gets its first message.
             have_workers_returned = workers_seen_at is not None and workers_seen_at > page.opened_at
             if not have_workers_returned:

@@ -72,7 +72,8 @@ def describe_resolution(page: Alert, incidents: Sequence[Incident], rule: AlertR
     """Return the finding that resolves a page. `incidents` were its last emergencies, if they still exist."""
     summary = "Emergency ended"
     if incidents:
-        summary += f": {_name_errors(incidents, _load_groups(incidents))[0]}"
+        error_names = _name_errors(incidents, _load_groups(incidents))
+        summary += f": {error_names[0]}"
     return Finding(
         key=page.key,
         action=findings.RESOLVED,
@@ -86,19 +87,22 @@ def describe_resolution(page: Alert, incidents: Sequence[Incident], rule: AlertR
 
 def _load_groups(incidents: Iterable[Incident]) -> Groups:
     fingerprints = GroupFingerprint.objects.filter(fingerprint__in={incident.fingerprint for incident in incidents})
-    return {each.fingerprint: each.group for each in fingerprints.select_related("group")}
+    return {link.fingerprint: link.group for link in fingerprints.select_related("group")}
 
 
 def _describe(changes: Sequence[Change], groups: Groups, context: Context) -> Finding:
     """Return one finding for changes that have the same event and severity. Its title names the largest incident."""
     changes = sorted(changes, key=lambda change: change.facts.size, reverse=True)
-    rule, event, severity = context.rule, changes[0].event, changes[0].verdict.severity
+    largest = changes[0]
+    rule = context.rule
+    event = largest.event
+    severity = largest.verdict.severity
     incidents = [change.facts.incident for change in changes]
     cohorts = [cohort for change in changes for cohort in change.facts.unfinished_cohorts]
     open_cohorts = [cohort for cohort in cohorts if cohort.is_open]
     counts = _count_letters(changes)
     first_error, *other_errors = _name_errors(incidents, groups)
-    path, sample = _choose_link_and_sample(changes[0], groups, rule)
+    path, sample = _choose_link_and_sample(largest, groups, rule)
     lanes = list(dict.fromkeys(mask_text(incident.lane) for incident in incidents))
 
     lines = [*_explain(changes, cohorts, rule), sample]
@@ -186,7 +190,9 @@ def _choose_link_and_sample(change: Change, groups: Groups, rule: AlertRule) -> 
     because erasure finds a notification by its link.
     """
     incident = change.facts.incident
-    cohorts = sorted(change.facts.unfinished_cohorts, key=lambda each: (not each.needs_attention, not each.is_letter))
+    cohorts = sorted(
+        change.facts.unfinished_cohorts, key=lambda cohort: (not cohort.needs_attention, not cohort.is_letter)
+    )
     group = groups.get(incident.fingerprint)
     if cohorts and not cohorts[0].is_letter:
         return _get_queue_path(incident), _quote_queued_error(incident, cohorts[0])
@@ -235,7 +241,8 @@ def _explain(changes: Sequence[Change], unfinished: Sequence[Cohort], rule: Aler
             yield f"The handler has delayed a message more often than max_delays ({cohort.delay_cap:,}) allows."
     if any(cohort.blocks_perspective for cohort in unfinished):
         yield "The whole perspective is blocked."
-    if blocked := max((cohort.blocked_messages for cohort in unfinished), default=0):
+    blocked = max((cohort.blocked_messages for cohort in unfinished), default=0)
+    if blocked:
         amount = f"at least {blocked}" if blocked >= EMERGENCY_SIZE else str(blocked)
         yield f"Messages waiting in a blocked stream: {amount}."
     by_urgency = sorted(unfinished, key=lambda cohort: (not cohort.needs_attention, not cohort.is_open))
@@ -277,7 +284,8 @@ def _describe_other_letters(changes: Sequence[Change], groups: Groups, rule: Ale
     by_status = counts.by_source.get(rule.source, {}) if rule.source else counts.by_status
     unfinished = sum(by_status.get(status, 0) for status in UNRESOLVED)
     cohorts = [cohort for change in changes for cohort in change.facts.unfinished_cohorts]
-    if unfinished > sum(cohort.size for cohort in cohorts if cohort.is_letter and cohort.group_id == group.pk):
+    in_these_incidents = sum(cohort.size for cohort in cohorts if cohort.is_letter and cohort.group_id == group.pk)
+    if unfinished > in_these_incidents:
         yield f"Unfinished letters in the whole group: {unfinished:,}."
 
 
@@ -314,12 +322,13 @@ def _describe_origin(changes: Sequence[Change]) -> Iterator[str]:
     names: dict[str, set[str]] = {"Perspective": set(), "Destination": set(), "Message type": set(), "Build": set()}
     for change in changes:
         incident = change.facts.incident
-        if label := {PERSPECTIVES: "Perspective", OUTBOX: "Destination"}.get(incident.source):
+        label = {PERSPECTIVES: "Perspective", OUTBOX: "Destination"}.get(incident.source)
+        if label:
             names[label].add(incident.lane)
             names["Message type"].update(cohort.message_type for cohort in change.facts.cohorts)
         for cohort in change.facts.cohorts:
             names["Build"].update(set(cohort.builds) - {UNVERSIONED})
-    for label, values in names.items():
-        if shown := sorted(values - {""}):
+    for label, label_names in names.items():
+        if shown := sorted(label_names - {""}):
             suffix = " and others" if len(shown) > MAX_NAMES else ""
             yield f"{label}: {', '.join(map(mask_text, shown[:MAX_NAMES]))}{suffix}"
