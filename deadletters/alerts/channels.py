@@ -1,4 +1,9 @@
-"""Send notifications to the Apprise URLs in ALERT_CHANNELS."""
+"""Send notifications to channels, which are the named Apprise URLs in the setting ALERT_CHANNELS.
+
+Normally, `enqueue` stores a notification in the outbox, and a worker delivers it through `AlertTransport`, with
+retries. `send` bypasses the outbox. A notification quotes error messages, which are untrusted, so `neutralize` disables
+any mentions, links and formatting in its text.
+"""
 
 import json
 import logging
@@ -24,12 +29,15 @@ from queues.workers.connections import connect_for_short_queries
 
 TIMEOUT_SECONDS = 30
 MAX_ATTEMPTS = 400
-"""About a day with the default backoff. The notification then becomes a dead letter, and the next one is tried."""
+"""How often a notification is attempted. With the default backoff, these attempts take about a day.
+
+The notification then becomes a dead letter, and the channel's next notification is tried.
+"""
 LINK_ONLY_AFTER = timedelta(minutes=2)
 """If a notification is this old and still fails, its link is sent without the text."""
 ACTOR = log.Actor(name="alerts")
 DELIVERED = "alert_delivered"
-"""The audit action for the first notification that a channel has accepted."""
+"""The action of the audit entry that is written once, when the first notification is delivered."""
 
 # Chat services have no escape syntax in common, and Apprise passes text to several of them as it is. So each character
 # that could mention, link or format is replaced by one that looks like it.
@@ -50,6 +58,8 @@ _LOOKALIKES = {
     ":": "\N{RATIO}",
     "/": "\N{DIVISION SLASH}",
 }
+# Matches one character to replace, such as the "&" of "&amp;", the "(" of "[text](url)", the ":" of "https://" or the
+# "/" of "/start". The colon in "12:30" and the slash in "a/b" are left alone.
 _MARKUP = re.compile(
     r"""
       [@#$\\*~`<>|]
@@ -61,10 +71,13 @@ _MARKUP = re.compile(
     """,
     re.VERBOSE,
 )
-_BLOCK_START = re.compile(r"^(?=[ \t+=-]|\d+[.)]|\[.*\]:)", re.MULTILINE)  # a list, heading, code block or reference
+# Matches the start of a line that could begin a list, heading, code block or link reference, such as "- a" or "1. a".
+_BLOCK_START = re.compile(r"^(?=[ \t+=-]|\d+[.)]|\[.*\]:)", re.MULTILINE)
+# Matches a dot, or a Unicode variant of it, in a host name: the dot of "example.com", or the first dot of "10.0.0.1".
 _DOT_IN_HOST = re.compile(r"(?<=\w)[.\u3002\uff0e\uff61](?=[^\W\d]{2}|\d{1,3}\.\d{1,3}\.\d)")
-# Apprise calls the key of an incident `dedup`, except for these services.
+# A pager identifies an incident by a key. The URL option for that key is `dedup`, except for these services.
 _KEY_OPTIONS = {"jira": "alias", "opsgenie": "alias", "splunk": "entity_id", "victorops": "entity_id"}
+# Matches the schemes of Apprise's generic webhooks, such as "json://" or "forms://".
 _WEBHOOK_URL = re.compile(r"(?:json|xml|form)s?://", re.IGNORECASE)
 
 
@@ -74,10 +87,15 @@ class AlertNotSent(Exception):
 
 @dataclass(frozen=True, kw_only=True)
 class Notification:
-    """Plain text that has already been masked, and a link to the dashboard. Only `link` is trusted.
+    """The title, body and link that are sent to a channel. The outbox stores these fields as JSON.
 
     Attributes:
-        key: The incident on a pager. A success resolves it, and any other notification opens it.
+        title, body: Plain text that has already been masked. It is untrusted, so it is neutralized before sending.
+        link: A URL of the dashboard, which is sent unchanged.
+        key: Identifies the incident on a pager.
+        needs_person: The notification needs an operator's attention, so chat shows it as a failure instead of as
+            information. The field keeps its name because it is a key of the notifications stored in the outbox.
+        is_success: The problem is over. On a pager, this resolves the incident, and any other notification opens it.
     """
 
     title: str
@@ -104,14 +122,14 @@ def is_valid_url(url: str) -> bool:
 
 
 def is_pager(channel: str) -> bool:
-    """Return True if a channel's service has incidents of its own, which are opened and resolved by a key."""
+    """Return True if a channel is a pager: a service such as PagerDuty, which opens and resolves incidents by a key."""
     url = conf().alert_channels.get(channel)
     return url is not None and bool(_get_key_option(url))
 
 
 @cache
 def _get_key_option(url: str) -> str:
-    """Return the option of an Apprise URL that takes the key of an incident, or "" if its service has none."""
+    """Return the name of the URL option that passes an incident's key to a pager, or "" if `url` is not a pager."""
     service = _load_service(url)
     if service is not None and "dedup" in service.template_args:
         return "dedup"
@@ -119,11 +137,12 @@ def _get_key_option(url: str) -> str:
 
 
 def _load_service(url: str) -> Any:
+    """Return Apprise's plugin object for `url`, or None if Apprise rejects the URL."""
     from apprise import Apprise  # An optional dependency, and slow to import.
 
     logger = logging.getLogger("apprise")
     was_disabled = logger.disabled
-    logger.disabled = True  # Apprise logs parts of a URL that it rejects.
+    logger.disabled = True  # Apprise would log parts of a rejected URL, which is a secret.
     try:
         client = Apprise()
         return client[0] if client.add(url) else None
@@ -151,19 +170,21 @@ def send(channel: str, notification: Notification) -> None:
 
 
 def _notify(channel: str, notification: Notification) -> None:
+    """Send a notification with Apprise, without using the database. Raises `AlertNotSent`."""
     from apprise import Apprise, NotifyFormat, NotifyType  # An optional dependency, and slow to import.
 
     url = conf().alert_channels.get(channel)
     if url is None:
         raise AlertNotSent(f"The channel {channel!r} is not in ALERT_CHANNELS.")
-    keep_dots = bool(_WEBHOOK_URL.match(url))  # A program may look for a message type in the text.
+    keep_dots = bool(_WEBHOOK_URL.match(url))  # The receiver may search for a type such as "shop.PlaceOrder".
     parts = [neutralize(notification.body, keep_dots=keep_dots), notification.link]
     level = NotifyType.FAILURE if notification.needs_person else NotifyType.INFO
     if key_option := _get_key_option(url):
+        # With action=map, Apprise opens the pager's incident for a FAILURE, and resolves it for a SUCCESS.
         options = {key_option: notification.key or "deadletters", "action": "map", "overflow": "truncate"}
         url += ("&" if "?" in url else "?") + urlencode(options)
         level = NotifyType.FAILURE
-        parts.reverse()  # Some pagers cut the text short.
+        parts.reverse()  # The link goes first, because some pagers truncate the text.
     client = Apprise()
     if not client.add(url):
         raise AlertNotSent(f"The URL of the channel {channel!r} is not a valid Apprise URL.")
@@ -179,7 +200,8 @@ def _notify(channel: str, notification: Notification) -> None:
 
 
 def _record_delivery(channel: str) -> None:
-    with transaction.atomic():  # Waiting for a locked rule would delay the channel's next notification.
+    """Set `channel_worked_at` on a channel's rules. The very first delivery also gets an audit entry."""
+    with transaction.atomic():  # Skip locked rules, because waiting would delay the channel's next notification.
         rules = AlertRule.objects.filter(channel=channel).select_for_update(skip_locked=True, no_key=True)
         AlertRule.objects.filter(pk__in=[rule.pk for rule in rules]).update(channel_worked_at=Now())
     if not log.has_recorded(DELIVERED):
@@ -187,9 +209,12 @@ def _record_delivery(channel: str) -> None:
 
 
 def _send_from_worker(channel: str, notification: Notification) -> None:
-    """Send like `send`, but without the pool of a worker's thread, whose connections slow handlers may occupy."""
+    """Send a notification like `send`, but record the delivery on a database connection outside the worker's pool.
+
+    Slow handlers may be using all of the pool's connections.
+    """
     _notify(channel, notification)
-    # The channel has the notification. An error would make the outbox send it again.
+    # The notification has been delivered, so ignore database errors. They would make the outbox send it again.
     with suppress(Error), connect_for_short_queries():
         _record_delivery(channel)
 
@@ -207,7 +232,8 @@ class AlertTransport:
         except AlertNotSent as error:
             if message.waited < LINK_ONLY_AFTER:
                 raise
-            # Apprise does not say whether the channel is down or rejects this text. A rejected text must not block the
-            # later notifications. If the channel is down, this call raises too, and the notification is retried.
+            # Apprise does not say whether the channel is down or rejects this text, so try again with only the link. If
+            # that works, the text was rejected. `Unpublishable` then ends the retries, which would block the later
+            # notifications. If the channel is down, this call raises too, and the notification is retried.
             _send_from_worker(channel, replace(notification, title="Check Deadletters", body=""))
             raise Unpublishable(f"The channel {channel!r} accepted only the link of the notification.") from error

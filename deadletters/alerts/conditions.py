@@ -1,7 +1,11 @@
-"""The conditions of alert rules. Each function returns what currently matches a rule, whether or not it is new.
+"""The conditions of alert rules: spikes, old letters, stopped runs, and silent workers or sources.
 
-A rule that has a source considers only the letters, runs and workers of that source. One that has a message type
-considers only the letters of such types, whichever groups and runs they are in. For incidents, see `incidents/`.
+`CONDITIONS` maps each kind of rule to a `find_*` function. That function yields a `Finding` for everything that matches
+now, and `services` drops the findings that have already been reported. The *Incident* condition is in the package
+`incidents` instead.
+
+A rule with a `source` considers only the letters, runs and workers of that source. A rule with a `message_type`
+considers only the letters whose type starts with that text, even if their group or run has other types too.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -68,20 +72,26 @@ from queues.models import ServiceInstance
 
 MAX_FINDINGS = 1_000
 MAX_PER_SOURCE = 100
-"""If more than MAX_FINDINGS groups match, each source gets this many besides, so that a storm cannot hide it."""
+"""If `MAX_FINDINGS` or more groups match a rule, this many groups of each source are reported as well.
+
+A flood of errors in one source therefore cannot hide the errors of another.
+"""
 MAX_NAMES = 3
+"""The maximum number of names, such as tasks, in one list in a notification."""
 EVENT_WINDOW = timedelta(hours=24)
 """How far back rules look for events, so that events during a worker outage are still reported."""
 SETUP_TIME = timedelta(hours=1)
-"""The least time that a new source gets to connect its first worker."""
+"""A new source is not reported for having no worker until it is at least this old."""
 _WAS_RETRIED_AFTER_DEPLOY = Q(retried_on_generations__len__gt=0)
 _IS_NOTIFICATION = Q(source_table=OUTBOX, message_type=ALERT_MESSAGE_TYPE)
 
 
 def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
+    """Yield a finding for each group in which at least `rule.threshold` letters have failed within `rule.minutes`."""
     since = now - timedelta(minutes=rule.minutes)
     groups = _get_groups(rule, now).filter(last_seen_at__gte=since, letters__gte=rule.threshold)
-    # Automatic recovery would otherwise announce the same failure again with its own sends.
+    # An older letter does not count if it has only failed again in a policy's run (`has_gate`) or in a retry after a
+    # deploy. Otherwise, automatic recovery would cause a second alert about the same failure.
     is_repeat = Q(run__has_gate=True) | Q(run__kind=RunKind.BUILD_RETRY, state=ItemState.FAILED_AGAIN)
     was_repeated = Exists(RecoveryItem.objects.filter(is_repeat, pk=OuterRef("current_item_id")))
     recent_letters = _get_letters(rule).filter(
@@ -92,6 +102,7 @@ def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         dead_lettered_at__gte=since,
     )
     count = Subquery(recent_letters.values("error_fingerprint").annotate(count=Count("*")).values("count"))
+    # `count` is per fingerprint, and a group can have several fingerprints.
     totals = GroupFingerprint.objects.filter(group__in=groups).values("group").alias(total=Sum(count))
     spiking = groups.filter(pk__in=totals.filter(total__gte=rule.threshold))
     for group, types in _list_types(rule, spiking):
@@ -100,11 +111,15 @@ def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
 
 
 def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
+    """Yield a finding for each group that has an open letter older than `rule.minutes`.
+
+    Old letters that the system has held for an operator are reported too.
+    """
     cutoff = now - timedelta(minutes=rule.minutes)
     yield from _find_old_holds(rule, now, cutoff)
     fingerprint = OuterRef("fingerprint")
-    # Only the index by fingerprint fits this range and ordering. With an equality or with Exists, the planner may
-    # read the letters of all groups for each group.
+    # The range from `fingerprint` to itself is an equality test. Together with the ordering, it forces the use of the
+    # index on the fingerprint. With `=` or `Exists`, the planner may read the letters of all groups for each group.
     open_types = (
         _get_letters(rule)
         .filter(error_fingerprint__range=(fingerprint, fingerprint), error_fingerprint_version=OuterRef("version"))
@@ -112,13 +127,16 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         .order_by("error_fingerprint")
         .values("message_type")
     )
-    # A policy's failed send does not make a letter young again. No index fits that, so only some groups are searched.
+    # A failed automatic recovery resets `dead_lettered_at`, so the age of a retried letter is measured from
+    # `first_dead_lettered_at`. No index supports that search, so it is limited to the groups that have an active
+    # policy's run (`has_gate`) or a recent retry after a deploy.
     is_open_gate = Q(has_gate=True, finished_at=None)
     is_recent_retry = Q(kind=RunKind.BUILD_RETRY) & (Q(finished_at=None) | Q(finished_at__gte=cutoff))
     has_run = Exists(RecoveryRun.objects.filter(is_open_gate | is_recent_retry, group_id=OuterRef("group")))
     retried = open_types.filter(
         Q(recovery_attempts__gt=0) | _WAS_RETRIED_AFTER_DEPLOY, first_dead_lettered_at__lt=cutoff
     )
+    # The message type of one old letter with this fingerprint, or NULL if there is no such letter.
     old_type = Coalesce(
         Subquery(open_types.filter(dead_lettered_at__lt=cutoff)[:1]), Case(When(has_run, then=Subquery(retried[:1])))
     )
@@ -137,13 +155,14 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
 
 
 def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterator[Finding]:
+    """Yield a finding for each group with a letter from before `cutoff` that the system has held for an operator."""
     old_letters = (
         _get_letters(rule)
         .filter(error_fingerprint=OuterRef("fingerprint"), error_fingerprint_version=OuterRef("version"))
         .filter(recovery_status=RecoveryStatus.HELD, hold_reason__isnull=False)
         .filter(Q(dead_lettered_at__lt=cutoff) | Q(_WAS_RETRIED_AFTER_DEPLOY, first_dead_lettered_at__lt=cutoff))
-        .filter(last_event__isnull=False)  # Otherwise no transition has held it, as when SQL inserted it.
-        .order_by("hold_reason")  # Only the index of the system's holds fits this ordering.
+        .filter(last_event__isnull=False)  # Skips letters that were inserted as held, such as by plain SQL.
+        .order_by("hold_reason")  # Forces the use of the index on the letters that the system has held.
     )
     counts = GroupCount.objects.filter(recovery_status=RecoveryStatus.HELD, n__gt=0)
     old_counts = counts.alias(reason=Subquery(old_letters.values("hold_reason")[:1])).filter(reason__isnull=False)
@@ -161,7 +180,11 @@ def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterato
 
 
 def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
-    """A run that has paused itself counts too, because it sends nothing more without an operator."""
+    """Yield a finding for each recovery run that has stopped or paused by itself.
+
+    A paused run is included because it sends nothing more until an operator resumes it. A stopped run is reported only
+    within `EVENT_WINDOW`.
+    """
     has_stopped = Q(state=RunState.STOPPED, finished_at__gte=_get_window_start(rule, now))
     has_paused_itself = Q(state=RunState.PAUSED) & ~Q(pause_reason="")
     alert_letters = DeadLetter.objects.filter(_IS_NOTIFICATION, pk=OuterRef("dead_letter_id"))
@@ -169,13 +192,16 @@ def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     runs = (
         sources.get_runs(rule.source or None)
         .filter(has_stopped | has_paused_itself)
-        .exclude(stop_reason__in=[StopReason.BY_USER, StopReason.PACE_REMOVED])  # An incident reports the latter.
+        # PACE_REMOVED marks a run that an upgrade has stopped. An incident reports its letters instead.
+        .exclude(stop_reason__in=[StopReason.BY_USER, StopReason.PACE_REMOVED])
+        # Skip a run whose letters are all failed notifications, because reporting it could cause a loop.
         .filter(~Exists(items) | Exists(items.exclude(Exists(alert_letters))))
     )
     has_failed = Q(stop_reason__in=[StopReason.CANARY_FAILED, StopReason.TOO_MANY_FAILURES])
-    # A policy takes the letters of its own run up again, or their incident reports them.
+    # If failures have stopped a policy's run, the policy retries the letters later, or their incident reports them.
     runs = runs.exclude(has_failed, kind=RunKind.SCHEDULE)
-    # Most deploys are not meant to fix a known error, so it is no news that the error is still there.
+    # Most deploys are not meant to fix a known error. So a failed retry after a deploy is reported only if a letter has
+    # timed out or failed with a different error.
     has_new_problem = Exists(items.filter(state__in=[ItemState.FAILED_DIFFERENTLY, ItemState.TIMED_OUT]))
     runs = runs.exclude(has_failed, ~has_new_problem, kind=RunKind.BUILD_RETRY)
     for run in runs.order_by("-finished_at")[:MAX_FINDINGS]:
@@ -193,10 +219,15 @@ def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
 
 
 def find_silent_workers(rule: AlertRule, now: datetime) -> Iterator[Finding]:
+    """Yield a finding for each service whose workers have sent no heartbeat for `rule.minutes`.
+
+    This covers the workers of the built-in queues. A rule for any other source is checked by `find_silent_connectors`.
+    """
     if rule.source and not is_queue(rule.source):
         yield from find_silent_connectors(rule, now)
         return
     services = ServiceInstance.objects.values("service_name").annotate(last_seen_at=Max("last_heartbeat_at"))
+    # Silence is measured up to `heard_until` instead of `now`, so that an outage of the dashboard does not count.
     heard_until = get_heard_until(DATABASE, Reception.objects.in_bulk([DATABASE]), now)
     for service in services.filter(last_seen_at__lt=heard_until - timedelta(minutes=rule.minutes))[:MAX_FINDINGS]:
         yield Finding(
@@ -207,6 +238,19 @@ def find_silent_workers(rule: AlertRule, now: datetime) -> Iterator[Finding]:
 
 
 def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
+    """Yield findings for the sources whose failures may not be reaching the dashboard.
+
+    A source is reported if one of these has been true for `rule.minutes`:
+
+    - Its connector has not imported.
+    - None of its workers has reported.
+    - A worker is using a token that is no longer valid.
+    - A worker has gone, and has left records in its spool.
+    - The dashboard cannot serve its workers' requests.
+
+    Records that a worker has lost are reported at once. Silence is measured up to `heard_until` instead of `now`, so
+    that an outage of the dashboard does not count.
+    """
     silence = timedelta(minutes=rule.minutes)
     path = reverse("deadletters:source_list")
     receptions = Reception.objects.in_bulk()
@@ -221,7 +265,7 @@ def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
             continue
         workers = summaries[name] if has_workers(connector) else None
         heard_until = get_heard_until(name, receptions, now)
-        # Nothing records when a connector was added to the settings.
+        # A connector in the settings has no creation time, so the rule's creation time is used instead.
         is_overdue = added_at.get(name, rule.created_at) < heard_until - max(silence, SETUP_TIME)
         absence = _describe_absence(rule, name, workers, cutoff=heard_until - silence, is_overdue=is_overdue)
         if name in errors and (errors[name] or not workers):  # Idle workers send heartbeats, but import nothing.
@@ -238,7 +282,10 @@ def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
 
 
 def _get_import_errors(*, cutoff: datetime) -> dict[str, str]:
-    """Return the configured connectors that have not imported since `cutoff`, each with its current error, if any."""
+    """Return the configured connectors that have not imported since `cutoff`.
+
+    The result maps each connector's name to its current error, or to "" if it has none.
+    """
     states = ConnectorState.objects.filter(name__in=list(conf().connectors))
     is_silent = Q(last_import_at__lt=cutoff) | Q(last_import_at=None, last_error_at__isnull=False)
     return {state.name: state.last_error if state.is_failing else "" for state in states.filter(is_silent)}
@@ -247,7 +294,13 @@ def _get_import_errors(*, cutoff: datetime) -> dict[str, str]:
 def _describe_absence(
     rule: AlertRule, name: str, workers: WorkerSummary | None, *, cutoff: datetime, is_overdue: bool
 ) -> str:
-    """Return a summary if no worker of a source has reported since `cutoff`, or its first one is overdue."""
+    """Return a sentence that says that the workers of the source `name` are missing, or "" if they are not.
+
+    Args:
+        workers: None if this kind of source has no workers.
+        cutoff: The workers are missing if none of them has reported since this time.
+        is_overdue: The source is old enough that its first worker should have connected.
+    """
     if not workers:
         return ""
     if not workers.last_seen_at:
@@ -264,6 +317,7 @@ def _find_lost_records(name: str, workers: WorkerSummary | None, path: str) -> I
 
 
 def _find_delayed_sources(rule: AlertRule) -> Iterator[Finding]:
+    """Yield a finding for each source whose workers' requests the dashboard has failed to serve for `rule.minutes`."""
     failing = Reception.objects.filter(failed_at__gte=F("failing_since") + timedelta(minutes=rule.minutes))
     if rule.source:
         failing = failing.filter(source=rule.source)
@@ -286,7 +340,7 @@ CONDITIONS: Mapping[str, Callable[[AlertRule, datetime], Iterator[Finding]]] = {
 
 
 def is_queue(source: str) -> bool:
-    """Return True if the letters of a source come from the dashboard's own workers."""
+    """Return True if `source` is a built-in queue or the broker that feeds the inbox. Return False for a connector."""
     return source in (*SOURCES, BROKER)
 
 
@@ -305,10 +359,14 @@ def _get_window_start(rule: AlertRule, now: datetime) -> datetime:
 
 
 def get_settled_groups() -> QuerySet[FailureGroup]:
-    """Return the groups whose title and inherited triage are known."""
+    """Return the groups that are ready to be reported.
+
+    A group is not ready until it has a title. After an upgrade that changes how errors are grouped, a new group must
+    also wait until its fingerprints have been checked (which sets `site`). It may turn out to be part of an older
+    group, whose triage it then inherits.
+    """
     groups = FailureGroup.objects.exclude(title="")
     if FailureGroup.objects.filter(upgraded_at__isnull=False).exists():
-        # These may turn out to be parts of upgraded groups.
         unchecked = GroupFingerprint.objects.filter(version=VERSION, site=None)
         groups = groups.exclude(pk__in=unchecked.values("group"), upgraded_at=None)
     return groups
@@ -321,17 +379,27 @@ def _get_groups(rule: AlertRule, now: datetime) -> QuerySet[FailureGroup]:
 
 
 def matches_type(rule: AlertRule, name: str) -> bool:
-    """Compare the masked name, because a rule must not find out how a masked type continues."""
+    """Return True if the message type `name` starts with the rule's `message_type`.
+
+    The masked name is compared. Otherwise, a user could guess a secret in a name by trying rules with longer prefixes.
+    """
     return mask_text(name).startswith(rule.message_type)
 
 
 def _is_covered(rule: AlertRule, source: str, name: str) -> bool:
-    """Failed notifications would cause a loop. Any sender can choose their type, but not their source."""
+    """Return True if a rule reports the letters that have this source and the message type `name`.
+
+    Failed notifications are never reported, because that would cause a loop. They are recognized by their source as
+    well as their type, because any sender could use the same type.
+    """
     return (source, name) != (OUTBOX, ALERT_MESSAGE_TYPE) and matches_type(rule, name)
 
 
 def _take_groups(rule: AlertRule, matching: QuerySet[FailureGroup]) -> list[Any]:
-    """Return the first groups that match, with the first of each source if there are too many."""
+    """Return the first `MAX_FINDINGS` groups of `matching`.
+
+    If that limit is reached, the first `MAX_PER_SOURCE` groups of each source are added.
+    """
     groups = list(matching[:MAX_FINDINGS])
     if len(groups) < MAX_FINDINGS:
         return groups
@@ -345,7 +413,7 @@ def _take_groups(rule: AlertRule, matching: QuerySet[FailureGroup]) -> list[Any]
 
 
 def _list_types(rule: AlertRule, matching: QuerySet[FailureGroup]) -> Iterator[tuple[Any, list[GroupType]]]:
-    """Yield the groups that have letters of the rule's source and type, with those types."""
+    """Yield `(group, message types)` for each group of `matching` that has letters which the rule covers."""
     groups = _take_groups(rule, matching)
     types = group_types.list_types([group.pk for group in groups], prefix=rule.message_type, source=rule.source)
     for group in groups:
@@ -357,7 +425,11 @@ def _list_types(rule: AlertRule, matching: QuerySet[FailureGroup]) -> Iterator[t
 
 
 def keep_failing(group: FailureGroup, types: Sequence[GroupType], since: datetime) -> list[GroupType]:
-    """Return the types that have failed since a time. Failures from before an upgrade are not reported again."""
+    """Return the message types in `types` that have failed since `since`.
+
+    If an upgrade has changed how errors are grouped (`group.upgraded_at`), failures from before the upgrade are
+    ignored, so that they are not reported a second time.
+    """
     cutoff = max(since, group.upgraded_at or since)
     return [group_type for group_type in types if group_type.last_seen_at >= cutoff]
 
@@ -381,13 +453,18 @@ def _describe_group(
 
 
 def name_error(group: FailureGroup, tasks: Sequence[str]) -> str:
-    """Return "TITLE in TASKS", masked. Put it after ": ", because erasure looks for a title between that and " in "."""
-    refresh(group)  # Unlike a page, a notification cannot be reloaded once the group has been indexed.
+    """Return a group's title and its tasks as masked text, such as "KeyError in shop.PlaceOrder".
+
+    The caller must put this text after ": ". To erase personal data from stored notifications, `erasure.copies`
+    searches them for ": TITLE in ".
+    """
+    # Apply the current masking rules now. Unlike a page, a notification cannot be corrected by reloading it later.
+    refresh(group)
     return f"{(group.title or 'An error').removesuffix('.')} in {name_tasks(tasks)}"
 
 
 def name_tasks(tasks: Sequence[str]) -> str:
-    """Return the first few tasks, masked."""
+    """Return the first `MAX_NAMES` distinct task names, masked and separated by commas."""
     tasks = list(dict.fromkeys(tasks))
     suffix = " and other tasks" if len(tasks) > MAX_NAMES else ""
     return ", ".join(map(mask_text, tasks[:MAX_NAMES])) + suffix

@@ -1,4 +1,4 @@
-"""The rules that an installation gets once it has a channel named `default` or `pager`."""
+"""Create the default alert rules, once the setting ALERT_CHANNELS has a channel named `default` or `pager`."""
 
 from django.db import transaction
 
@@ -14,16 +14,18 @@ DEFAULT_ALERTS = (AlertKind.INCIDENT, AlertKind.RUN_STOPPED, AlertKind.CONNECTOR
 
 
 def create_default_alert_rules() -> None:
-    """Create the rules of the two channels, unless the installation has ever had such rules.
+    """Create the default rules for the channels `default` and `pager`, if those channels are configured.
 
-    The channels can be added in either order. A rule for any channel other than the pager counts as a rule for chat.
+    `default` gets a rule for each of `DEFAULT_ALERTS`, unless any channel other than `pager` has ever had a rule.
+    `pager` gets a rule for emergencies, unless it has ever had a rule. So the two channels can be added in either
+    order, and a rule that an operator has deleted does not return.
     """
     channels = conf().alert_channels
     if DEFAULT_CHANNEL not in channels and PAGER_CHANNEL not in channels:
         return
     with transaction.atomic():
         if not fetch_value("SELECT pg_try_advisory_xact_lock(hashtext('deadletters.default_alert_rules'))"):
-            return
+            return  # Another process is creating the rules.
         used_channels = _list_used_channels()
         if DEFAULT_CHANNEL in channels and used_channels <= {PAGER_CHANNEL}:
             for kind in DEFAULT_ALERTS:

@@ -1,4 +1,8 @@
-"""Find the channels that do not accept notifications. A failed notification is in the outbox, or is a letter."""
+"""Find the alert channels whose notifications are failing, so that the dashboard can warn about them.
+
+Notifications are outbox messages, with one stream for each channel. A failed notification stays in the outbox while it
+is retried, and becomes a dead letter after its last attempt. This module looks in both places.
+"""
 
 from datetime import datetime
 from typing import NamedTuple
@@ -13,9 +17,11 @@ from queues.core.messages import stream_uuid
 from queues.db import fetch_all
 
 MAX_LETTERS = 1_000
-"""The number of newest failed notifications that are read."""
+"""Of the notifications that have become dead letters, only this many of the newest are searched."""
 
-# The expressions for the destination and the type match the indexes.
+# Returns at most one row for each channel: a failed notification in the outbox, or else an unresolved dead letter that
+# is newer than the channel's last successful delivery. `left(message_type, ...)` is the expression that is indexed, and
+# `origin IS NULL` leaves out the letters that were imported from other systems.
 _FAILURES_SQL = f"""
 SELECT c.channel, failure.*
   FROM unnest(%(channels)s::text[], %(stream_ids)s::uuid[]) AS c(channel, stream_id)
@@ -34,7 +40,11 @@ SELECT c.channel, failure.*
 
 
 class ChannelFailure(NamedTuple):
-    """A notification that a channel has not accepted. It has a `letter_id` once its attempts are exhausted."""
+    """A notification that a channel has not accepted.
+
+    While the notification is still being retried, `retry_at` is set. Once it is a dead letter, `letter_id` is set
+    instead.
+    """
 
     channel: str
     undelivered_since: datetime
@@ -43,7 +53,11 @@ class ChannelFailure(NamedTuple):
 
 
 def list_failing_channels() -> list[ChannelFailure]:
-    """Return the channels for which a notification is being retried, or has failed since they last accepted one."""
+    """Return one failed notification for each channel that is failing.
+
+    A channel is failing if one of its notifications is being retried, or has become a dead letter since the channel's
+    last successful delivery.
+    """
     channels = sorted(conf().alert_channels)
     stream_ids = [stream_uuid(ALERT_PREFIX + channel) for channel in channels]
     params = {"stream_ids": stream_ids, "channels": channels, "prefix": ALERT_PREFIX, "type": ALERT_MESSAGE_TYPE}

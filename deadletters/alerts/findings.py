@@ -1,4 +1,9 @@
-"""What a rule has found, and the notification that says so. Each begins with who has the work now."""
+"""Turn the findings of an alert rule into notifications.
+
+A `Finding` is one thing that a check reports. `summarize` merges findings that would flood a chat, and
+`build_notification` writes the text. A title begins with an *action*, which tells the reader whether to act, as in
+"Action needed. Incident started: KeyError in shop.PlaceOrder".
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -13,6 +18,7 @@ from deadletters.models import AlertRule
 from queues.core.sources import SHORT_NAMES
 from queues.masking.text import mask_text
 
+# The values of `Finding.action`. For other kinds of rule than incidents, see `services.ACTIONS`.
 EMERGENCY = "Emergency"
 ACTION_NEEDED = "Action needed"
 RETRYING = "Retrying automatically"
@@ -21,32 +27,39 @@ BLOCKED = "Waiting for an earlier letter"
 HELD = "Held or muted"
 RESOLVED = "Resolved"
 NO_ACTION = "No action needed"
-"""Only for work that is finished."""
+"""Used only if the work is finished, and not while it is still being retried."""
 WITHOUT_OPERATOR = (RETRYING, PAUSED, BLOCKED, HELD, RESOLVED, NO_ACTION)
 """The actions that ask nothing of the reader."""
 BY_URGENCY = (EMERGENCY, ACTION_NEEDED, *WITHOUT_OPERATOR)
-"""A summary takes the first of these actions that any of its findings has."""
+"""The actions, most urgent first. A summary gets the most urgent action of its findings."""
 MAX_SEPARATE = 5
-"""If one check of a rule has more findings of one topic, it sends a summary instead."""
+"""If one check of a rule has more than this many findings with the same `topic`, one summary replaces them."""
 MAX_TITLE_LENGTH = 200
 MAX_TEXT_LENGTH = 1_400
-"""With the title, the footer and the link, a notification then fits the 2,000 characters of the strictest chats."""
+"""Leaves room for the title, the footer and the link within 2,000 characters, the limit of the strictest chats."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Finding:
-    """Something to notify about. `key` identifies it from one check to the next, and `path` is its page.
+    """A problem, or the end of a problem, that an alert rule reports.
 
     Attributes:
-        action: What the reader must do, or one of WITHOUT_OPERATOR. It is not shown if there are `waits`.
-        waits: The tasks whose letters need attention, each with the sentence that says why. Both are masked.
-        sample: An error message.
-        lanes: The masked message types, destinations or perspectives, which a summary lists.
-        topic: A summary counts the findings with this noun phrase.
-        counts: Numbers of letters by what has become of them, which a summary adds up.
-        retry_at: With RETRYING, when a retry is due, if that is known.
-        escalates_at: With RETRYING or PAUSED, when the incident becomes an emergency if the work is unfinished.
-        is_success: Everything has been recovered. For a pager, this resolves `key`.
+        key: Identifies the problem from one check to the next.
+        summary: One line that describes the problem, for the title.
+        action: The start of the title: what the reader must do, or one of `WITHOUT_OPERATOR`. It is not shown if
+            `waits` is set.
+        waits: Maps each task whose letters need attention to a sentence that says why. Both are masked.
+        detail: Further lines, for the body.
+        sample: An example of the error message.
+        path: The URL path of the dashboard page to link to.
+        sources: The `source_table` values of the affected letters.
+        lanes: The affected message types, destinations or perspectives, masked. A summary lists them.
+        topic: The plural noun phrase in the title of a summary, as in "12 incidents started".
+        counts: The number of letters for each label, such as "recovered" or "held". A summary adds them up.
+        retry_at: When the next retry is due, if known. Shown only with the actions `RETRYING` and `PAUSED`.
+        escalates_at: When the incident becomes an emergency if its work is still unfinished. Shown only with the same
+            two actions.
+        is_success: The problem is over. On a pager, this resolves the incident that `key` has opened.
     """
 
     key: str
@@ -66,7 +79,10 @@ class Finding:
 
 
 def summarize(findings: Sequence[Finding], *, path: str) -> Iterator[Finding]:
-    """Yield the findings in order, with one summary that links to `path` in place of those whose topic has too many."""
+    """Yield the findings in order, but merge those of any topic that has more than `MAX_SEPARATE` findings.
+
+    The merged finding links to `path`, and takes the place of the topic's first finding.
+    """
     by_topic = defaultdict(list)
     for finding in findings:
         by_topic[finding.topic].append(finding)
@@ -79,6 +95,7 @@ def summarize(findings: Sequence[Finding], *, path: str) -> Iterator[Finding]:
 
 
 def _combine(findings: Sequence[Finding], path: str) -> Finding:
+    """Return one finding that summarizes several findings of the same topic."""
     lines = [*(finding.summary for finding in findings[:MAX_SEPARATE]), "…"]
     if lanes := dict.fromkeys(lane for finding in findings for lane in finding.lanes):
         lines.append(f"Affected: {', '.join(lanes)}")
@@ -100,7 +117,7 @@ def _combine(findings: Sequence[Finding], path: str) -> Finding:
 
 
 def build_notification(rule: AlertRule, finding: Finding) -> Notification:
-    """Return the masked text of a finding, with its sources and a link to its page."""
+    """Return the notification for a finding: a masked title and body, and a link to the dashboard."""
     title = f"{finding.action}. {finding.summary}"
     lines = [finding.detail, finding.sample]
     if finding.waits:
@@ -114,7 +131,7 @@ def build_notification(rule: AlertRule, finding: Finding) -> Notification:
     sources = [SHORT_NAMES.get(table, table) for table in source_tables]
     if sources:
         footer += f"\nSource: {excerpt(mask_text(', '.join(sources)), 100)}"
-    # Several installations and rules can share a pager.
+    # Several installations and rules can share a pager, so the key includes the base URL and the rule.
     key = sha256(f"{conf().base_url} {rule.pk} {finding.key}".encode()).hexdigest()[:32]
     return Notification(
         title=excerpt(" ".join(mask_text(title).split()), MAX_TITLE_LENGTH),
@@ -136,11 +153,15 @@ def _describe_retry(finding: Finding) -> str:
 
 
 def _describe_waits(waits: Mapping[str, str]) -> tuple[str, list[str]]:
-    """Return a title that names the tasks and the reason, and the lines that give them if the title has no room."""
+    """Return the title and the extra body lines for a finding that has `waits`.
+
+    If all tasks need attention for the same reason, and the text fits, the title gives the tasks and the reason.
+    Otherwise, the title names only the first task, and the body gets one line for each reason.
+    """
     by_sentence = defaultdict(list)
     for task, sentence in waits.items():
         by_sentence[sentence].append(task)
-    # No colon follows a task, because the text after a name such as reset_password would then be masked.
+    # A task is never followed by a colon. Masking would take "reset_password: ..." for a secret, and hide the rest.
     titles = [f"Action needed for {', '.join(tasks)}. {sentence}" for sentence, tasks in by_sentence.items()]
     if len(titles) == 1 and len(titles[0]) <= MAX_TITLE_LENGTH:
         return titles[0], []
@@ -159,4 +180,5 @@ def format_letters(count: int) -> str:
 
 
 def format_counts(counts: Mapping[str, int]) -> str:
+    """Return a text such as "12 recovered, 3 held", with the largest count first."""
     return ", ".join(f"{count:,} {name}" for name, count in Counter(counts).most_common() if count)

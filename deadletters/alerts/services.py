@@ -1,4 +1,8 @@
-"""Check alert rules, and notify once about each finding."""
+"""Check the alert rules, and send one notification for each new problem that they find.
+
+`conditions` and `incidents` return a rule's problems as findings. An `Alert` row records that a problem has been
+reported, so that the next check does not report it again.
+"""
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -30,6 +34,7 @@ CHECK_INTERVAL_SECONDS = 30
 REARM_AFTER = timedelta(minutes=15)
 """How long a condition must be false before it can alert again. This keeps a borderline value from flapping."""
 REARM_AFTER_BY_KIND: Mapping[str, timedelta] = {AlertKind.RUN_STOPPED: EVENT_WINDOW}
+"""Exceptions to `REARM_AFTER`. A stopped run can match for `EVENT_WINDOW`, so its alert is kept for that long."""
 ACTIONS: Mapping[str, str] = {
     AlertKind.SPIKE: "Check the failures",
     AlertKind.OLD_LETTER: "Check the letters",
@@ -37,6 +42,7 @@ ACTIONS: Mapping[str, str] = {
     AlertKind.WORKER_SILENT: "Check the workers",
     AlertKind.CONNECTOR_SILENT: "Check the source",
 }
+"""The words with which a notification's title begins, for each kind of rule."""
 
 Sender = Callable[[str, Notification], None]
 
@@ -47,15 +53,18 @@ def get_check_interval() -> float:
 
 
 def check_rules(send: Sender = channels.enqueue) -> tuple[int, int]:
-    """Check the enabled rules. Safe to call concurrently.
+    """Check the enabled rules, and send their notifications. Safe to call concurrently.
 
     Args:
-        send: Called with a channel and a notification, in the transaction that records the alert.
+        send: Called with a channel's name and a notification, in the transaction that records the alert.
 
     Returns:
-        The number of notifications, and the number of rules that failed. Those are tried again by the next check.
+        The number of notifications, and the number of rules whose check raised an error. The next call tries those
+        rules again.
     """
     create_default_alert_rules()  # The channel may have been added since `migrate`.
+    # A periodic job advances the time up to which the silence of workers is measured. Do that here if the job is late,
+    # because the workers that run it may have crashed.
     reception.check_if_late()
     notified = failed = 0
     for rule_id in AlertRule.objects.filter(is_enabled=True).order_by("pk").values_list("pk", flat=True):
@@ -70,13 +79,15 @@ def check_rules(send: Sender = channels.enqueue) -> tuple[int, int]:
 
 
 def _check_rule(rule: AlertRule, send: Sender) -> int:
+    """Check one locked rule, send its notifications, and return their number."""
     now = database_now()
     is_pager = channels.is_pager(rule.channel)
     if rule.kind == AlertKind.INCIDENT:
         findings = [*_check_beat(rule, now), *check_incidents(rule, now, is_pager=is_pager)]
     else:
         findings = _check_condition(rule, now, is_pager=is_pager)
-    if not is_pager:  # A summary has no key by which to resolve it.
+    # A pager gets every finding separately, because a summary has no key by which it could be resolved.
+    if not is_pager:
         findings = list(summarize(findings, path=add_source(reverse("deadletters:overview"), rule)))
     if not findings:
         return 0
@@ -87,7 +98,10 @@ def _check_rule(rule: AlertRule, send: Sender) -> int:
 
 
 def _mention_pause(rule: AlertRule, finding: Finding, paused: AllowedSources) -> Finding:
-    """Add a sentence if recovery is paused for one of the finding's sources. A finding that names none concerns all."""
+    """Return `finding` with the sentence "Recovery is paused for …", if a pause affects one of its sources.
+
+    If neither the rule nor the finding names a source, every pause is mentioned.
+    """
     if paused.names is None:
         description = "all sources"
     else:
@@ -101,7 +115,11 @@ def _mention_pause(rule: AlertRule, finding: Finding, paused: AllowedSources) ->
 
 
 def _check_beat(rule: AlertRule, now: datetime) -> list[Finding]:
-    """Return the news that beat has stopped or runs again. It concerns the rules that cover a built-in queue."""
+    """Return a finding if Celery beat has stopped or restarted since the rule's last check.
+
+    The rule has an `Alert` with the key `BEAT` while beat is stopped. A rule that is limited to a source other than a
+    built-in queue does not report beat.
+    """
     alert = rule.alerts.filter(key=BEAT)
     path = reverse("deadletters:worker_list")
     if rule.source and not is_queue(rule.source):
@@ -119,10 +137,15 @@ def _check_beat(rule: AlertRule, now: datetime) -> list[Finding]:
 
 
 def _check_condition(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[Finding]:
-    """Record the findings of a rule, and return those that are news. A pager also hears of those that are over."""
+    """Evaluate a rule's condition, update its `Alert` rows, and return the findings that have not been reported yet.
+
+    An alert expires once its condition has been false for `REARM_AFTER`. For a pager, the result also has a finding
+    that resolves each expired alert.
+    """
     prefix = f"{rule.kind}:{rule.source}" if rule.source else rule.kind
     findings = {f"{prefix}:{finding.key}": finding for finding in CONDITIONS[rule.kind](rule, now)}
-    # Alerts are refreshed before they expire, so that a pause in the checks does not repeat them.
+    # Refresh the alerts before deleting the expired ones. Otherwise, a long gap between two checks would make the rule
+    # report them again.
     current = rule.alerts.filter(key__in=findings)
     reported_keys = set(current.values_list("key", flat=True))
     current.update(last_seen_at=now)
@@ -141,7 +164,11 @@ def _check_condition(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[
 
 
 def send_test(rule: AlertRule) -> None:
-    """Send a test notification to a rule's channel now. On a pager, it opens an incident. Raises AlertNotSent."""
+    """Send a test notification to a rule's channel now, bypassing the outbox. On a pager, this opens an incident.
+
+    Raises:
+        AlertNotSent: The channel is not configured, or did not accept the notification.
+    """
     path = add_source(reverse("deadletters:overview"), rule)
     finding = Finding(key="test", action=NO_ACTION, summary="This is a test from Deadletters", path=path)
     channels.send(rule.channel, build_notification(rule, finding))

@@ -1,4 +1,9 @@
-"""The base class of the API's views, and the decorator that declares their operations."""
+"""The request handling that the API's views share.
+
+A view subclasses `Endpoint`, which authenticates the request and turns exceptions into JSON errors. Each of its HTTP
+methods is decorated with `Operation`, which checks the permissions and parses the input. `schema` reads the same
+`Operation` objects to build the OpenAPI schema.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -37,19 +42,23 @@ from queues.core.payloads import parse_members
 
 @dataclass(frozen=True, kw_only=True)
 class Operation:
-    """A decorator for a view's method. It enforces what the schema documents.
+    """A decorator that declares the permissions, input and response of a view's method, such as `get` or `post`.
 
-    The method runs in one transaction, with the pages' statement timeout. It returns the data of a successful
-    response, or an `HttpResponse`.
+    The decorator checks the permissions and validates the input. It then runs the method in one transaction, with the
+    same statement timeout as the dashboard's pages. The method returns the data of a successful response, or an
+    `HttpResponse`.
 
     Attributes:
-        id: The operation's name in the schema.
-        permissions: The user needs all of them, and the view permission.
-        needs_view: False if the response repeats only what the client sent, with the letter's ID and an outcome.
-        filters: Parses the query string into the method's `filters` argument. Without it, no parameter is allowed.
-        body: Validates the request's body into the method's `data` argument.
-        is_body_raw: The method reads the body itself, and `body` only documents it.
-        response: Documents the response.
+        id: The operation's name in the OpenAPI schema.
+        response: Describes the response in the schema. The method must serialize its result itself.
+        permissions: The user needs all of these permissions.
+        needs_view: The user needs the view permission as well. Set it to False only if the response reveals nothing but
+            a letter's ID and the request's outcome.
+        filters: The class that parses the query string into the method's `filters` argument. If it is None, any query
+            parameter is an error.
+        body: The serializer that validates the request's body into the method's `data` argument.
+        is_body_raw: The method reads the body itself, and `body` only describes it in the schema.
+        status: The HTTP status of a successful response.
     """
 
     id: str
@@ -107,14 +116,18 @@ class Operation:
 
 
 class AlwaysJSON(BaseContentNegotiation):
-    """Ignores the Accept header and the `format` parameter."""
+    """Content negotiation that always responds with JSON, whatever the Accept header or `format` parameter says."""
 
     def select_renderer(self, _request: Request, renderers: Sequence[Any], _suffix: Any = None) -> tuple[Any, str]:
         return renderers[0], renderers[0].media_type
 
 
 class Endpoint(APIView):
-    """A view that needs a token. It sets every policy, so a host project's REST_FRAMEWORK setting does not apply."""
+    """The base class of the API's views. It requires a bearer token, and returns errors as JSON.
+
+    It sets its own authentication, parser, renderer and other policy classes, so that a host project's REST_FRAMEWORK
+    setting does not affect the API.
+    """
 
     authentication_classes = (BearerAuthentication,)
     permission_classes = ()  # See `check_permissions` and `Operation`.
@@ -127,6 +140,7 @@ class Endpoint(APIView):
     schema: Any = None  # Keeps the view out of a host project's own schema.
 
     def get_operation(self, method: str) -> Operation | None:
+        """Return the `Operation` that decorates the handler of an HTTP method such as "GET", or None."""
         view_method = getattr(self, method.lower(), None)
         return getattr(view_method, "operation", None)
 
@@ -153,7 +167,10 @@ class Endpoint(APIView):
 
 
 def _get_field_names(serializer: Serializer) -> Mapping[str, str]:
-    """Map the services' names for the fields of a body to the API's, such as "canary" to "plan.canary"."""
+    """Return a mapping from the argument names of a service to the field names of the request body.
+
+    For example, "reason" maps to "comment", and "canary" maps to the nested field "plan.canary".
+    """
     names = {}
     for name, field in serializer.fields.items():
         names[field.source] = name

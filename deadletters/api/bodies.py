@@ -1,4 +1,11 @@
-"""Serializers for request bodies. They check types and names, and leave the rules to the services."""
+"""Serializers for the API's request bodies.
+
+They check the names and types of the fields, and leave the business rules to the services. A field's `source` is the
+name of the service's argument, so a view can pass the validated data on as keyword arguments.
+
+A serializer's docstring appears in the OpenAPI schema, and subclasses inherit it there. The base classes therefore have
+comments instead.
+"""
 
 from collections.abc import Mapping
 from datetime import datetime
@@ -39,6 +46,8 @@ class TimeField(serializers.DateTimeField):
 
 
 class DispositionField(serializers.ChoiceField):
+    """Accepts the name of a disposition, such as "hold", and returns the number that the database stores for it."""
+
     def to_internal_value(self, data: Any) -> int:
         return DISPOSITIONS[super().to_internal_value(data)]
 
@@ -49,16 +58,16 @@ FIELD_CLASSES: Mapping[type, Any] = {
     forms.BooleanField: serializers.BooleanField,
     forms.Field: serializers.CharField,
 }
-"""The serializer field for each kind of form field."""
+"""The serializer field for each class of form field. The first match wins, so `forms.Field` is the fallback."""
 
 
 def get_field_name(column: str) -> str:
-    """Return the API's name for a triage column."""
+    """Return the API's name for a model field. The database says "generation" where the API says "build"."""
     return column.replace("generation", "build")
 
 
+# The base class for bodies that reject unknown keys. Ignoring a misspelt `version` or `rate` would disable a safeguard.
 class Body(serializers.Serializer):
-    # Unknown keys are errors, because ignoring a misspelt `version` or `rate` would disable a safeguard.
     def to_internal_value(self, data: Any) -> Any:
         if isinstance(data, Mapping) and (unknown := sorted(data.keys() - self.fields.keys())):
             message = REMOVED_FIELDS.get(unknown[0], _("Unknown field."))
@@ -91,15 +100,16 @@ class LetterRecovery(RecoveryRequest):
     by_position = serializers.BooleanField(required=False, help_text="Override a worker's refusal of the arguments.")
 
 
+# The base class for editing a letter or a group. It gets an optional field for each field of `form_class`, which is the
+# Django form with which the service validates the values.
 class TriageChanges(VersionedBody):
-    # Takes its fields from the service's form, which validates the values.
     form_class: type[TriageForm]
 
     def get_fields(self) -> dict[str, Any]:
         fields: dict[str, Any] = super().get_fields()
         for column, form_field in self.form_class.base_fields.items():
             if any(field.source == column for field in fields.values()):
-                continue
+                continue  # The serializer declares this field itself.
             name = get_field_name(column)
             options = {"required": False, "source": None if name == column else column}
             if isinstance(form_field, forms.ChoiceField):
@@ -116,6 +126,7 @@ class TriageChanges(VersionedBody):
 class LetterChanges(TriageChanges):
     form_class = LetterTriageForm
 
+    # Only the actions that set fields of the letter (`action.values`) are offered.
     action = serializers.ChoiceField([name for name, action in TRIAGE_ACTIONS.items() if action.values], required=False)
     disposition = DispositionField(
         list(DISPOSITIONS), source="operator_disposition", required=False, help_text="An alternative to `action`."
@@ -173,6 +184,7 @@ class NewRun(CommentBody):
         return {**attrs, "scope": scopes[0]}
 
 
+# The options of a recovery run. They become a `recovery.plan.Plan`.
 class PlanOptions(Body):
     canary = serializers.IntegerField(required=False, help_text="Letters to try first. 0 for no canary.")
     ramp = serializers.FloatField(required=False, help_text="Letters to send for each success. 0 for full speed.")

@@ -1,4 +1,8 @@
-"""The Idempotency-Key header, with which a client can repeat a request whose response it did not receive."""
+"""Support the Idempotency-Key header, with which a client can safely repeat a request after losing the response.
+
+The first successful response is stored under the user and the key. A repeated request gets the stored response, and
+changes nothing.
+"""
 
 import json
 import re
@@ -16,15 +20,16 @@ from deadletters.models import IdempotencyKey
 
 HEADER = "Idempotency-Key"
 REPEAT_HEADER = "Idempotent-Replayed"
-KEY_PATTERN = r"^[!-~]{1,255}$"
+KEY_PATTERN = r"^[!-~]{1,255}$"  # 1 to 255 visible ASCII characters, such as a UUID.
 
 
 @transaction.atomic(savepoint=False)
 def respond_once(request: Request, respond: Callable[[], HttpResponse]) -> HttpResponse:
-    """Call `respond`, unless the user has already made this request successfully with the same key.
+    """Return the result of `respond()`, or the stored response if the request repeats an earlier Idempotency-Key.
 
-    The key is stored in the transaction that makes the change. A concurrent request with the same key waits for that
-    transaction, because of the primary key.
+    An error response is not stored, so a failed request can be retried with the same key. The key is inserted in the
+    same transaction as the request's changes. A concurrent request with the same key therefore waits on the primary key
+    until that transaction ends.
     """
     key = request.headers.get(HEADER)
     if key is None:

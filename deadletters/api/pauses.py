@@ -1,4 +1,8 @@
-"""The endpoints for pauses, which are made for deploy scripts: a repeated request succeeds and changes nothing."""
+"""The API endpoints that pause and resume recovery or a built-in queue.
+
+They are meant for deploy scripts, so repeating a request succeeds and changes nothing. The docstrings of the methods
+appear in the OpenAPI schema.
+"""
 
 from typing import Any
 
@@ -29,21 +33,30 @@ class PauseList(Endpoint):
 class RecoveryPause(Endpoint):
     @Operation(id="pause_recovery", permissions=[RECOVER], body=bodies.RecoveryScope, response=RECOVERY_PAUSE_CHANGE)
     def post(self, request: Request, data: JSON) -> JSON:
-        """Pause all recovery, and cancel the queued recoveries. Every page shows the comment."""
+        """Pause all recovery for `sources`, and cancel the recoveries that are still queued.
+
+        The dashboard shows `comment` on every page during the pause.
+        """
         return RECOVERY_PAUSE_CHANGE.serialize(pausing.pause(user=request.user, **data))
 
 
 class RecoveryResume(Endpoint):
     @Operation(id="resume_recovery", permissions=[RECOVER], body=bodies.RecoveryResume, response=PAUSE_CHANGE)
     def post(self, request: Request, data: JSON) -> JSON:
-        """End your pause of recovery that has the same sources. Those of other users need `force`."""
+        """Resume recovery, by ending the pause that you created with the same `sources`.
+
+        To end another user's pause, set `force`.
+        """
         return PAUSE_CHANGE.serialize(pausing.resume(user=request.user, **data))
 
 
 class QueuePause(Endpoint):
     @Operation(id="pause_queue", permissions=[TRIAGE], body=bodies.QueuePause, response=PAUSE_CHANGE)
     def post(self, request: Request, data: JSON) -> JSON:
-        """Pause a queue, or one of its types, destinations or perspectives. An unknown name is invalid."""
+        """Pause a queue, or only the message type, destination or perspective in `name`.
+
+        An unknown `name` is an error, unless `allow_unknown` is set.
+        """
         source = QUEUES[data.pop("queue")]
         try:
             pauses.pause(user=request.user, source=source, kind=get_kind(source, data["value"]), **data)
@@ -58,6 +71,9 @@ class QueuePause(Endpoint):
 class QueueResume(Endpoint):
     @Operation(id="resume_queue", permissions=[TRIAGE], body=bodies.QueueResume, response=PAUSE_CHANGE)
     def post(self, request: Request, data: JSON) -> JSON:
-        """End your pause that has the same queue and name. Those of other users need `force`."""
+        """Resume a queue, by ending the pause that you created with the same `queue` and `name`.
+
+        To end another user's pause, set `force`.
+        """
         source = QUEUES[data.pop("queue")]
         return PAUSE_CHANGE.serialize(pauses.resume_scope(user=request.user, source=source, **data))

@@ -1,4 +1,7 @@
-"""JSON responses, and the translation of exceptions into errors."""
+"""Build the API's JSON responses, and turn exceptions into error responses.
+
+Every error has the form `{"code": ..., "detail": ..., "errors": [{"field": ..., "message": ...}]}`.
+"""
 
 from collections.abc import Iterator, Mapping
 from http import HTTPStatus
@@ -39,21 +42,28 @@ STATE_CONFLICTS = {
     "not_waiting",
     *erasure.CONFLICTS,
 }
-"""The codes of the services' validation errors that blame the state of a record rather than the request."""
+"""The `ValidationError` codes that mean that a record's state forbids the action. They give HTTP 409 instead of 422."""
 
 _FIELD_ERROR = Shape("FieldError", field=Text(null=True), message=Text())
 ERROR = Shape("Error", code=Text(), detail=Text(), errors=List(Nested(_FIELD_ERROR)))
 
 
 def json_response(data: Any, status: int = HTTPStatus.OK) -> HttpResponse:
-    """Return JSON in which the numbers of payloads keep their exact digits."""
-    # A lone surrogate cannot be encoded. Python's backslash escape for it is also a JSON escape.
+    """Return `data` as a JSON response. Unlike `JsonResponse`, this keeps the exact digits of numbers in payloads."""
+    # UTF-8 cannot encode a lone surrogate. `backslashreplace` writes it as \ud800, for example, which is valid JSON.
     content = dump_json(data).encode(errors="backslashreplace")
     return HttpResponse(content, status=status, content_type="application/json")
 
 
 def error_response(status: int, code: str, detail: str, errors: Any = ()) -> HttpResponse:
-    """Return an error. `errors` holds lists of messages by field, in which serializers can be nested."""
+    """Return an error response in the API's standard form.
+
+    Args:
+        code: A stable identifier for programs, such as "not_found".
+        detail: A sentence for the user.
+        errors: A list of messages, or a mapping from field names to such lists. Mappings can be nested, as in the
+            errors of a nested serializer.
+    """
     return json_response(ERROR.serialize(code=code, detail=detail, errors=_flatten(errors)), status)
 
 
@@ -63,7 +73,7 @@ def invalid_response(status: int, errors: Any) -> HttpResponse:
 
 
 def retry_response(status: int, code: str, detail: str, *, seconds: int) -> HttpResponse:
-    """Return an error after which the same request may succeed."""
+    """Return an error response whose Retry-After header tells the client to repeat the request after `seconds`."""
     response = error_response(status, code, detail)
     response["Retry-After"] = str(seconds)
     return response
@@ -82,9 +92,10 @@ def get_errors(error: ValidationError) -> Mapping[str, list[str]]:
 
 
 def respond_to_exception(error: Exception, field_names: Mapping[str, str]) -> HttpResponse | None:  # noqa: C901 - one case per exception type
-    """Return the response for an expected exception, or None.
+    """Return the error response for an exception, or None if the exception is unexpected and should propagate.
 
-    `field_names` maps the services' names for fields to the API's.
+    `field_names` maps the field names in a service's `ValidationError` to the names in the request body, such as
+    "reason" to "comment".
     """
     match error:
         case exceptions.ValidationError():
@@ -122,6 +133,7 @@ def respond_to_exception(error: Exception, field_names: Mapping[str, str]) -> Ht
 
 
 def _flatten(errors: Any, path: tuple[str, ...] = ()) -> Iterator[dict[str, str | None]]:
+    """Yield a `{"field", "message"}` dict for each message in `errors`. A nested field is named like "plan.canary"."""
     if isinstance(errors, Mapping):
         for name, nested in errors.items():
             is_field = name not in (NON_FIELD_ERRORS, api_settings.NON_FIELD_ERRORS_KEY)

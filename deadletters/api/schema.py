@@ -1,6 +1,11 @@
-"""The OpenAPI schema, which drf-spectacular builds from the operations of the views.
+"""Build and serve the API's OpenAPI schema with drf-spectacular.
 
-`SpectacularAPIView` is not used: it would apply a host project's title and hooks, or patch them for all threads.
+The views have no `serializer_class` for drf-spectacular to inspect. Instead, `OperationSchema` reads the `Operation`
+that decorates each view method. Responses are mostly declared as shapes (`reports.shapes`), which this module converts
+to serializers.
+
+drf-spectacular's own `SpectacularAPIView` is not used. It would apply the host project's title and hooks, and
+overriding those would patch the settings for all threads.
 """
 
 from collections.abc import Sequence
@@ -28,6 +33,7 @@ READ_ERRORS = (400, 401, 403, 404, 503)
 WRITE_ERRORS = (*READ_ERRORS, 409, 411, 413, 415, 422)
 WORKER_ERRORS = (400, 401, 411, 413, 415, 422, 426, 429, 503)
 
+# The serializer field for each shape field. The first match wins, so a subclass must come before its base class.
 _FIELD_CLASSES = {
     shapes.Boolean: serializers.BooleanField,
     shapes.Integer: serializers.IntegerField,
@@ -42,6 +48,8 @@ _FIELD_CLASSES = {
 
 
 class OperationSchema(AutoSchema):
+    """Describes one view method to drf-spectacular, from its `Operation`."""
+
     def __init__(self, view: Endpoint, operation: Operation) -> None:
         super().__init__()
         self.view = view
@@ -60,6 +68,7 @@ class OperationSchema(AutoSchema):
         return [{"source_token" if self.is_for_workers else "token": []}]
 
     def get_override_parameters(self) -> list[Any]:
+        """Return the Idempotency-Key header for a user's write, or the filter and pagination parameters for a list."""
         if self.operation.body and not self.is_for_workers:
             return [OpenApiParameter(idempotency.HEADER, location="header", pattern=idempotency.KEY_PATTERN)]
         if not self.operation.filters:
@@ -98,11 +107,13 @@ class OperationSchema(AutoSchema):
 
 @cache  # A component of the schema must always come from the same class.
 def _describe_shape(shape: shapes.Shape) -> type:
+    """Return a serializer class that has the name and the fields of `shape`."""
     fields = {name: _describe_field(field) for name, field in shape.fields.items()}
     return type(shape.name, (serializers.Serializer,), fields)
 
 
 def _describe_field(field: shapes.Field) -> Any:
+    """Return the serializer field that corresponds to a field of a shape."""
     options: dict[str, Any] = {"allow_null": field.null, "help_text": field.help_text}
     match field:
         case shapes.Nested():
@@ -116,6 +127,8 @@ def _describe_field(field: shapes.Field) -> Any:
 
 
 class Enumerator(EndpointEnumerator):
+    """Lists the URL and HTTP method of each operation, without the host project's preprocessing hooks."""
+
     def get_api_endpoints(self, *_args: Any) -> list[tuple[str, str, str, Any]]:
         return [
             (self.get_path_from_regex(str(url.pattern)), str(url.pattern), method, url.callback)
@@ -125,6 +138,8 @@ class Enumerator(EndpointEnumerator):
 
 
 class Generator(SchemaGenerator):
+    """A schema generator that describes each view with `OperationSchema`."""
+
     endpoint_inspector_cls = Enumerator
 
     def create_view(self, callback: Any, method: str, request: Any = None) -> Any:
@@ -134,7 +149,7 @@ class Generator(SchemaGenerator):
 
 
 class Schema(Endpoint):
-    """Serves the schema of `patterns` to anyone who has a token."""
+    """Serves the OpenAPI schema of the URL patterns in `patterns` to any user who has a token."""
 
     patterns: Sequence[URLPattern] = ()
 

@@ -1,4 +1,9 @@
-"""The shapes that only the API has. It shares the others with the exports and the command line."""
+"""The JSON objects that only the API returns. Those that exports and commands use too are in `reports.exports`.
+
+A `Shape` (see `reports.shapes`) works like a read-only serializer, and also describes its object in the OpenAPI schema.
+By default, a field reads the attribute of the same name. An optional positional argument gives another source, which is
+a dotted attribute path or a function of the instance. `Masked` is text in which secrets are hidden.
+"""
 
 from operator import itemgetter
 
@@ -13,11 +18,16 @@ from deadletters.triage.letters.forms import LetterTriageForm
 from deadletters.triage.letters.queries.detail import get_call_choices
 from deadletters.triage.letters.queries.listing import Omission
 
+# The shape field for each class of form field. The first match wins, and `object` is the fallback.
 _FIELD_CLASSES = {forms.DateTimeField: Time, forms.IntegerField: Integer, forms.BooleanField: Boolean, object: Masked}
 
 
 def get_triage_shape() -> Shape:
-    """Return the fields that the API adds to an exported letter, which include all that an action can set."""
+    """Return the shape of the fields that a letter has in the API, but not in an export.
+
+    These are its version, its group, and each field of `LetterTriageForm` that the export lacks. A client can therefore
+    read every value that it can change.
+    """
     fields = {
         "version": Integer("row_version"),
         "group_id": Id(null=True, help_text="Null until a worker has grouped the letter."),
@@ -33,6 +43,7 @@ def get_triage_shape() -> Shape:
 
 
 def _paginate(row: Shape, **fields: Field) -> Shape:
+    """Return the shape of one page of a list whose items have the shape `row`. `fields` are added to the page."""
     return Shape(
         f"{row.name}Page",
         results=List(Nested(row), "rows"),
@@ -49,7 +60,10 @@ def _paginate(row: Shape, **fields: Field) -> Shape:
     )
 
 
+# Another Celery task that the failed task can start. It is stored as a `[task, queue]` pair.
 _LINKED_TASK = Shape("LinkedTask", task=Masked(itemgetter(0), help_text="`*` if unknown."), queue=Masked(itemgetter(1)))
+# If a task's parameters have changed, a recovery can pass the old arguments by name or by position. This shows both
+# calls.
 _CALL_CHOICE = Shape("CallChoice", by_name=Text(), by_position=Text(), fits_by_name=Boolean())
 LETTER_RISKS = Shape(
     "LetterRisks",
@@ -97,6 +111,7 @@ REPORT_OUTCOME = Shape(
     "ReportOutcome", dead_letter_id=Id(), outcome=Choice({outcome.value: outcome for outcome in ImportOutcome})
 )
 
+# A task that has logged an error but returned normally, so that it has no dead letter.
 _LOGGING_TASK = Shape("LoggingTask", task=Masked(), returns=Integer(), last_reported_at=Time())
 _LOGGED_ERRORS = Shape(
     "LoggedErrors",

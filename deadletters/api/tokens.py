@@ -1,6 +1,9 @@
-"""API tokens. django-rest-knox generates, hashes and expires them. A token has the permissions of its user.
+"""Create, list, revoke and authenticate the API tokens of users.
 
-The functions raise `PermissionDenied` unless the acting user has the matching permission on knox's model.
+django-rest-knox generates, hashes and expires the tokens. A token has the permissions of the user who owns it.
+
+Each function takes the acting `user`. It raises `PermissionDenied` unless that user has the matching permission on
+knox's `AuthToken` model, such as `knox.add_authtoken`.
 """
 
 import re
@@ -26,23 +29,28 @@ MAX_NAME_LENGTH = 100
 
 
 class BearerAuthentication(TokenAuthentication):
-    """Reads `Authorization: Bearer TOKEN`, whichever prefix the host project has configured for knox."""
+    """Authenticates a user by `Authorization: Bearer TOKEN`, even if the host project gives knox another prefix."""
 
     def authenticate_header(self, _request: Request) -> str:
         return "Bearer"
 
     def authenticate_credentials(self, token: bytes) -> Any:
-        if not re.fullmatch(rb"[!-~]+", token):  # knox would fail to decode it or to query for it.
+        # Allow only visible ASCII characters. With others, knox could fail to decode the token or to query for it.
+        if not re.fullmatch(rb"[!-~]+", token):
             raise AuthenticationFailed(_("Invalid token."))
         return super().authenticate_credentials(token)
 
 
 @transaction.atomic
 def create_token(*, user: Any, owner: Any, days: int, name: str = "", reason: str = "") -> dict[str, Any]:
-    """Create a token for `owner`. Return its description and, under "token", the only copy of the secret.
+    """Create an API token for `owner` that expires after `days`. `reason` goes into the audit log.
+
+    Returns:
+        A dict with the token's "id", "name", "user" and "expires_at", and with its secret under "token". Only a hash is
+        stored, so the secret cannot be read again.
 
     Raises:
-        ValidationError: `days` is out of range, or `name` is too long.
+        ValidationError: `days` is not between 1 and `MAX_DAYS`, or `name` is too long.
     """
     actor = log.authorize(user, "knox.add_authtoken")
     if not 1 <= days <= MAX_DAYS:
@@ -59,7 +67,11 @@ def create_token(*, user: Any, owner: Any, days: int, name: str = "", reason: st
 
 @transaction.atomic
 def revoke_token(*, user: Any, token_id: str, reason: str = "") -> dict[str, Any]:
-    """Delete a token and return its description. Raises `ObjectDoesNotExist` if no token has that id."""
+    """Delete a token, and return a dict with its "id", "name", "user" and "expires_at".
+
+    Raises:
+        ObjectDoesNotExist: No token has the ID `token_id`.
+    """
     actor = log.authorize(user, "knox.delete_authtoken")
     token = get_token_model().objects.select_for_update().get(token_key=token_id)
     description = _describe(token)
@@ -70,7 +82,7 @@ def revoke_token(*, user: Any, token_id: str, reason: str = "") -> dict[str, Any
 
 
 def list_tokens(*, user: Any) -> Sequence[dict[str, Any]]:
-    """Describe all tokens, oldest first."""
+    """Return the "id", "name", "user" and "expires_at" of every token, oldest first."""
     log.authorize(user, "knox.view_authtoken")
     return [_describe(token) for token in get_token_model().objects.select_related("user").order_by("created")]
 

@@ -8,6 +8,7 @@ from deadletters.api.schema import Schema
 
 app_name = "deadletters_api"
 
+# The URLs that the OpenAPI schema describes.
 endpoints = [
     path("letters/", views.LetterList.as_view(), name="letter_list"),
     path("letters/<uuid:dead_letter_id>/", views.LetterDetail.as_view(), name="letter_detail"),

@@ -1,4 +1,9 @@
-"""The API's endpoints. Each one calls a query or a service. The docstrings of the methods appear in the schema."""
+"""The API's endpoints for letters, groups, subjects, recovery runs, the audit log and sources.
+
+Each method calls a query or a service, and serializes the result. Its `Operation` decorator (see `base`) checks the
+permissions, and passes the parsed query string as `filters` or the validated body as `data`. The docstrings of the
+methods appear in the OpenAPI schema, so they address the API's users.
+"""
 
 from dataclasses import dataclass, field
 from http import HTTPStatus
@@ -65,13 +70,19 @@ CREATED = HTTPStatus.CREATED
 
 @dataclass(frozen=True, kw_only=True)
 class ErrorGroupFilter(GroupFilter):
-    """The group list's filter without `by`. Counts by message type are not groups."""
+    """The filters of the group list, without the query parameter `by`.
+
+    On the dashboard, `by` can switch the list to counts by message type. Those rows are not groups, so the API always
+    groups by error.
+    """
 
     by: str = field(default="error")
 
 
 @dataclass(frozen=True, kw_only=True)
 class NoteFilter(ListFilter):
+    """The pagination parameters of a list of notes."""
+
     after: NumberedCursor | None = None
 
     cursor_class = NumberedCursor
@@ -79,6 +90,8 @@ class NoteFilter(ListFilter):
 
 @dataclass(frozen=True, kw_only=True)
 class SubjectNoteFilter(NoteFilter):
+    """The query parameters for a subject's notes: pagination, and the subject's required `type` and `id`."""
+
     type: str = term(TextField(label=gettext_lazy("Type"), max_length=MAX_NAME, strip=False))
     id: str = term(TextField(label=gettext_lazy("ID"), max_length=MAX_NAME, strip=False))
 
@@ -107,10 +120,10 @@ class LetterDetail(Endpoint):
 
     @Operation(id="triage_letter", body=bodies.LetterChanges, response=shapes.TRIAGE_OUTCOME)
     def patch(self, request: Request, dead_letter_id: UUID, data: JSON) -> JSON:
-        """Apply an action to a letter, or change its fields. The disposition `none` releases or reopens it.
+        """Apply an action to a letter, or change its fields. The disposition `none` releases or reopens the letter.
 
-        Each change also needs its own permission, which is `deadletters.triage` except for `retry_now` and
-        `reopen_recovered`. Only the latter reopens a recovered letter, and it needs a `comment`.
+        The actions `retry_now` and `reopen_recovered` need the permission `deadletters.recover`. All other changes need
+        `deadletters.triage`. A recovered letter can be reopened only with `reopen_recovered`, which needs a `comment`.
         """
         reason = data.pop("reason", "")
         version = data.pop("row_version", None)
@@ -138,7 +151,11 @@ class LetterRecover(Endpoint):
         status=HTTPStatus.ACCEPTED,
     )
     def post(self, request: Request, dead_letter_id: UUID, data: JSON) -> JSON | HttpResponse:
-        """Send a letter back to its queue. Read the letter for the outcome. The `code` of a 409 gives the obstacle."""
+        """Send a letter back to its queue.
+
+        The recovery runs later, so read the letter again to see its outcome. If the letter cannot be sent, the status
+        is 409, and `code` gives the reason.
+        """
         recovery = services.recover(dead_letter_id=dead_letter_id, user=request.user, **data)
         if not recovery.is_sent:  # Raising an exception would roll back the audit entry.
             message = " ".join([_("The letter was not sent."), *recovery.warnings])
@@ -198,7 +215,10 @@ class GroupNotes(Endpoint):
 class SubjectList(Endpoint):
     @Operation(id="list_subjects", filters=SubjectFilter, response=shapes.SUBJECT_PAGE)
     def get(self, _request: Request, filters: SubjectFilter) -> JSON:
-        """List the subjects with open letters, or in `status`. `q` is an ID or its prefix. An exact match is first."""
+        """List the subjects that have open letters, or letters with the given `status`.
+
+        `q` searches for an ID or the start of an ID. An exact match is listed first.
+        """
         page = subjects.get_page(filters)
         return shapes.SUBJECT_PAGE.serialize(page)
 
@@ -206,13 +226,13 @@ class SubjectList(Endpoint):
 class SubjectNotes(Endpoint):
     @Operation(id="list_subject_notes", filters=SubjectNoteFilter, response=shapes.NOTE_PAGE)
     def get(self, _request: Request, filters: SubjectNoteFilter) -> JSON:
-        """List the notes of the subject that `type` and `id` name, newest first."""
+        """List the notes of the subject with the given `type` and `id`, newest first."""
         return _list_notes(filters, subject_key=_find_subject(filters.type, filters.id))
 
     @Operation(id="add_subject_note", permissions=CAN_NOTE, body=bodies.NewSubjectNote, response=NOTE, status=CREATED)
     def post(self, request: Request, data: JSON) -> JSON:
-        """Add a note to a subject, which needs no letter."""
-        _find_subject(data["type"], data["id"])
+        """Add a note to a subject. The subject does not need to have any letters."""
+        _find_subject(data["type"], data["id"])  # Raises if the ID is masked.
         note = services.add_subject_note(
             subject_type=data["type"], subject_id=data["id"], text=data["text"], user=request.user
         )
@@ -222,7 +242,11 @@ class SubjectNotes(Endpoint):
 class SubjectErasure(Endpoint):
     @Operation(id="erase_subject", permissions=[PURGE], body=bodies.ErasureRequest, response=ERASURE)
     def post(self, request: Request, data: JSON) -> JSON:
-        """Preview the erasure of a subject or, with `count`, perform it. Repeat that until `state` is `finished`."""
+        """Preview or perform the erasure of a subject's data.
+
+        Without `count`, the response is a preview, and nothing is erased. To erase, send the preview's `letters` as
+        `count`, and repeat that request until `state` is `finished`.
+        """
         reason = data.pop("reason", "")
         if "count" not in data:
             return erasure.preview_erasure(user=request.user, **data).as_json()
@@ -252,7 +276,7 @@ class RunDetail(Endpoint):
 class RunPreview(Endpoint):
     @Operation(id="preview_run", response=shapes.RUN_PREVIEW)
     def get(self, _request: Request, run_id: UUID) -> JSON:
-        """Read the risks of sending a run's waiting letters now, as its page shows them."""
+        """Read the risks of sending a run's waiting letters now. The dashboard shows them on the run's page."""
         return shapes.RUN_PREVIEW.serialize(build_preview(runs.get_run(run_id).pk))
 
 
@@ -276,7 +300,11 @@ class RunStart(Endpoint):
 class RunPause(Endpoint):
     @Operation(id="pause_run", permissions=CAN_RECOVER, body=bodies.CommentBody, response=RUN_STATUS)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
-        """Pause a run. Queued recoveries are cancelled until it is resumed. Those that have left still complete."""
+        """Pause a run.
+
+        Recoveries that are still queued are cancelled, and are sent again when the run is resumed. Recoveries that have
+        already left the queue still complete.
+        """
         run_services.pause(user=request.user, run_id=run_id, **data)
         return _serialize_run(run_id)
 
@@ -292,7 +320,11 @@ class RunResume(Endpoint):
 class RunEndWait(Endpoint):
     @Operation(id="end_run_wait", permissions=CAN_RECOVER, body=bodies.CommentBody, response=RUN_STATUS)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
-        """End the wait in `waiting_for`. Letters without an outcome time out, and a late outcome still counts."""
+        """Make a run continue now, instead of waiting for the event in its `waiting_for` field.
+
+        If the run is waiting for the outcomes of letters, those letters time out. An outcome that arrives later is
+        still recorded.
+        """
         run_services.end_wait(user=request.user, run_id=run_id, **data)
         return _serialize_run(run_id)
 
@@ -300,7 +332,10 @@ class RunEndWait(Endpoint):
 class RunStop(Endpoint):
     @Operation(id="stop_run", permissions=CAN_RECOVER, body=bodies.CommentBody, response=shapes.STOPPED_RUN)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
-        """Stop or discard a run, and withdraw its queued recoveries. The latter also works after the run has ended."""
+        """Stop a run, or discard a run that has not started, and cancel its queued recoveries.
+
+        You can also call this after a run has ended, to cancel the recoveries that are still queued.
+        """
         cancellation = run_services.stop(user=request.user, run_id=run_id, **data)
         return _serialize_run(run_id) | shapes.CANCELLATION.serialize(cancellation)
 
@@ -310,7 +345,8 @@ class AuditList(Endpoint):
     def get(self, request: Request, filters: AuditFilter) -> JSON:
         """List audit entries, newest first.
 
-        Entries about accounts, and the addresses and tokens of other users, need `deadletters.audit_accounts`.
+        You need the permission `deadletters.audit_accounts` to see entries about accounts, and to see the addresses and
+        tokens of other users.
         """
         page = audit_queries.get_page(filters, user=request.user, now=timezone.now())
         return shapes.AUDIT_PAGE.serialize(page)
@@ -319,7 +355,11 @@ class AuditList(Endpoint):
 class SourceList(Endpoint):
     @Operation(id="list_sources", response=shapes.SOURCE_LIST)
     def get(self, _request: Request) -> JSON:
-        """List the sources, with the tasks that logged an error and returned in the last 7 days, without a letter."""
+        """List the sources and their health.
+
+        `logged_errors` lists the tasks that, in the last 7 days, logged an error but returned normally, and so did not
+        become letters.
+        """
         return shapes.SOURCE_LIST.serialize(results=get_sources(timezone.now()))
 
 
@@ -372,6 +412,7 @@ def _serialize_run(run_id: UUID) -> JSON:
 
 
 def _list_notes(filters: NoteFilter, **target: Any) -> JSON:
+    """Return one page of notes, newest first. `target` filters them by letter, group or subject."""
     queryset = Note.objects.filter(**target).order_by("-written_at", "-id")
     if after := filters.after:
         queryset = queryset.filter(Q(written_at__lt=after.at) | Q(written_at=after.at, id__lt=after.position))
@@ -383,7 +424,12 @@ def _list_notes(filters: NoteFilter, **target: Any) -> JSON:
 
 
 def _find_subject(subject_type: str, subject_id: str) -> UUID:
-    """Return a subject's key. A masked subject is never found, because that would confirm a guess at its ID."""
+    """Return the key under which a subject's notes are stored.
+
+    Raises:
+        ObjectDoesNotExist: The masking rules hide this subject's ID. Finding such a subject would confirm a guess at
+            the hidden ID.
+    """
     if mask_subject(subject_type, subject_id) != subject_id:
         raise ObjectDoesNotExist
     return get_subject_key(subject_type, subject_id)

@@ -1,6 +1,12 @@
-"""The endpoints for the workers of remote sources. See `docs/reference/protocol.md`.
+"""The API endpoints that the workers of other services (remote sources) call. See `docs/reference/protocol.md`.
 
-Workers call them all the time, so the serializers here only describe them, and `read_fields` validates the requests.
+- `Records` receives a worker's *records*, which are its reports of failures, receipts and other events.
+- `Claims` leases recoveries to a worker, which sends them to its own broker.
+- `Heartbeats` receives a worker's status, and tells the worker whether to claim.
+- `Checks` lets a service test its connection to the dashboard.
+
+Workers call these endpoints constantly, so the requests skip REST framework's serializers. The serializers in this
+module only describe the protocol in the OpenAPI schema. `_parse` and `batches` validate the requests.
 """
 
 import json
@@ -50,10 +56,12 @@ from queues.logs import get_logger
 log = get_logger(__name__)
 
 MAX_STATUS_BYTES = 1024 * 1024
-"""The limit for claims and heartbeats."""
+"""The maximum size of a request body, except for an upload of records."""
 RECORD_OVERHEAD_BYTES = 16 * 1024 * 1024
+"""An upload of records may be this much larger than twice the maximum size of a payload."""
 DEFAULT_CLAIM_SIZE = 100
 
+# The type of each optional field of a heartbeat.
 _STATUS_FIELDS: Mapping[str, type] = {
     **dict.fromkeys(["name", "build", "spool_id", "description_id"], str),
     **dict.fromkeys(["destinations", "brokers", "warnings", "checks"], list),
@@ -70,7 +78,7 @@ _STATUS_FIELDS: Mapping[str, type] = {
 
 
 class SourceAuthentication(BaseAuthentication):
-    """Reads `Authorization: Bearer TOKEN`. The source becomes `request.auth`, and there is no user."""
+    """Authenticates by `Authorization: Bearer TOKEN`. `request.auth` is the source, and the user is anonymous."""
 
     def authenticate(self, request: Request) -> Any:
         scheme, _space, token = get_authorization_header(request).decode("latin-1").partition(" ")
@@ -83,7 +91,13 @@ class SourceAuthentication(BaseAuthentication):
 
 @dataclass(frozen=True, kw_only=True)
 class WorkerOperation(Operation):
-    """Passes the name of the token's source and the request's body to the method, which opens its own transactions."""
+    """The `Operation` decorator for a worker endpoint. It calls the method with the source's name and the raw body.
+
+    Unlike `Operation`, it checks no permissions, does not validate the body's fields, and opens no transaction.
+
+    Attributes:
+        get_max_bytes: Returns the maximum size of the request body.
+    """
 
     needs_view: bool = False
     get_max_bytes: Callable[[], int] = lambda: MAX_STATUS_BYTES
@@ -93,6 +107,8 @@ class WorkerOperation(Operation):
         def wrapper(view: Endpoint, request: Request) -> HttpResponse:
             source = request.auth.name
             length = request.headers.get("Content-Length", "")
+            # Keep one source from occupying all threads. With `WAS_QUEUED`, the stand-alone web server does that
+            # itself.
             read_limit = nullcontext() if WAS_QUEUED in request.META else admission.limit_reads(source, length)
             with read_limit:
                 body = check_body(view.http_request, ["application/json"], max_bytes=self.get_max_bytes())
@@ -103,18 +119,23 @@ class WorkerOperation(Operation):
 
 
 class WorkerEndpoint(Endpoint):
+    """The base class of the workers' endpoints. It needs a source's token, and tells a worker when to retry."""
+
     authentication_classes = (SourceAuthentication,)
     source = ""
 
     @classmethod
     def as_view(cls, **options: Any) -> Any:
-        # With ATOMIC_REQUESTS, a busy source would lose its acknowledgements, and locks would be held out of order.
+        # A request commits in several steps. With ATOMIC_REQUESTS, a "busy" error would roll back the acknowledgements
+        # that the request had already stored, and locks would be held out of order.
         return transaction.non_atomic_requests(super().as_view(**options))
 
     def perform_authentication(self, request: Request) -> None:
         self.source = request.auth.name
+        # The dashboard later requests this URL itself, to tell silent workers from an unreachable web server.
         self.probe_url = request.build_absolute_uri(urljoin(request.path, "../heartbeats/"))
         reception.record_url(self.source, self.probe_url)
+        # The stand-alone web server has had to refuse earlier requests with this token.
         if request.META.get(WAS_REFUSED):
             reception.record_overload(self.source)
 
@@ -144,14 +165,14 @@ class WorkerEndpoint(Endpoint):
 
 
 class Record(bodies.Report):
-    """One report of a worker. The protocol's reference lists the fields of each kind."""
+    """One report from a worker, such as a failure. The protocol reference lists the fields of each `kind`."""
 
     record_id = CharField(help_text="Unique among the source's records, and the same whenever the record is sent.")
     kind = ChoiceField(["failure", "receipt", "retry", "refusal", "success", "running", "ended", "acknowledgement"])
     id = CharField(required=False, allow_null=True, help_text="The sender's id for the message.")
     type = CharField(required=False)
     destination = CharField(required=False, allow_null=True, help_text="The queue for which it can be claimed.")
-    stream = None
+    stream = None  # Removes the inherited field.
     reason = IntegerField(required=False)
     source_reason = CharField(required=False, help_text="The reason in the source's terms, such as `worker_lost`.")
     message_format = CharField(required=False, help_text="`celery` for a Celery task.")
@@ -274,8 +295,13 @@ class Records(WorkerEndpoint):
         get_max_bytes=lambda: 2 * queues_conf().max_payload_bytes + RECORD_OVERHEAD_BYTES,
     )
     def post(self, source: str, body: bytes) -> dict[str, Any]:
-        """Store failures, receipts and acknowledgements. A bad record is refused alone, and repeating is safe."""
-        throttle.allow_for_upload(source, body)
+        """Store a batch of failures, receipts and acknowledgements.
+
+        An invalid record is refused without affecting the others. It is safe to send the same records again.
+        """
+        throttle.allow_for_upload(source, body)  # Workers may claim more often after reporting on a recovery.
+        # While a source uploads very often, its workers must wait `upload_seconds` between small uploads of failures,
+        # so that their batches grow. A worker that ignores this is throttled.
         is_paced = batches.is_paced(body)
         if is_paced:
             if upload_pace.get_upload_seconds(source) and (worker := batches.find_worker(body)):
@@ -283,8 +309,10 @@ class Records(WorkerEndpoint):
             upload_pace.count_upload(source)
         was_queued = WAS_QUEUED in self.request.META
         if not was_queued and batches.can_wait(body):
+            # Entering the block raises `SourceBusy` if the source has too many imports in progress. Check that before
+            # parsing, because parsing uploads only to refuse them could use a whole CPU.
             with admission.limit_imports(source):
-                pass  # Refuse it now, because parsing the uploads that are refused could use a whole CPU.
+                pass
         try:
             texts = batches.split_records(body)
         except OverflowError as error:
@@ -302,10 +330,13 @@ class Records(WorkerEndpoint):
 class Claims(WorkerEndpoint):
     @WorkerOperation(id="claim_recoveries", body=Claim, response=ClaimResult)
     def post(self, source: str, body: bytes) -> dict[str, Any]:
-        """Lease the source's recoveries for some destinations. The response does not wait for new ones."""
+        """Lease the source's pending recoveries for the given `destinations`.
+
+        The response is immediate, even if there are no recoveries.
+        """
         types = {"destinations": list, "brokers": list, "limit": int, "has_broker": bool}
         data = _parse(body, ("worker_id", "claim_id"), types, required=("destinations",))
-        if self.is_python_client and "has_broker" not in data:
+        if self.is_python_client and "has_broker" not in data:  # Supported versions always send this field.
             raise versions.ClientTooOld
         data = {"brokers": [], "limit": DEFAULT_CLAIM_SIZE, **data}
         if data["limit"] < 1:
@@ -315,6 +346,7 @@ class Claims(WorkerEndpoint):
         throttle.charge(source, worker_id, "claims")
         with statement_timeout(conf().page_timeout_seconds):
             recoveries = claims.claim(source, **data)
+            # Only a few workers of a source poll. The others claim when the response to a heartbeat tells them to.
             is_poller = pace.renew_poller(source, worker_id, has_broker=has_broker)
         if recoveries:
             throttle.reset(source, worker_id, "claims")
@@ -330,10 +362,10 @@ class Claims(WorkerEndpoint):
 class Heartbeats(WorkerEndpoint):
     @WorkerOperation(id="send_heartbeat", body=Heartbeat, response=HeartbeatResult)
     def post(self, source: str, body: bytes) -> dict[str, Any]:
-        """Report that a worker is running. A field that is left out keeps its value."""
+        """Report that a worker is running. An omitted field keeps its value from the previous heartbeat."""
         status = _parse(body, ("worker_id",), _STATUS_FIELDS)
         throttle.charge(source, status["worker_id"], "heartbeats")
-        if self.is_python_client and "follows_pace" not in status:
+        if self.is_python_client and "follows_pace" not in status:  # Supported versions always send this field.
             with statement_timeout(conf().page_timeout_seconds):
                 versions.report_refusal(source, status.get("name", ""))
             raise versions.ClientTooOld
@@ -357,7 +389,7 @@ class Heartbeats(WorkerEndpoint):
 class Checks(WorkerEndpoint):
     @WorkerOperation(id="get_check", body=Check, response=CheckResult)
     def post(self, source: str, body: bytes) -> dict[str, Any]:
-        """List the source's live workers, and look for the letter of a test task. This changes nothing."""
+        """List the source's live workers, and find the letter of the test task `task_id`. This changes nothing."""
         with statement_timeout(conf().page_timeout_seconds):
             return describe_check(source, **_parse(body, ("task_id",), {}))
 
@@ -365,7 +397,17 @@ class Checks(WorkerEndpoint):
 def _parse(
     body: bytes, ids: tuple[str, ...], types: Mapping[str, type], required: tuple[str, ...] = ()
 ) -> dict[str, Any]:
-    """Return the known fields of a JSON object. `ids` are required UUIDs, and each list holds strings."""
+    """Parse a request body as a JSON object, and return its known fields.
+
+    Args:
+        ids: The names of the fields that are required and must be UUIDs.
+        types: The type of each other known field. A list may contain only strings.
+        required: The names in `types` that must be present.
+
+    Raises:
+        ParseError: The body is not a JSON object.
+        ValidationError: A field is missing or has the wrong type.
+    """
     try:
         document = json.loads(body)
     except (ValueError, RecursionError):
@@ -387,6 +429,7 @@ def _parse(
 
 
 def _read_counts(status: Mapping[str, Any]) -> dict[str, dict[str, int]]:
+    """Validate and return a heartbeat's `task_counts`, which maps each task's name to its counts of outcomes."""
     counts = status["task_counts"]
     types = dict.fromkeys(COUNT_FIELDS, int)
     if "counts_sequence" not in status or not all(isinstance(task_counts, dict) for task_counts in counts.values()):

@@ -1,12 +1,23 @@
-"""The *Incident* condition, which tells chat about failures and pages only for emergencies.
+"""The *Incident* alert condition, which reports failures to chat, and pages an operator only for emergencies.
 
-A *lane* is a message type, task, destination or perspective. An *incident* is one wave of an error in one lane, as one
-alert rule sees it. A message joins an incident while it is still being retried, and stays in it as a dead letter until
-its work is finished. An incident that becomes an *emergency* gets a *page*, which several incidents can share.
+Start reading at `check`. A check of one alert rule has three steps:
 
-A check has three steps, like an evaluation in Prometheus and Alertmanager. Start reading at `check`.
+1. Read the facts. `lanes` finds the queued messages that are failing, and `errors` categorizes failures. `assignment`
+   adds the new failures to incidents, and `reading` returns the state of each incident as the classes in `facts`.
+2. Decide the severity of each incident. `rules` does this with pure functions.
+3. Notify about the differences from the last check. `changes` finds them, and `texts` writes the notifications.
 
-1. Read the facts. `assignment` adds the new failures to incidents, and `reading` returns each incident's `facts`.
-2. Decide which incidents are firing. `rules` has only pure functions.
-3. Notify about the differences from the last check. `changes` finds them, and `texts` words them.
+Terms:
+
+- A *lane* is one message type, task, destination or perspective of a source.
+- An *incident* (`Incident`) is one wave of an error in one lane. Each alert rule has its own incidents. A message can
+  join an incident while it is still being retried. It stays in the incident as a dead letter, until it is *finished*:
+  for example, recovered, given up or deleted.
+- An incident's *category* (`IncidentCategory`) is an outage, a `Terminal` failure, an unexpected error, or *not
+  drained*, which means that no worker runs the lane's due messages.
+- A *cohort* is the set of an incident's messages that have the same error and state.
+- A *verdict* is the severity that a check decides for an incident. The highest severity is an *emergency*.
+- A *page* is the open `Alert` about an emergency, not a web page. Several incidents can share one page.
+- The *quiet period* (INCIDENT_QUIET_SECONDS) is the time without new failures after which the same error can start a
+  new incident.
 """

@@ -1,7 +1,15 @@
-"""Add failing messages and new letters to incidents, and start the incidents that are missing. Callers lock the rule.
+"""Add failing queued messages and new dead letters to incidents, and start new incidents where needed.
 
-A rule has at most one row for each message. The message keeps its incident when it becomes a letter, so it cannot
-open a second page. `rules.leaves_incident` has the exceptions.
+An `IncidentMessage` row links a message to its incident. The rows come about in two ways:
+
+- `assign_queued_messages` creates rows for the queued messages that `lanes` has found failing.
+- When a letter arrives, fails again or is held by the system, a database trigger *notes* it, by adding a row without an
+  incident (`lifecycle/sql/arrival/incidents.sql`). `assign_letters` then chooses the incident.
+
+Each alert rule keeps at most one assigned row for a message. A queued message stays in its incident when it becomes a
+letter, so it cannot page an operator twice. `rules.leaves_incident` has the exceptions.
+
+The caller must lock the alert rule.
 """
 
 import time
@@ -43,12 +51,24 @@ from queues.models import ServiceInstance
 
 BATCH_SIZE = 5_000
 CONFIRMED_AFTER = timedelta(seconds=20)
-"""While there are workers, two checks must find a lane overdue. Work that has just been resumed looks overdue too."""
+"""While workers are running, a new incident about an overdue lane is first read after this delay.
+
+A later check must then find the lane still overdue, because work that has just been resumed looks overdue too.
+"""
 UNREACHABLE_TITLE = "Destination unreachable"
 NOT_DRAINED_TITLE = "Overdue messages"
 
-# Reads the letters that the triggers have noted. `known` is the row that the message already has in an incident. Its
-# condition `rule_id + 0` keeps the planner from reading all rows of the rule.
+# Reads a batch of the rows that the triggers have noted (`n`), each with its letter (`l`) and group (`g`). `known` is
+# the row that already links the same letter, or its queued message, to an incident. The computed columns are:
+#
+# - logged_failing_since: when the message began to fail, according to the delivery log.
+# - regressed_at: when the group was marked as regressed, if this failure is part of that regression.
+# - awaits_roll_up: the group is resolved, but the job that updates groups may be about to mark it as regressed.
+# - failed_again_after_deploy: an automatic retry after a deploy has failed with the same error as before.
+# - is_removed_without_block: an operator has removed the message from its queue, and it blocks no stream.
+#
+# `n.failed_at` is NULL if the row was not noted for a new failure, but for example for a failed recovery or a hold.
+# `rule_id + 0` keeps the planner from reading all rows of the rule. `docs/sql.md` explains `OFFSET 0`.
 _NOTED_LETTERS_SQL = f"""
 SELECT n.id, n.dead_letter_id, n.failed_at, n.first_failed_at AS noted_at,
        l.source_table, left(l.message_type, {MAX_TYPE_LENGTH}) AS message_type, l.cause, l.failure_reason,
@@ -89,7 +109,7 @@ SELECT n.id, n.dead_letter_id, n.failed_at, n.first_failed_at AS noted_at,
  ORDER BY n.id
 """  # noqa: S608 - built from constants
 
-# A time that is NULL stays as it is.
+# Assigns rows to incidents in bulk. A row keeps its `first_failed_at` if the new value is NULL.
 _UPDATE_ROWS_SQL = """
 UPDATE deadletters_incident_messages n
    SET incident_id = new.incident_id, dead_letter_id = new.dead_letter_id,
@@ -101,7 +121,10 @@ UPDATE deadletters_incident_messages n
 
 
 class IncidentKey(NamedTuple):
-    """Identifies the successive incidents of one error. `error` is a group's ID, or else a fingerprint."""
+    """The values that all successive incidents of one error in one lane have in common.
+
+    `error` is the ID of the error's group, or its fingerprint if it has no group yet.
+    """
 
     source: str
     lane: str
@@ -111,7 +134,13 @@ class IncidentKey(NamedTuple):
 
 
 class Failure(NamedTuple):
-    """A message that needs an incident. `is_new` is False for an older letter; see `Incident.has_own_failures`."""
+    """A failed message that has yet to be assigned to an incident.
+
+    Attributes:
+        fingerprint: Empty if the message's destination is unreachable.
+        is_new: False if the message is an older letter that has only been held, or has failed a recovery. Such letters
+            get separate incidents, whose `has_own_failures` is False.
+    """
 
     source: str
     lane: str
@@ -122,7 +151,10 @@ class Failure(NamedTuple):
 
 
 class LatestIncidents:
-    """Chooses the incidents for a batch of failures. Call `save` afterwards."""
+    """Assigns a batch of failures to incidents. Each failure continues its error's latest incident, or starts one.
+
+    Call `add` for each failure, and then `save` once.
+    """
 
     def __init__(self, context: rules.Context, fingerprints: Collection[str], lanes: Mapping[LaneKey, LaneFacts]):
         self.context = context
@@ -135,6 +167,7 @@ class LatestIncidents:
         incidents = self.rule.incidents.filter(fingerprint__in={*fingerprints, *self.groups})
         self.latest: dict[IncidentKey, Incident] = {}
         self.regression_times: dict[str, datetime] = {}
+        # Oldest first, so that the latest incident of each key overwrites the earlier ones.
         for incident in incidents.order_by(F("last_failed_at").asc(nulls_first=True)):
             error = self._get_error(incident.fingerprint)
             key = IncidentKey(incident.source, incident.lane, incident.category, error, incident.has_own_failures)
@@ -148,11 +181,12 @@ class LatestIncidents:
         self.replaced: set[Incident] = set()
 
     def _get_error(self, fingerprint: str) -> str:
+        """Return the ID of the fingerprint's group, or the fingerprint itself if it has no group."""
         group = self.groups.get(fingerprint)
         return str(group.pk) if group else fingerprint
 
     def add(self, failure: Failure) -> Incident:
-        """Return the incident to which a failure belongs. It may be new."""
+        """Return the incident to which a failure belongs, starting one if necessary. Nothing is stored until `save`."""
         error = self._get_error(failure.fingerprint)
         key = IncidentKey(failure.source, failure.lane, failure.category, error, failure.is_new)
         incident = self.latest.get(key)
@@ -165,17 +199,19 @@ class LatestIncidents:
         return incident
 
     def _continues(self, incident: Incident, failure: Failure) -> bool:
+        """Return True if `failure` belongs to `incident`, and False if it should start a new incident."""
         if incident.is_finished:
             return False
         if incident.category == IncidentCategory.TERMINAL and incident.emergency:
             if incident in self.changed:
-                return True  # It has taken another letter of this batch, so the count need not be repeated.
+                return True  # An earlier letter of this batch has joined it, so do not count again.
             return rules.continues_terminal_burst(self._count_recent_burst_letters(incident))
         return rules.continues(
             incident, failure.first_failed_at, self.lanes[failure.source, failure.lane], self.context
         )
 
     def _count_recent_burst_letters(self, incident: Incident) -> int:
+        """Count the recent letters in all `Terminal` emergencies of the incident's lane, up to `EMERGENCY_SIZE`."""
         bursts = self.rule.incidents.filter(
             source=incident.source, lane=incident.lane, emergency=Emergency.TERMINAL_LETTERS
         )
@@ -185,6 +221,7 @@ class LatestIncidents:
         return recent[: rules.EMERGENCY_SIZE].count()
 
     def _start(self, failure: Failure, *, previous: Incident | None) -> Incident:
+        """Return a new, unsaved incident for `failure`. `previous` is the same error's last incident, if any."""
         incident = Incident(
             rule=self.rule,
             source=failure.source,
@@ -194,7 +231,7 @@ class LatestIncidents:
             started_at=failure.first_failed_at,
             last_failed_at=failure.first_failed_at if failure.is_new else None,
             regressed_at=self.regression_times.get(self._get_error(failure.fingerprint)),
-            due_at=self.rule.created_at,  # Ahead of the others, which take turns if one check cannot read them all.
+            due_at=self.rule.created_at,  # A time in the past, so that the new incident is read first.
         )
         if previous:
             incident.notified_at = previous.notified_at
@@ -209,6 +246,7 @@ class LatestIncidents:
         return incident
 
     def save(self) -> None:
+        """Store the new and changed incidents, and delete the finished incidents that new ones have replaced."""
         Incident.objects.bulk_create(
             self.changed,
             update_conflicts=True,
@@ -221,7 +259,7 @@ class LatestIncidents:
 def assign_queued_messages(
     context: rules.Context, source: str, lane: Lane, lane_facts: LaneFacts, categorizer: Categorizer
 ) -> None:
-    """Add a lane's failing messages to incidents, unless they already have one."""
+    """Add a lane's failing queued messages to incidents. Messages that already belong to an incident are skipped."""
     rule = context.rule
     candidates = {message_id: summary for summary in lane.failing for message_id in summary.failed_ids}
     known = rule.incident_messages.filter(message_id__in=candidates, incident__source=source)
@@ -259,12 +297,12 @@ def assign_queued_messages(
 
 
 def _covers(rule: AlertRule, lane: Lane, error: QueuedError) -> bool:
-    """Return True if the rule's task selects a queued message, by its type, destination or perspective."""
+    """Return True if the rule's `message_type` is empty, or matches the name of the lane or the message's type."""
     return not rule.message_type or matches_type(rule, lane.name) or matches_type(rule, error.facts.message_type)
 
 
 def start_not_drained_incident(context: rules.Context, source: str, lane: Lane) -> None:
-    """Start the incident of an overdue lane, unless it has one."""
+    """Start a `NOT_DRAINED` incident for a lane whose due messages no worker runs, unless the lane already has one."""
     rule, now = context.rule, context.now
     key = {"source": source, "lane": lane.name, "category": IncidentCategory.NOT_DRAINED, "fingerprint": ""}
     if rule.created_at > now - rules.REPORT_AFTER or rule.incidents.filter(**key, due_at__isnull=False).exists():
@@ -276,9 +314,10 @@ def start_not_drained_incident(context: rules.Context, source: str, lane: Lane) 
 
 
 def assign_letters(context: rules.Context, categorizer: Categorizer, *, deadline: float) -> None:
-    """Assign the letters that the triggers have noted, until `deadline`, a value of `time.monotonic()`.
+    """Choose an incident for each letter that a database trigger has recorded in an unassigned `IncidentMessage`.
 
-    A letter that has no group yet is left to a later check.
+    No further batch starts after `deadline`, which is a value of `time.monotonic()`. A letter that has no group yet is
+    left for a later check.
     """
     params = {"rule_id": context.rule.pk, "after": 0, "limit": BATCH_SIZE}
     while rows := fetch_all(_NOTED_LETTERS_SQL, params):
@@ -289,7 +328,11 @@ def assign_letters(context: rules.Context, categorizer: Categorizer, *, deadline
 
 
 def _filter_noted_letters(rule: AlertRule, rows: Sequence[Row]) -> list[Row]:
-    """Delete the noted rows that need no incident, and return one row for each letter that can be assigned now."""
+    """Return one row of `_NOTED_LETTERS_SQL` for each letter that can be assigned to an incident now.
+
+    Rows that need no incident are deleted, such as duplicates and types that the rule does not cover. Rows whose group
+    is not ready yet are left for a later check.
+    """
     message_types = {row.message_type for row in rows} - {None}  # A deleted letter has none.
     covered_types = {name for name in message_types if matches_type(rule, name)}
     groups = get_settled_groups().filter(pk__in={row.group_id for row in rows} - {None})
@@ -307,6 +350,11 @@ def _filter_noted_letters(rule: AlertRule, rows: Sequence[Row]) -> list[Row]:
 
 
 def _assign_batch(context: rules.Context, rows: Sequence[Row], categorizer: Categorizer) -> None:
+    """Assign an incident to the letter of each row of `_NOTED_LETTERS_SQL`.
+
+    If the message already has an `IncidentMessage` in an incident (`row.known_id`), that row is updated, and the newly
+    noted row is deleted.
+    """
     if not rows:
         return
     lanes = read_lane_facts({(row.source_table, row.lane) for row in rows}, {}, context.now)
@@ -342,6 +390,7 @@ def _assign_batch(context: rules.Context, rows: Sequence[Row], categorizer: Cate
 
 
 def _build_failure(row: Row, category: IncidentCategory) -> Failure:
+    """Return the `Failure` for a row of `_NOTED_LETTERS_SQL`."""
     first_failed_at = row.failed_at or row.noted_at
     if row.logged_failing_since and category is not IncidentCategory.TERMINAL:
         first_failed_at = min(first_failed_at, row.logged_failing_since)
@@ -350,8 +399,13 @@ def _build_failure(row: Row, category: IncidentCategory) -> Failure:
 
 
 def _is_new_error(rule: AlertRule, group: FailureGroup) -> bool:
-    """Return True unless the rule's source and task had failed in the group before the rule was added."""
-    created_at = group.state_at if group.state == GroupState.NEW else group.first_seen_at  # An import can be late.
+    """Return True if a group's error is new to a rule.
+
+    The error is new if the source and message types that the rule covers first failed with it after the rule was
+    created. If an upgrade has regrouped the error, the first failure must also be later than that upgrade.
+    """
+    # An imported failure can be much older than its group, so prefer the time at which the group became NEW.
+    created_at = group.state_at if group.state == GroupState.NEW else group.first_seen_at
     if created_at >= rule.created_at and not group.upgraded_at:
         return True
     since = max(rule.created_at, group.upgraded_at or rule.created_at)

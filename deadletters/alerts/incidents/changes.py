@@ -1,4 +1,8 @@
-"""Compare an incident's verdict with its stored state, to find what chat has yet to hear. Every function is pure."""
+"""Decide which change of an incident, if any, to announce in chat. Every function is pure.
+
+`facts.incident` has the severity that the last check stored, and the `Verdict` has the severity that this check has
+decided. `find_event` compares the two.
+"""
 
 from enum import StrEnum
 from typing import NamedTuple
@@ -9,7 +13,7 @@ from deadletters.models.alerts import IncidentCategory, Severity
 
 GROWTH_FACTOR = 10
 MIN_GROWN_SIZE = 100
-"""An incident is announced again at GROWTH_FACTOR times the size of its last notification, but not below this size."""
+"""An incident is announced again once it has grown by `GROWTH_FACTOR`, and has at least this many messages."""
 
 
 class Event(StrEnum):
@@ -25,6 +29,8 @@ class Event(StrEnum):
 
 
 class Change(NamedTuple):
+    """An event to announce, with the facts and the new verdict of its incident."""
+
     facts: IncidentFacts
     verdict: Verdict
     event: Event
@@ -46,22 +52,26 @@ def find_event(facts: IncidentFacts, verdict: Verdict, context: Context) -> Even
 
 
 def _find_event_at_new_severity(facts: IncidentFacts, verdict: Verdict) -> Event | None:
+    """Return the event for an incident whose severity has risen or fallen, or None to announce nothing."""
     if verdict.severity > facts.incident.severity:
         return Event.STARTED if facts.incident.severity == Severity.NONE else Event.ESCALATED
     if facts.open_cohorts:
-        return None  # Another error has turned out to be the emergency, and this incident goes on.
+        return None  # The severity has fallen, but the incident has not ended.
     is_muted = bool(facts.cohorts) and all(cohort.is_muted for cohort in facts.cohorts)
     return None if is_muted else Event.ENDED
 
 
 def _find_event_at_same_severity(facts: IncidentFacts) -> Event | None:
+    """Return the event for an incident whose severity has not changed, or None to announce nothing."""
     incident = facts.incident
     if incident.severity == Severity.NONE:
         if facts.open_cohorts or not facts.has_unmuted_letters or not incident.has_own_failures:
             return None
-        if not facts.unfinished_cohorts:  # The letters were held until now, or have come and gone between two checks.
+        # All letters are finished. Either they were held until now, or they arrived and finished between two checks.
+        if not facts.unfinished_cohorts:
             return Event.ENDED if incident.is_announced else Event.STARTED_AND_ENDED
-        if not incident.is_announced:  # Unlike a mute, the hold of a group does not hide its new letters from chat.
+        # The unfinished letters are held or muted. New letters of a held group are announced all the same.
+        if not incident.is_announced:
             return Event.STARTED
 
     if incident.regressed_at and incident.notified_at and incident.regressed_at > incident.notified_at:
@@ -72,7 +82,10 @@ def _find_event_at_same_severity(facts: IncidentFacts) -> Event | None:
 
 
 def _is_daily_notification_due(facts: IncidentFacts) -> bool:
-    """Return True if a `Terminal` letter has arrived at least a day after the last notification about its error."""
+    """Return True if an incident of `Terminal` letters should be announced, which happens at most once a day.
+
+    The incident must have an unfinished, unmuted letter that arrived at least a day after any earlier notification.
+    """
     cohorts = [cohort for cohort in facts.unfinished_cohorts if not cohort.is_muted]
     if not cohorts:
         return False

@@ -1,4 +1,9 @@
-"""Check the incidents of one rule: read the facts, decide, and notify about the differences."""
+"""Check the incidents of one alert rule, and return the findings to send.
+
+`check_incidents` adds the new failures to incidents, reads the incidents that are due, and lets `rules` decide their
+severities. It then stores the changes, and opens and resolves the pages of emergencies. Reading has time limits, and
+any work that is left over waits for the next check. The package's docstring defines the terms.
+"""
 
 import time
 from collections import defaultdict
@@ -33,22 +38,27 @@ from queues.models import ServiceInstance, StreamBlock
 log = get_logger(__name__)
 
 BEAT = "beat"
-"""The key of the alert about a stopped beat. The other alerts of a rule about incidents are pages."""
+"""The key of the `Alert` that exists while Celery beat is stopped. An incident rule's other alerts are pages."""
 CHECK_SECONDS = 10
-"""The time for each of these: assigning queued messages, assigning letters, and reading incidents.
-
-A rule leaves the rest to its next check.
-"""
+"""The time limit for each of three steps: assigning queued messages, assigning letters, and reading incidents."""
 MIN_QUIET_INCIDENTS = 50
 QUIET_TURNS = 8
-"""Incidents without recent failures take turns. A check reads one in QUIET_TURNS, but at least MIN_QUIET_INCIDENTS."""
+"""A check reads 1/QUIET_TURNS of the quiet incidents, but at least `MIN_QUIET_INCIDENTS` of them.
+
+Here, an incident is quiet if it has had no new failure within `rules.CLUSTER_WINDOW`.
+"""
 BACKLOG_INCIDENTS = 50
-"""With this many due incidents, a check may not reach them all."""
+"""With this many due incidents, a check may run out of time, so the order in which it reads them matters."""
 LARGE_INCIDENT = 10_000
 READ_INTERVAL = timedelta(seconds=10)
-"""The time between two reads of an incident, for each LARGE_INCIDENT unfinished messages, up to MAX_READ_INTERVAL."""
+"""Large incidents are read less often: each `LARGE_INCIDENT` unfinished messages delay the next read by this much.
+
+For example, an incident with 30,000 unfinished messages is read at most every 30 seconds.
+"""
 MAX_READ_INTERVAL = timedelta(minutes=4)
 
+# A subquery for `find_newest_work`, which finds the incident of the letter `l`. The `+ 0` keeps the planner from using
+# the index on `rule_id`, which would read all rows of the rule.
 _INCIDENT_SQL = """
 SELECT incident_id FROM deadletters_incident_messages
  WHERE dead_letter_id = l.dead_letter_id AND rule_id + 0 = {rule_id:d} AND incident_id IS NOT NULL ORDER BY id DESC
@@ -56,12 +66,13 @@ SELECT incident_id FROM deadletters_incident_messages
 
 
 def check_incidents(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[Finding]:
-    """Update a rule's incidents, and return the findings that its channel has yet to hear.
+    """Update a rule's incidents, and return the findings to send to its channel.
 
-    The caller locks the rule, and sends the findings in the same transaction, so that a killed check loses none.
+    The caller must lock the rule, and send the findings in the same transaction, so that a crash loses none of them.
 
     Args:
-        is_pager: The channel opens and resolves pages by their keys. It hears only of emergencies.
+        is_pager: The channel is a service such as PagerDuty, which opens and resolves pages by their keys. It is
+            notified only about emergencies.
     """
     context = Context(rule=rule, now=now, quiet_period=timedelta(seconds=conf().incident_quiet_seconds))
     all_facts = _read_facts(context)
@@ -89,20 +100,21 @@ def check_incidents(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[F
         return texts.describe_changes(changes, context)
     findings = [texts.describe_resolution(page, former_emergencies[page.pk], rule) for page in resolved_pages]
     for page, emergencies in triggered_pages.items():
-        # A pager adds a later trigger to the open page. Any other channel would alert its reader again.
+        # A pager merges a further notification into the open page. Any other channel would alert its reader again, so
+        # it is notified only when the page opens.
         if is_pager or page.opened_at == now:
             findings.append(texts.describe_page(page, emergencies, context))
     return findings
 
 
 def forget_notifications(rule: AlertRule) -> None:
-    """Make the next check announce a rule's unfinished incidents again, because the rule has another channel."""
+    """Make the next check announce a rule's unfinished incidents again. Call this when the rule's channel changes."""
     rule.incidents.update(severity=Severity.NONE, emergency="", page=None, notified_at=None, announced_size=0)
     rule.alerts.all().delete()
 
 
 def _read_facts(context: Context) -> list[IncidentFacts]:
-    """Assign the new failures, and return the facts of the incidents that are due. The others stay as they are."""
+    """Add the new failures to incidents, and return the facts of as many due incidents as time allows."""
     rule, now = context.rule, context.now
     categorizer = Categorizer()
     _delete_obsolete_incidents(context)
@@ -117,19 +129,19 @@ def _read_facts(context: Context) -> list[IncidentFacts]:
     visited_ids = []
     for incident in incidents:
         if incident.category == IncidentCategory.NOT_DRAINED and incident.source in unread_sources:
-            continue
+            continue  # Without the state of its queue, the incident would appear to have ended.
         visited_ids.append(incident.pk)
         with _skip_on_timeout("incident_timed_out", rule_id=rule.pk, fingerprint=incident.fingerprint):
             all_facts.append(read_incident(incident, lane_facts[incident.source, incident.lane], categorizer, now))
         if time.monotonic() >= deadline:
             break
-    Incident.objects.filter(pk__in=visited_ids).update(due_at=now)  # Their next turn is after the others'.
+    Incident.objects.filter(pk__in=visited_ids).update(due_at=now)  # The next check reads the unvisited ones first.
     return sorted(all_facts, key=lambda facts: facts.incident.started_at)
 
 
 @contextmanager
 def _skip_on_timeout(log_event: str, **log_fields: object) -> Iterator[None]:
-    """Roll a block back if a statement times out, so that one slow queue or incident does not silence the rule."""
+    """Roll back the block and log an error if a statement times out, so that the rest of the check can continue."""
     try:
         with transaction.atomic():
             yield
@@ -140,9 +152,9 @@ def _skip_on_timeout(log_event: str, **log_fields: object) -> Iterator[None]:
 
 
 def _delete_obsolete_incidents(context: Context) -> None:
-    """Delete old finished incidents, and all incidents outside an edited rule's source.
+    """Delete finished incidents that are over a day old, and incidents of sources that the rule no longer covers.
 
-    The last incident of an error stays for as long as the error has a group, to tell that the error is not new.
+    The latest incident of an error is kept for as long as the error has a group, as evidence that the error is not new.
     """
     rule = context.rule
     has_group = Exists(GroupFingerprint.objects.filter(fingerprint=OuterRef("fingerprint")))
@@ -157,9 +169,14 @@ def _delete_obsolete_incidents(context: Context) -> None:
 
 
 def _read_queues(context: Context) -> tuple[dict[LaneKey, Lane], set[str]]:
-    """Return the lanes of the rule's built-in queues that have work, and the queues whose reading has timed out."""
+    """Inspect the built-in queues that the rule covers.
+
+    Returns:
+        The lanes that have failing, running or waiting messages, and the names of the queues whose query timed out.
+    """
     rule = context.rule
-    if rule.scope == IncidentScope.NEW:  # Only the group of a letter tells whether an error is new.
+    # Only a group can tell whether an error is new, and queued messages have no group yet.
+    if rule.scope == IncidentScope.NEW:
         return {}, set()
     lanes: dict[LaneKey, Lane] = {}
     unread_sources = {source for source in SOURCES if rule.source in ("", source)}
@@ -171,6 +188,7 @@ def _read_queues(context: Context) -> tuple[dict[LaneKey, Lane], set[str]]:
 
 
 def _assign_queued_messages(lanes: Mapping[LaneKey, Lane], categorizer: Categorizer, context: Context) -> None:
+    """Add the lanes' failing messages to incidents, and start incidents for overdue lanes. Skip paused lanes."""
     deadline = time.monotonic() + CHECK_SECONDS
     for (source, name), lane_facts in read_lane_facts(lanes.keys(), lanes, context.now).items():
         if lane_facts.is_paused:
@@ -183,9 +201,10 @@ def _assign_queued_messages(lanes: Mapping[LaneKey, Lane], categorizer: Categori
 
 
 def _list_due_incidents(context: Context) -> list[Incident]:
-    """Return the incidents to read, the longest due first.
+    """Return the incidents that this check should read, starting with the one that has been due longest.
 
-    In a backlog, they alternate with the incidents of each source's newest letters, so that a storm in one source does
+    The list has the incidents with recent failures, and a share of the others (see `QUIET_TURNS`). If the list is long,
+    the incidents of each source's newest letters are interleaved with it. A flood of failures in one source then does
     not delay the alerts of another.
     """
     rule = context.rule
@@ -197,7 +216,7 @@ def _list_due_incidents(context: Context) -> list[Incident]:
     if len(quiet) == MIN_QUIET_INCIDENTS:
         quiet_limit = max(all_quiet.count() // QUIET_TURNS + 1, MIN_QUIET_INCIDENTS)
         quiet += all_quiet[MIN_QUIET_INCIDENTS:quiet_limit]
-        # An earlier failure in the same lane can make a recent one an emergency, so it cannot wait for its turn.
+        # An earlier failure in the same lane can turn a recent failure into an emergency, so read its incident now.
         recent_lanes = {incident.lane for incident in recent}
         earlier = all_quiet.filter(lane__in=recent_lanes, page=None, last_failed_at__isnull=False)
         quiet += earlier.order_by("-last_failed_at")[:MIN_QUIET_INCIDENTS]
@@ -212,7 +231,10 @@ def _list_due_incidents(context: Context) -> list[Incident]:
 
 
 def _save(facts: IncidentFacts, verdict: Verdict, event: Event | None, context: Context) -> None:
-    """Store a verdict, and stop watching the finished messages. `facts.incident` keeps its earlier values."""
+    """Store an incident's verdict and next due time, and delete the `IncidentMessage` rows of its finished messages.
+
+    Only the database is updated. The object `facts.incident` keeps the values from before this check.
+    """
     incident = facts.incident
     updates: dict[str, object] = {}
     if verdict.severity != incident.severity:
@@ -225,7 +247,7 @@ def _save(facts: IncidentFacts, verdict: Verdict, event: Event | None, context: 
         updates.update(has_successes=True)
     unfinished = sum(cohort.size for cohort in facts.unfinished_cohorts)
     if not unfinished and verdict.severity is Severity.NONE:
-        updates.update(due_at=None)
+        updates.update(due_at=None)  # This marks the incident as finished.
     elif unfinished >= LARGE_INCIDENT:
         interval = min(unfinished // LARGE_INCIDENT * READ_INTERVAL, MAX_READ_INTERVAL)
         updates.update(due_at=context.now + interval)
@@ -239,7 +261,10 @@ def _save(facts: IncidentFacts, verdict: Verdict, event: Event | None, context: 
 
 
 def _forget_old_terminal_letters(incident: Incident, context: Context) -> None:
-    """Stop watching the `Terminal` letters that can no longer cause an emergency. The overview still lists them."""
+    """Remove from an incident the `Terminal` letters that are too old to count towards an emergency.
+
+    A letter that blocks a stream is kept. The letters themselves do not change, so the overview still lists them.
+    """
     blocks_stream = Exists(StreamBlock.objects.filter(pk=OuterRef("dead_letter_id")))
     old = context.rule.incident_messages.filter(
         ~blocks_stream, incident=incident, first_failed_at__lt=context.now - rules.CLUSTER_WINDOW

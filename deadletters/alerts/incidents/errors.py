@@ -1,4 +1,9 @@
-"""Tell outages and `Terminal` failures from other errors, in the same way for letters and for queued messages."""
+"""Categorize a failure as an outage, a `Terminal` failure or an unexpected error.
+
+The category decides when an incident becomes an emergency. `Categorizer` works on `LetterFacts`, the columns of a dead
+letter that recovery policies match. For a message that is still queued, `load_queued_errors` computes the facts that
+its letter would have, so that letters and queued messages are categorized in the same way.
+"""
 
 import json
 from collections.abc import Collection
@@ -26,11 +31,13 @@ from queues.models.messages import MODELS
 from queues.transports.routes import get_transport
 
 _QUEUE_ERRORS = {cls.__name__ for cls in (ExchangeRefused, MessageTooLarge, TransactionMisuse, Unpublishable)}
-"""The queues store these errors as terminal, although the application has not declared them so.
+"""Errors that the queues store as terminal, although the application has not declared them permanent.
 
-Unlike those of other packages, their classes are stored without a module.
+They count as unexpected errors. The names have no module, because the queues store their own exceptions without one.
 """
 
+# Returns a failure's cause, and whether a policy may recover it automatically. `awaits_error` means that the policy is
+# not known until the error has been parsed.
 _POLICY_SQL = """
 SELECT deadletters_get_cause(%(cause)s, %(failure_reason)s, %(source_reason)s) AS cause,
        p.is_automatic AND p.max_recoveries > 0 OR p.awaits_error AS may_recover
@@ -45,6 +52,7 @@ class Categorizer:
         self._evaluate_policy = cache(_evaluate_policy)
 
     def get_category(self, failure: LetterFacts) -> IncidentCategory:
+        # If a handler may run only once, even an ordinary exception is stored as terminal.
         is_unexpected = failure.source_reason == RUNS_ONCE or failure.error_class in _QUEUE_ERRORS
         if self._evaluate_policy(failure).cause == Cause.TERMINAL and not is_unexpected:
             return IncidentCategory.TERMINAL
@@ -62,12 +70,16 @@ def _evaluate_policy(failure: LetterFacts) -> Row:
 
 
 def get_letter_facts(row: Row) -> LetterFacts:
-    """Return the `LetterFacts` of a row that has a column for each."""
+    """Build `LetterFacts` from the columns of `row` that have the same names as its fields."""
     return LetterFacts._make(getattr(row, name) for name in LetterFacts._fields)
 
 
 def categorize_unreachable(destination: str) -> IncidentCategory:
-    """Return the category of an unreachable destination. A missing or broken route does not clear by itself."""
+    """Return the category for an outbox destination that cannot be reached.
+
+    This is an outage, unless the destination's route is missing or broken. Such a problem does not clear by itself, so
+    it is an unexpected error.
+    """
     try:
         get_transport(destination)
     except (NoRoute, NotReady):
@@ -76,9 +88,10 @@ def categorize_unreachable(destination: str) -> IncidentCategory:
 
 
 class QueuedError(NamedTuple):
-    """The last error of a queued message, with the fingerprint and the facts that its letter would have.
+    """The last error of a queued message, with the fingerprint and the facts that its dead letter would have.
 
-    `text` and the fingerprint's description can quote a secret of the payload. To show them, use `hide_secrets`.
+    `text`, and the title and message of `fingerprint`, can contain secrets from the payload. Show the result of
+    `hide_secrets` instead.
     """
 
     message_id: UUID
@@ -95,7 +108,10 @@ class QueuedError(NamedTuple):
 
 
 def load_queued_errors(source: str, message_ids: Collection[UUID]) -> dict[UUID, QueuedError]:
-    """Return the last error of each message, by its ID. A message that has left its queue is omitted."""
+    """Return the last error of each of these messages in the queue `source`, by message ID.
+
+    A message that has left its queue is omitted. A message that has not failed has an empty `text`.
+    """
     if not message_ids:
         return {}
     event_type = Subquery(StoredEvent.objects.filter(event_id=OuterRef("event_id")).values("event_type")[:1])
@@ -104,9 +120,10 @@ def load_queued_errors(source: str, message_ids: Collection[UUID]) -> dict[UUID,
         type=event_type if source == PERSPECTIVES else F("message_type"),
         custom_key=KT(f"failure_detail__detail__{CUSTOM_KEY}"),
     ).values_list("pk", "type", "failing_since", "error", "failure_reason", "custom_key", named=True)
-    load_secrets = cache(lambda: load_message_secrets(source, message_ids))  # Most fingerprints do not need them.
+    load_secrets = cache(lambda: load_message_secrets(source, message_ids))  # Lazy, because it is rarely needed.
 
     def describe(row: Row) -> QueuedError:
+        # Use the cause and the reason that the letter would get if this failure had been the last attempt.
         text = row.error or ""
         cause = Cause.ATTEMPTS_EXHAUSTED
         reason = row.failure_reason

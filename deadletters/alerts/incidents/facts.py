@@ -1,4 +1,9 @@
-"""The facts from which `rules` decides. Nothing in this module queries the database."""
+"""The data classes that describe the current state of an incident. Nothing in this module queries the database.
+
+`reading` and `lanes` build them, and `rules` decides the incident's severity from them. `IncidentFacts` has the
+`Cohort`s into which the incident's messages are divided, and the `LaneFacts` of its lane (its message type, task,
+destination or perspective).
+"""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -15,9 +20,9 @@ class State(StrEnum):
     """The state of a message in an incident. `incident_messages.sql` returns the same values."""
 
     FAILING = "failing"
-    """The message is an unfinished dead letter, its retries keep failing, or its handler's backoff is long."""
+    """The message is an unfinished dead letter, keeps failing its retries, or waits in a long backoff after failing."""
     AWAITING_RETRY = "awaiting_retry"
-    """The message has failed, but no retry has shown yet that the failure lasts."""
+    """The queued message has failed, but it is too early to tell whether its retries will fail too."""
     WAITING = "waiting"
     """The message is unfinished without failing. For example, it has raised `Delay`, or its run is paused."""
     HELD = "held"
@@ -41,17 +46,22 @@ class Cohort:
     """The messages of an incident that currently have the same error and state.
 
     Attributes:
-        category: The category of their current error, which can differ from the incident's.
-        failure_times: When each message began to fail. A large cohort has only the latest times.
-        failing_since: The earliest such time. Releasing a letter starts its time again.
-        has_automatic_retries: The messages are queued, or their policy recovers them, even if it has reached its limit.
+        category: The category of their current error, which can differ from the incident's category.
+        size: The number of messages.
+        failure_times: When each message began to fail. A large cohort has only the latest of these times.
+        failing_since: When the first message began to fail. A released letter counts from its release instead.
+        is_letter: True for dead letters, and False for messages that are still queued.
+        has_automatic_retries: The messages are queued, or an automatic recovery policy covers them. This stays true
+            after the policy has reached its limit.
         has_own_backoff: The messages are queued, and their handler sets their retry delays with `backoff`.
-        blocked_messages: The longest queue behind one of the messages in its stream, up to `rules.EMERGENCY_SIZE`.
+        blocked_messages: The largest number of messages that wait behind one of these messages in its stream. Counting
+            stops at `rules.EMERGENCY_SIZE`.
         blocks_perspective: One of the messages blocks every event of a sequential perspective.
+        outcome: Set only for finished letters.
         sample_id: The ID of the newest letter or queued message.
-        decision: Why an unfinished letter waits. A letter that needs attention is preferred.
+        decision: Why the unfinished letters wait. It is taken from a sample, preferably one that needs attention.
         delay_cap: The value of `max_delays`, if the letters have reached that limit.
-        message_type, builds: Not masked.
+        message_type, builds: These values are not masked.
     """
 
     state: State
@@ -67,7 +77,7 @@ class Cohort:
     blocked_messages: int = 0
     blocks_perspective: bool = False
 
-    # Only notifications use the other fields.
+    # The remaining fields mostly supply the text of notifications.
     outcome: Outcome | None = None
     sample_id: UUID | None = None
     group_id: UUID | None = None
@@ -84,6 +94,7 @@ class Cohort:
 
     @property
     def blocks_while_held(self) -> bool:
+        """True if the messages are held but not muted, and other messages wait behind them in a stream."""
         return self.state is State.HELD and self.blocked_messages > 0 and not self.is_muted
 
     @property
@@ -93,13 +104,14 @@ class Cohort:
 
 @dataclass(frozen=True, kw_only=True)
 class LaneFacts:
-    """The state of an incident's lane as a whole.
+    """The state of an incident's whole lane, including the messages that are not in the incident.
 
     Attributes:
-        reports_successes: False for a source such as a dead-letter queue, of which only the failures are known.
+        reports_successes: The lane's successes are known. False for a source such as a broker's dead-letter queue,
+            which shows only failures.
         last_deploy_at: When the lane's source last changed its build, by a deploy or a rollback.
-        last_retry_at: The latest time for which a failed message has been scheduled. For a handler with its own
-            backoff, the time of the latest failure.
+        last_retry_at: The latest time for which the retry of a failed message is scheduled, which shows how recently
+            the lane has failed. If the handler sets its own `backoff`, it is the time of the latest failure instead.
         has_due_work: Messages are running or waiting for a worker, and none has recently failed.
         is_overdue: Messages have been due for `rules.REPORT_AFTER`, and no worker has attempted any.
     """
@@ -122,10 +134,11 @@ class LaneFacts:
 
 @dataclass(frozen=True, kw_only=True)
 class IncidentFacts:
-    """An incident as the last check has stored it, and the current state of its messages.
+    """An incident, and the current state of its lane and its messages.
 
     Attributes:
-        finished_row_ids: The `IncidentMessage` rows of the messages that have finished since the last check.
+        incident: The stored row, which still has the severity that the last check decided.
+        finished_row_ids: The IDs of the `IncidentMessage` rows whose messages have finished since the last check.
     """
 
     incident: Incident
@@ -147,7 +160,7 @@ class IncidentFacts:
 
     @property
     def has_unmuted_letters(self) -> bool:
-        """True if a letter that is not muted is unfinished, or has finished since the last check."""
+        """True if the incident has an unmuted letter, including a letter that has finished since the last check."""
         return any(cohort.is_letter and not cohort.is_muted for cohort in self.cohorts)
 
     @property
@@ -161,5 +174,5 @@ class IncidentFacts:
 
     @property
     def size(self) -> int:
-        """The number of letters that the incident has had, plus its queued messages."""
+        """The number of the incident's finished letters, unfinished letters and queued messages."""
         return self.outcomes.total() + sum(cohort.size for cohort in self.unfinished_cohorts)

@@ -1,4 +1,9 @@
-"""Read the lanes of the built-in queues, to find failing and overdue messages before they have dead letters."""
+"""Find the failing and overdue messages in the built-in queues, before they become dead letters.
+
+A *lane* is one message type, task, destination or perspective of a source. `find_lanes` summarizes the next messages of
+each lane in one queue. `read_lane_facts` adds the latest success, deploy and pause, and also works for the lanes of
+other sources. Successes come from `TaskCount`, which counts the outcomes of each lane by the hour.
+"""
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
@@ -25,16 +30,16 @@ from queues.models.events import Stage
 from queues.workers import heartbeat
 
 MOVING_FOR = timedelta(minutes=1)
-"""For this long after a success, a lane without failed attempts is not read. That spares the busy ones."""
+"""To save work on busy lanes, a lane is skipped if it has had a success within this time and no recent failure."""
 SCAN_LIMIT = 1_000
-"""The most lanes of a queue, and the most messages at either end of each, that a check reads."""
+"""A check reads at most this many lanes of a queue, and this many of the first and last messages of each lane."""
 WATCH_AFTER = timedelta(minutes=1)
 """A message joins an incident once it has been failing for this long. Most failed messages succeed sooner."""
 WATCH_LIMIT = 50
-"""For each class of error, a check adds this many of a lane's oldest and newest messages to incidents.
+"""For each error class in a lane, a check adds this many of the oldest and of the newest messages to incidents.
 
-The others are added when those have finished, or when they become letters. The limit keeps a backlog cheap to check.
-Both ends together are enough for the largest `AlertRule.emergency_threshold`.
+The limit keeps a backlog cheap to check. The remaining messages are added when these have finished, or when they become
+letters. Twice the limit is enough to reach the largest allowed `AlertRule.emergency_threshold`.
 """
 
 LaneKey = tuple[str, str]
@@ -42,6 +47,8 @@ LaneKey = tuple[str, str]
 
 
 class QueueState(StrEnum):
+    """The state of queued messages. `UNREACHABLE` means that their outbox destination cannot be reached."""
+
     UNREACHABLE = "unreachable"
     FAILING = "failing"
     RUNNING = "running"
@@ -50,7 +57,18 @@ class QueueState(StrEnum):
 
 @dataclass(frozen=True, kw_only=True)
 class MessageSummary:
-    """The messages of a lane that are in one state, and have one class of error. See `queues/sql/stalls.sql`."""
+    """A summary of a lane's messages that have the same state and error class. `queues/sql/stalls.sql` computes it.
+
+    Attributes:
+        state: A value of `QueueState`.
+        message_id: The ID of the oldest message.
+        since: When the oldest message began to fail, or else when the first message became due.
+        due_at: When the first message can run, or None if a message is running.
+        last_due_at: For failing messages, when the last retry is due. If their handler sets its own `backoff`, it is
+            the time of the last failure instead. In the other states, it is when the first message can run.
+        failed_ids: The oldest and the newest `WATCH_LIMIT` of the messages that are unreachable, or have been failing
+            for `WATCH_AFTER`.
+    """
 
     lane: str
     state: str
@@ -63,7 +81,7 @@ class MessageSummary:
 
 @dataclass(frozen=True, kw_only=True)
 class Lane:
-    """A lane whose next messages fail, run or wait for a worker. Its name is not masked."""
+    """A lane of a built-in queue whose next messages are failing, running or waiting. `name` is not masked."""
 
     name: str
     messages: Sequence[MessageSummary]
@@ -84,7 +102,10 @@ class Lane:
         return min(summary.due_at for summary in self.messages if summary.due_at)
 
     def is_overdue(self, now: datetime) -> bool:
-        """Return True if work waits, and nothing has tried it lately. A recent failure has a recent retry time."""
+        """Return True if messages have been due for `REPORT_AFTER`, and no worker has attempted one in that time.
+
+        A failed attempt schedules a retry, so a recent `last_due_at` shows that a worker is still making attempts.
+        """
         cutoff = now - REPORT_AFTER
         if self.due_at is None or self.due_at > cutoff:
             return False
@@ -92,17 +113,21 @@ class Lane:
 
 
 def find_lanes(source: str, now: datetime) -> dict[LaneKey, Lane]:
-    """Return the lanes of a queue that have work, except those that only succeed.
+    """Return the lanes of the built-in queue `source` that have failing, running or waiting messages.
 
-    Notifications and the recoveries of other sources are left out.
+    Healthy, busy lanes are skipped (see `MOVING_FOR`). So are the outbox destinations that carry notifications or the
+    recoveries of connectors.
     """
     moving = _select_counts(source, now - MOVING_FOR, now).filter(last_success_at__gt=now - MOVING_FOR)
     failing = _select_counts(source, now, now).filter(failed_attempts__gt=0)
-    if source == INBOX:  # A handler's own backoff can outlast the hours whose counts show the failure.
+    # A handler's own backoff can last for hours, so its failures may be missing from the recent counts. Look for a
+    # retrying message as well.
+    if source == INBOX:
         retrying = get_queued(INBOX).filter(message_type=OuterRef("task"), failing_since__isnull=False)
         first_failure = retrying.order_by("failing_since").values("failing_since")[:1]
         moving = moving.alias(failing_since=Subquery(first_failure)).filter(failing_since=None)
     skipped = list(moving.exclude(task__in=failing.values("task")).values_list("task", flat=True))
+    # With the default backoff, every retry is due by this time.
     until = now + timedelta(seconds=conf().backoff_max_seconds)
     sql = f"""
         SELECT l.* FROM unnest(%s::text[]) AS q(name), queues_inspect_lanes_{source}(q.name, %s, %s, %s, %s, %s, %s) l
@@ -117,6 +142,7 @@ def find_lanes(source: str, now: datetime) -> dict[LaneKey, Lane]:
 
 
 def _list_queues(source: str) -> list[str]:
+    """Return the names of the queues in a source. Each running perspective is a queue of its own."""
     if source != PERSPECTIVES:
         return [source]
     stopped = Perspective.objects.exclude(stage=Stage.RUNNING).values("key")
@@ -125,7 +151,11 @@ def _list_queues(source: str) -> list[str]:
 
 
 def _exclude_unhandled(source: str, lanes: dict[str, Lane], now: datetime) -> dict[str, Lane]:
-    """Leave out the lanes that are within their time for a handler to appear. After it, a worker makes letters."""
+    """Return `lanes` without the lanes that have no handler and are still within their grace period.
+
+    A message waits `unhandled_grace_seconds` for a handler to appear, so it is not overdue during that time.
+    Afterwards, a worker turns it into a dead letter.
+    """
     cutoff = now - timedelta(seconds=conf().unhandled_grace_seconds) - REPORT_AFTER
     waiting = {name for name, lane in lanes.items() if not lane.failing and (lane.due_at or now) > cutoff}
     if source == INBOX and waiting:
@@ -138,19 +168,21 @@ def _exclude_unhandled(source: str, lanes: dict[str, Lane], now: datetime) -> di
 
 
 def _select_counts(source: str, since: datetime, now: datetime) -> QuerySet[TaskCount]:
-    """Return the counts that can include outcomes since a time. A batch belongs to the hour in which it began."""
+    """Return a source's hourly `TaskCount` rows that can include outcomes between `since` and `now`."""
     current_hour = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
+    # Add one for the current hour, and one because a batch of outcomes is counted in the hour in which it began.
     hour_count = min(now - since, RETENTION) // timedelta(hours=1) + 2
     hours = [current_hour - timedelta(hours=age) for age in range(hour_count)]
-    # A list, so that the index finds each row of a lane directly.
+    # With a list of hours instead of a range, the index finds each row of a lane directly.
     return TaskCount.objects.filter(source=source, hour__in=hours)
 
 
 def _get_last_deploy_time(source: str) -> datetime | None:
     """Return when a source last changed its build, or None if it has no builds."""
+    # The builds of the built-in queues are stored with an empty source.
     builds = Generation.objects.filter(source="" if source in SOURCES else source)
     first_seen_at = builds.aggregate(at=Max("first_seen_at"))["at"]
-    # A return to an earlier build adds no row, so it shows only in the end of the build that it has replaced.
+    # A rollback adds no `Generation` row. Its time is therefore taken from when the replaced build was last seen.
     current_builds = builds.order_by("service", "-last_seen_at").distinct("service")
     replaced_at = builds.exclude(pk__in=current_builds.values("pk")).aggregate(at=Max("last_seen_at"))["at"]
     return max(filter(None, [first_seen_at, replaced_at]), default=None)
@@ -159,7 +191,11 @@ def _get_last_deploy_time(source: str) -> datetime | None:
 def read_lane_facts(
     keys: Collection[LaneKey], queued_lanes: Mapping[LaneKey, Lane], now: datetime
 ) -> dict[LaneKey, LaneFacts]:
-    """Return the facts of lanes of any source. `queued_lanes` has the results of `find_lanes`."""
+    """Return the `LaneFacts` for each `(source, lane name)` in `keys`. The sources need not be built-in queues.
+
+    `queued_lanes` is the result of `find_lanes`. A lane that is missing from it is treated as having no queued
+    messages.
+    """
     names_by_source = defaultdict(set)
     for source, name in keys:
         names_by_source[source].add(name)

@@ -1,4 +1,9 @@
-"""Read what has become of the messages of an incident, whichever errors they have now."""
+"""Read the current state of an incident's messages from the queues and the dead letters.
+
+A SQL function in `lifecycle/sql/triage/incident_messages.sql` returns one row for each *cohort*: the messages that have
+the same error and state. This module turns each row into a `Cohort`. It adds the category of the current error, the
+hold or mute of the error's group, and the reason why the letters wait.
+"""
 
 from collections.abc import Collection, Sequence
 from dataclasses import replace
@@ -21,11 +26,13 @@ from queues.db import Row, fetch_all
 
 BATCH_SIZE = 5_000
 GRACE_PERIOD = timedelta(minutes=4)
-"""For this long, a letter is `State.WAITING` after one of two events.
+"""How long a letter counts as `State.WAITING` after an operator releases it, or after an unconfirmed recovery.
 
-An operator who has released it is probably about to recover it. After an unconfirmed recovery, it may come back.
+In the first case, the operator is probably about to recover the letter. In the second, the letter may yet fail again.
 """
 
+# Returns the group of each fingerprint, and whether it is muted or held for the source. `IS NOT FALSE` also accepts a
+# NULL `held_sources`, which stands for all sources.
 _GROUPS_SQL = """
 SELECT f.fingerprint, g.group_id,
        deadletters_is_muted(g.muted_until, g.muted_sources, ARRAY[%(source)s], %(now)s) AS is_muted,
@@ -37,14 +44,16 @@ _OUTCOMES = {
     RecoveryStatus.RECOVERED: Outcome.RECOVERED,
     RecoveryStatus.REDELIVERED: Outcome.UNCONFIRMED,
     RecoveryStatus.PERMANENTLY_FAILED: Outcome.GIVEN_UP,
-    None: Outcome.DELETED,
+    None: Outcome.DELETED,  # A deleted letter has no status.
 }
 _DUE_NOW = (Decision.SCHEDULED, Decision.IN_RUN, Decision.QUEUED, Decision.SENT, Decision.RETRYING)
+"""If a letter has one of these decisions and no `waits_until`, its retry is reported as due now."""
 
 
 def read_incident(incident: Incident, lane: LaneFacts, categorizer: Categorizer, now: datetime) -> IncidentFacts:
-    """Read all messages of an incident, in batches, so that no statement takes long."""
-    # Other sources have only letters, which the function of any queue can read.
+    """Return the current facts of an incident. Its messages are read in batches, so that no statement takes long."""
+    # Each built-in queue has its own SQL function. Other sources have only letters, which any of the functions can
+    # read.
     table = incident.source if incident.source in SOURCES else INBOX
     sql = f"SELECT * FROM deadletters_read_incident_{table}(%s, %s, %s, %s, %s, %s, %s, %s)"  # noqa: S608 - a constant
     cohorts: list[Cohort] = []
@@ -63,6 +72,7 @@ def read_incident(incident: Incident, lane: LaneFacts, categorizer: Categorizer,
 
 
 def _build_cohorts(incident: Incident, rows: Sequence[Row], categorizer: Categorizer, now: datetime) -> list[Cohort]:
+    """Return a `Cohort` for each row that the SQL function has returned for one batch of messages."""
     unfinished = [row for row in rows if row.state != State.FINISHED]
     # `sample_ids` has the ID of a cohort's newest message, and then the ID of its oldest.
     letter_ids = {pk for row in unfinished if row.is_letter for pk in row.sample_ids}
@@ -126,13 +136,14 @@ def _get_outcome(row: Row) -> Outcome | None:
 
 
 def _categorize_letters(cohort: Cohort, row: Row, incident: Incident, categorizer: Categorizer) -> Cohort:
+    """Return a cohort of unfinished letters with the category of their current error filled in."""
     facts = get_letter_facts(row)
     category = categorizer.get_category(facts)
     state = cohort.state
     if state is State.FAILING and leaves_incident(incident, category):
         unassigned = IncidentMessage.objects.filter(rule=incident.rule_id, incident=None)
         if unassigned.filter(dead_letter_id__in=row.sample_ids).exists():
-            state = State.WAITING  # The letters move to another incident as soon as they have a group.
+            state = State.WAITING  # They will move to another incident once their new error has a group.
     return replace(
         cohort, state=state, category=category, has_automatic_retries=categorizer.has_automatic_policy(facts)
     )
@@ -141,10 +152,15 @@ def _categorize_letters(cohort: Cohort, row: Row, incident: Incident, categorize
 def _categorize_queued(
     cohort: Cohort, row: Row, error: QueuedError | None, incident: Incident, categorizer: Categorizer
 ) -> Cohort:
+    """Return a cohort of queued messages with the category of their current error filled in.
+
+    `error` is the last error of the cohort's newest message, or None if that message has just left its queue.
+    """
     if error is None:
-        return replace(cohort, state=State.WAITING) if cohort.is_open else cohort  # The sample has just left its queue.
+        return replace(cohort, state=State.WAITING) if cohort.is_open else cohort
     if incident.category == IncidentCategory.OUTAGE:
-        # A failing dependency causes odd errors too, such as unparsable replies. A bug shows in the message's letter.
+        # A failing dependency also causes odd errors, such as unparsable replies, so keep the category. If the error is
+        # really a bug, the message is categorized again when it becomes a letter.
         category = IncidentCategory.OUTAGE
     elif row.is_unreachable:
         category = categorize_unreachable(incident.lane)
@@ -160,12 +176,15 @@ def _categorize_queued(
 
 
 def _apply_decisions(cohort: Cohort, decisions: Sequence[LetterDecision], now: datetime) -> Cohort:
-    """Complete a cohort of unfinished letters with the decisions for its newest and its oldest letter."""
+    """Return a cohort of unfinished letters, updated with the reason why they wait and the time of their next retry.
+
+    `decisions` has the `LetterDecision` of the cohort's newest and oldest letter, which represent all of its letters.
+    """
     if not decisions:
         return cohort
     state = cohort.state
     if all(sample.decision is Decision.HELD for sample in decisions):
-        state = State.HELD  # A group's hold counts before it has been copied to the letters.
+        state = State.HELD  # The group may be held before the hold has been copied to its letters.
     elif state is State.FAILING and all(_is_in_run_paused_by_operator(sample) for sample in decisions):
         state = State.WAITING
     decision = next((sample for sample in decisions if sample.needs_attention), decisions[-1])

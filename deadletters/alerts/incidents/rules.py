@@ -1,6 +1,11 @@
-"""Decide which incidents are firing, and which are emergencies. Every function is pure.
+"""Decide the severity of each incident, and whether it is an emergency that pages an operator.
 
-`docs/how-to/alerts.md` describes these rules for operators.
+Start reading at `decide`. The functions from `is_quiet` onwards answer three related questions: whether a failure
+continues an incident, whether a letter leaves its incident, and which page an emergency joins. Every function is pure.
+
+A *lane* is one message type, task, destination or perspective. A *cohort* is the set of an incident's messages that
+have the same error and state. A handler *has its own backoff* if it sets its retry delays with `backoff`, which means
+that it expects long outages. `docs/how-to/alerts.md` describes these rules for operators.
 """
 
 from collections import defaultdict
@@ -25,16 +30,20 @@ CONSECUTIVE_FAILURES = 5
 Fewer failures could all belong to one dead endpoint, because one event often causes several messages for an endpoint.
 """
 JOIN_PAGE_WITHIN = timedelta(minutes=5)
+"""For this long after a page has opened, any new emergency joins it instead of opening another page."""
 DAY = timedelta(days=1)
 COUNTS_TRUSTED_FOR = DAY
-"""A lack of successes pages only this soon after a failure. Counts expire, which must not make old letters page."""
+"""For how long after a failure the absence of successes in its lane counts towards an emergency.
+
+The records of successes expire, and that must not turn old letters into an emergency.
+"""
 FLAPPING_RECURRENCES = 2
-"""After this many recurrences without a quiet period, an incident that clears by itself stays open until it has one."""
+"""An outage that has returned this many times without a quiet period is flapping. See `_is_flapping`."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Context:
-    """The inputs that all incidents of a check share. `quiet_period` is INCIDENT_QUIET_SECONDS."""
+    """The inputs that all incidents of one check share. `quiet_period` is the setting INCIDENT_QUIET_SECONDS."""
 
     rule: AlertRule
     now: datetime
@@ -42,14 +51,18 @@ class Context:
 
 
 class Verdict(NamedTuple):
-    """The state that an incident should have. `emergency` is set exactly if the severity is EMERGENCY."""
+    """The severity that a check has decided for an incident. `emergency` gives the reason for `Severity.EMERGENCY`."""
 
     severity: Severity
     emergency: Emergency | None = None
 
 
 def decide(all_facts: Sequence[IncidentFacts], context: Context) -> dict[UUID, Verdict]:
-    """Return the verdict for each incident, by its ID."""
+    """Return the verdict for each incident, by its ID.
+
+    An existing emergency lasts until its work is resolved. Every other incident gets an ordinary severity, and is a
+    candidate for a new emergency unless its lane is paused. The candidates of one lane are judged together.
+    """
     verdicts = {}
     candidates_by_lane = defaultdict(list)
     for facts in all_facts:
@@ -72,22 +85,24 @@ def decide(all_facts: Sequence[IncidentFacts], context: Context) -> dict[UUID, V
 
 
 def is_in_scope(incident: Incident, rule: AlertRule) -> bool:
+    """Return False if the rule reports only new errors and regressions, and the incident is neither."""
     return rule.scope != IncidentScope.NEW or incident.is_new_error or incident.is_regression
 
 
 def _is_unresolved(facts: IncidentFacts, context: Context) -> bool:
-    """Return True if an emergency still has work, whether or not it would become an emergency now."""
+    """Return True if an existing emergency should stay open, even if it would not become an emergency now."""
     if facts.incident.category == IncidentCategory.NOT_DRAINED:
         return facts.lane.has_due_work and not facts.lane.has_succeeded_since(facts.incident.started_at)
     is_outage = facts.incident.emergency == Emergency.OUTAGE
     if is_outage and facts.lane.has_succeeded_since(context.now - context.rule.outage_time):
-        # Messages with their own backoff page only while nothing succeeds, but can wait for hours after the outage.
+        # The lane succeeds again. Messages with their own backoff may wait hours for their next retry, so they do not
+        # keep the emergency open.
         return any(not cohort.has_own_backoff for cohort in facts.open_cohorts)
     return bool(facts.open_cohorts)
 
 
 def _find_emergencies(candidates: Sequence[IncidentFacts], context: Context) -> dict[UUID, Emergency]:
-    """Return the new emergencies among the incidents of one lane."""
+    """Return the reason for each new emergency among the incidents of one lane, by incident ID."""
     threshold = context.rule.emergency_threshold
     with_errors = _find_clusters(candidates, IncidentCategory.ERROR, threshold, context.now)
     with_terminal_letters = _find_clusters(candidates, IncidentCategory.TERMINAL, EMERGENCY_SIZE, context.now)
@@ -110,7 +125,11 @@ def _find_emergencies(candidates: Sequence[IncidentFacts], context: Context) -> 
 
 
 def _list_lasting_failures(cohort: Cohort, lane: LaneFacts, now: datetime) -> Sequence[datetime]:
-    """Return when each message began to fail, if it is a dead letter or has been failing for REPORT_AFTER."""
+    """Return the start times of a cohort's lasting failures, with one time for each message.
+
+    A failure is lasting if the message is a dead letter, or has kept failing for `REPORT_AFTER`. Messages that are
+    finished, held, muted or only waiting are left out.
+    """
     if not cohort.is_open or cohort.state is State.WAITING:
         return []
     if cohort.is_letter:
@@ -130,14 +149,16 @@ def _list_lasting_failures(cohort: Cohort, lane: LaneFacts, now: datetime) -> Se
 def _find_clusters(
     candidates: Sequence[IncidentFacts], category: IncidentCategory, size: int, now: datetime
 ) -> set[UUID]:
-    """Return the incidents of a lane that contribute to `size` related failures of one category.
+    """Return the IDs of a lane's incidents that have a failure in a cluster.
 
-    The failures need not have the same error, because one bug can raise several.
+    A *cluster* is `size` lasting failures of `category` that began within `CLUSTER_WINDOW` of each other. Unexpected
+    errors may be further apart if the lane has had no success since the first of them. The failures need not have the
+    same error, because one bug can raise several.
     """
     failures = []
     for facts in candidates:
         if not facts.incident.has_own_failures and size > 1:
-            continue  # These letters are old, and have only been retried at the same time.
+            continue  # These are older letters, whose times show only that they were retried together.
         for cohort in facts.cohorts:
             if cohort.category is category:
                 failures += [(time, facts.incident.pk) for time in _list_lasting_failures(cohort, facts.lane, now)]
@@ -149,7 +170,7 @@ def _find_clusters(
     clustered = set()
     for first in range(len(failures) - size + 1):
         last = first + size - 1
-        # A type that has one message every few hours can be broken too.
+        # A type that gets one message every few hours never fills the window, but can be broken too.
         is_broken = category is IncidentCategory.ERROR and lane.has_only_failed_since(times[first])
         is_within_window = times[last] - times[first] <= CLUSTER_WINDOW
         if is_within_window or (is_broken and times[last] > now - COUNTS_TRUSTED_FOR):
@@ -160,9 +181,10 @@ def _find_clusters(
 def _find_bystanders(
     all_facts: Sequence[IncidentFacts], verdicts: Mapping[UUID, Verdict], context: Context
 ) -> list[IncidentFacts]:
-    """Return the small incidents that have counted towards an emergency which another error explains by itself.
+    """Return the small incidents that are emergencies only because a larger incident in their lane is one.
 
-    For example, one poison message from just before a bad deploy must not keep the page open after the rollback.
+    These *bystanders* lose their emergency. For example, a single malformed message fails just before a bad deploy
+    breaks the whole lane. That message must not keep the page open after the rollback.
     """
     thresholds = {Emergency.ERRORS: context.rule.emergency_threshold, Emergency.TERMINAL_LETTERS: EMERGENCY_SIZE}
     clusters = defaultdict(list)
@@ -183,7 +205,10 @@ def _find_bystanders(
 
 
 def _is_long_outage(failing: Sequence[Cohort], lane: LaneFacts, context: Context) -> bool:
-    """Return True if an outage has not cleared within the rule's time. Messages with their own backoff may wait."""
+    """Return True if the cohorts in `failing` show an outage that has lasted for the rule's `outage_time`.
+
+    Messages with their own backoff are ignored here, because `_is_whole_lane_down` judges them.
+    """
     rule = context.rule
     cutoff = context.now - rule.outage_time
     cohorts = [
@@ -198,7 +223,8 @@ def _is_long_outage(failing: Sequence[Cohort], lane: LaneFacts, context: Context
     if rule.emergency_threshold == 1 or sum(cohort.size for cohort in cohorts) >= EMERGENCY_SIZE:
         return True
 
-    # A letter that no policy recovers stays open after the shortest outage, so its age alone is no evidence.
+    # A letter that no policy recovers stays open even after a brief outage, so its age does not show that the outage
+    # continues. Count only the failures after which the lane has had no success.
     times = [time for cohort in cohorts for time in cohort.failure_times if not lane.has_succeeded_since(time)]
     if len(times) < rule.emergency_threshold:
         return False
@@ -206,9 +232,9 @@ def _is_long_outage(failing: Sequence[Cohort], lane: LaneFacts, context: Context
 
 
 def _find_outage_of_whole_lane(candidates: Sequence[IncidentFacts], context: Context) -> set[UUID]:
-    """Return the incidents of a lane whose messages wait with their own backoff, if the whole lane is down.
+    """Return the IDs of the outage incidents whose handler has its own backoff, if their whole lane is down.
 
-    The incidents count together, because one outage often raises several errors.
+    The lane's incidents are judged together, because one outage often raises several errors.
     """
     lane = candidates[0].lane
     cohorts = []
@@ -223,12 +249,14 @@ def _find_outage_of_whole_lane(candidates: Sequence[IncidentFacts], context: Con
 
 
 def _is_whole_lane_down(cohorts: Sequence[Cohort], lane: LaneFacts, context: Context) -> bool:
-    """Return True if an outage has kept a handler with its own backoff from any success for `rule.outage_time`.
+    """Return True if a whole lane has been down for `rule.outage_time`, for a handler that sets its own `backoff`.
 
-    Such a handler expects some messages to fail for hours, like the webhooks of one endpoint. Their retries say nothing
-    about the other endpoints, even in a night without successes. So only the messages that began to fail after the
-    lane's last success count. Messages that are blocked behind an earlier failure are never tried, so a long queue of
-    them counts too, but only after a day without a success.
+    Such a handler expects some messages to fail for hours, such as the webhooks for one customer's dead endpoint.
+    Retries of those messages say nothing about the other endpoints, even in a night without successes. So only the
+    messages that began to fail after the lane's last success count as evidence.
+
+    Messages that are blocked behind a failed message in a stream are never tried, so they cannot fail. After a day
+    without any success, a long queue of such messages is enough evidence by itself.
     """
     rule = context.rule
     cutoff = context.now - rule.outage_time
@@ -249,18 +277,20 @@ def _is_whole_lane_down(cohorts: Sequence[Cohort], lane: LaneFacts, context: Con
         return False
 
     started_at = min(times)
-    if len(times) >= EMERGENCY_SIZE:  # A large cohort lacks its earliest times.
+    if len(times) >= EMERGENCY_SIZE:  # The `failure_times` of a large cohort omit the earliest times.
         started_at = min(cohort.failing_since for cohort in cohorts)
     if started_at > cutoff:
         return False
     if rule.emergency_threshold == 1 or not lane.has_succeeded_since(started_at - DAY):
-        return True  # Every message matters, or the type is too quiet to tell one endpoint from all of them.
+        # One failure is enough if the rule says so, or if the lane has too little traffic to produce more evidence.
+        return True
     return len(times) + blocked_messages >= max(rule.emergency_threshold, CONSECUTIVE_FAILURES)
 
 
 def _blocks_many(cohort: Cohort) -> bool:
+    """Return True if a cohort is an emergency because it blocks a whole perspective or a long stream."""
     if cohort.category is IncidentCategory.OUTAGE and not cohort.needs_attention:
-        return False  # Every outage delays other messages, and it still gets its time to clear.
+        return False  # Any outage blocks messages. It becomes an emergency only after `rule.outage_time`.
     return cohort.blocks_perspective or _has_long_queue(cohort)
 
 
@@ -272,7 +302,7 @@ def _get_severity(facts: IncidentFacts, context: Context) -> Severity:
     """Return the severity of an incident that is not an emergency."""
     incident = facts.incident
     if any(cohort.blocks_while_held for cohort in facts.cohorts):
-        return Severity.NEEDS_ATTENTION  # The operator has held one message, not those behind it.
+        return Severity.NEEDS_ATTENTION  # The operator has held one message, but others are stuck behind it.
     if incident.category == IncidentCategory.TERMINAL:
         return Severity.NONE  # Such letters get a daily notification instead of a start and an end.
     severities = [Severity.NONE]
@@ -291,7 +321,11 @@ def _get_severity(facts: IncidentFacts, context: Context) -> Severity:
 
 
 def _is_flapping(facts: IncidentFacts, context: Context) -> bool:
-    """Return True if an outage keeps returning and clearing, so that its end should wait for a quiet period."""
+    """Return True if an outage has cleared, but has returned so often that its end should not be announced yet.
+
+    The incident stays open until a quiet period has passed without failures, so that chat is not flooded with starts
+    and ends.
+    """
     incident = facts.incident
     if incident.category != IncidentCategory.OUTAGE or incident.recurrences < FLAPPING_RECURRENCES:
         return False
@@ -308,9 +342,10 @@ def is_quiet(incident: Incident, time: datetime, context: Context) -> bool:
 
 
 def continues(incident: Incident, failed_at: datetime, lane: LaneFacts, context: Context) -> bool:
-    """Return True if another failure with the same error belongs to an unfinished incident, and not to a new one.
+    """Return True if a new failure with the same error joins the unfinished `incident`, instead of starting another.
 
-    An incident stays unfinished as long as one letter is open, which must not hide the error's next wave.
+    A single open letter keeps an incident unfinished indefinitely. If every later failure joined that incident, the
+    next wave of the error would never be announced.
     """
     last_failed_at = incident.last_failed_at
     if last_failed_at is None or lane.has_only_failed_since(last_failed_at):
@@ -319,28 +354,31 @@ def continues(incident: Incident, failed_at: datetime, lane: LaneFacts, context:
     if incident.emergency != Emergency.ERRORS:
         return not was_quiet
 
-    # A bug that affects only some messages has quiet hours, so a second page needs a sign that it had been fixed.
+    # The incident has paged for a bug. A bug that affects only some messages has quiet hours too, so a new incident,
+    # which would page again, needs a sign that the bug had been fixed in between.
     has_deployed = lane.last_deploy_at is not None and lane.last_deploy_at > last_failed_at
     if was_quiet:
         return not (has_deployed or incident.has_successes or failed_at > incident.started_at + DAY)
-    # The margin is for the failures that are still arriving from before a rollback.
+    # Failures within `REPORT_AFTER` of the last one may be late arrivals from before a rollback.
     return not (has_deployed and incident.has_successes and failed_at > last_failed_at + REPORT_AFTER)
 
 
 def continues_terminal_burst(recent_letters: int) -> bool:
-    """Return True if a burst with this many open letters within CLUSTER_WINDOW takes the next `Terminal` letter.
+    """Return True if the next `Terminal` letter joins an emergency that a burst of such letters has caused.
 
-    Once a burst has subsided, the everyday letters of its error must not keep its page open. A burst lasts down to half
-    the rate that pages, so that a borderline rate does not page again and again.
+    `recent_letters` is the number of the burst's open letters within `CLUSTER_WINDOW`. Once the burst has subsided, the
+    everyday letters with the same error must not keep its page open. The limit is half the number that starts an
+    emergency, so that a borderline rate does not page again and again.
     """
     return recent_letters >= EMERGENCY_SIZE // 2
 
 
 def leaves_incident(incident: Incident, category: IncidentCategory) -> bool:
-    """Return True if a letter that has failed with an error of `category` has become part of another problem.
+    """Return True if a letter must leave `incident`, now that it has failed with an error of `category`.
 
-    For example, a card that is declined once the gateway is back must not keep the outage's page open. But an outage
-    during a recovery says nothing about the bug for which the letter is being recovered.
+    A letter leaves if its category has changed. For example, a card that is declined once the payment gateway is back
+    must not keep the outage's page open. There is one exception: if a letter failed because of a bug, and its recovery
+    then fails because of an outage, the letter stays. The outage does not show whether the bug is fixed.
     """
     if incident.category == IncidentCategory.ERROR and category is IncidentCategory.OUTAGE:
         return False
@@ -378,7 +416,7 @@ def choose_page(
             ):
                 return page
         if verdict.emergency == paged_incident.emergency == Emergency.NOT_DRAINED:
-            # While all workers are down, one lane after another gets its first message.
+            # While all workers are down, one lane after another becomes overdue. They all share one page.
             have_workers_returned = workers_seen_at is not None and workers_seen_at > page.opened_at
             if not have_workers_returned:
                 return page

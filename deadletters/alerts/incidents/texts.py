@@ -1,4 +1,11 @@
-"""Word the notifications about incidents. Each names its lanes and their error."""
+"""Write the notifications about incidents, as `Finding` objects.
+
+`describe_changes` writes the findings for chat. `describe_page` and `describe_resolution` write the findings that open
+and resolve the page of an emergency. `_describe` assembles a finding, and most other helpers supply some of its lines.
+
+A *lane* is one message type, task, destination or perspective. A *cohort* is the set of an incident's messages that
+have the same error and state.
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -47,10 +54,10 @@ Groups = Mapping[str, FailureGroup]
 
 
 def describe_changes(changes: Sequence[Change], context: Context) -> list[Finding]:
-    """Return the findings for chat.
+    """Return the findings that announce these changes of incidents in chat.
 
-    Incidents with the same change share a finding if their letters have the same group. Those without letters share
-    one for each queue, because a bad deploy or an outage often affects many types at once.
+    Incidents with the same event and severity share a finding if their letters are in the same group. Incidents without
+    letters share one finding for each queue, because a bad deploy or an outage often affects many types at once.
     """
     groups = _load_groups(change.facts.incident for change in changes)
     batches = defaultdict(list)
@@ -69,7 +76,7 @@ def describe_page(page: Alert, emergencies: Sequence[Change], context: Context) 
 
 
 def describe_resolution(page: Alert, incidents: Sequence[Incident], rule: AlertRule) -> Finding:
-    """Return the finding that resolves a page. `incidents` were its last emergencies, if they still exist."""
+    """Return the finding that resolves a page. `incidents` are the page's last emergencies, if they still exist."""
     summary = "Emergency ended"
     if incidents:
         error_names = _name_errors(incidents, _load_groups(incidents))
@@ -137,12 +144,13 @@ def _describe(changes: Sequence[Change], groups: Groups, context: Context) -> Fi
 
 
 def _get_action(severity: Severity, unfinished: Sequence[Cohort], counts: Mapping[str, int]) -> str:
+    """Return the start of the title, such as "Action needed". `counts` is the result of `_count_letters`."""
     if severity is Severity.EMERGENCY:
         return findings.EMERGENCY
     if severity is Severity.NEEDS_ATTENTION:
         return findings.ACTION_NEEDED
     if severity is Severity.NONE:
-        if any(cohort.is_open for cohort in unfinished):  # They are `Terminal` letters.
+        if any(cohort.is_open for cohort in unfinished):  # For example, `Terminal` letters, which have no severity.
             return findings.ACTION_NEEDED
         if unfinished:
             return findings.HELD
@@ -156,6 +164,7 @@ def _get_action(severity: Severity, unfinished: Sequence[Cohort], counts: Mappin
 
 
 def _get_label(event: Event, incidents: Sequence[Incident]) -> str:
+    """Return the part of the title that names the event, such as "Incident started (regression)"."""
     label = f"Incident {event}"
     if event not in (Event.STARTED, Event.STARTED_AND_ENDED):
         return label
@@ -169,7 +178,10 @@ def _get_label(event: Event, incidents: Sequence[Incident]) -> str:
 
 
 def _name_errors(incidents: Sequence[Incident], groups: Groups) -> list[str]:
-    """Return a masked "TITLE in LANES" for each error, starting with that of the first incident. See `name_error`."""
+    """Return a masked text such as "KeyError in shop.PlaceOrder" for each error, in the order of `incidents`.
+
+    The caller must put each text after ": ", because the erasure of personal data searches for ": TITLE in ".
+    """
     lanes_by_error: dict[FailureGroup | str, list[str]] = defaultdict(list)
     for incident in incidents:
         error = incident.error_title or groups.get(incident.fingerprint) or "An error"
@@ -184,12 +196,14 @@ def _name_errors(incidents: Sequence[Incident], groups: Groups) -> list[str]:
 
 
 def _choose_link_and_sample(change: Change, groups: Groups, rule: AlertRule) -> tuple[str, str]:
-    """Return the path of the link, and an error message.
+    """Return the URL path that a notification links to, and an error message to quote, which may be empty.
 
-    The link leads to the letters that need attention, even if their error has changed. Only the linked group is quoted,
-    because erasure finds a notification by its link.
+    The link leads to the messages that need attention, even if their error has changed since the incident started. Only
+    the linked group may be quoted, because the erasure of personal data finds a notification by the group ID in its
+    link.
     """
     incident = change.facts.incident
+    # Cohorts that need attention come first, and then letters before queued messages.
     cohorts = sorted(
         change.facts.unfinished_cohorts, key=lambda cohort: (not cohort.needs_attention, not cohort.is_letter)
     )
@@ -214,6 +228,10 @@ def _get_queue_path(incident: Incident) -> str:
 
 
 def _quote_queued_error(incident: Incident, cohort: Cohort) -> str:
+    """Return the last error of a cohort's newest queued message, or "" if it has none.
+
+    If the messages are for an unreachable destination, return the destination's last error instead.
+    """
     if incident.source == OUTBOX:
         unreachable = Destination.objects.filter(name=incident.lane, failures__gt=0).first()
         if unreachable:
@@ -251,6 +269,7 @@ def _explain(changes: Sequence[Change], unfinished: Sequence[Cohort], rule: Aler
 
 
 def _count_letters(changes: Sequence[Change]) -> Counter[str]:
+    """Return the number of letters for each label: an `Outcome`, "held" or "unfinished"."""
     counts = Counter[str]()
     for change in changes:
         counts += change.facts.outcomes
@@ -261,6 +280,7 @@ def _count_letters(changes: Sequence[Change]) -> Counter[str]:
 
 
 def _describe_changed_errors(changes: Sequence[Change], groups: Groups) -> Iterator[str]:
+    """Yield lines such as "The error of 3 letters has changed to: …", for the most common new errors."""
     letters = Counter[tuple[object, str]]()
     for change in changes:
         incident = change.facts.incident
@@ -276,9 +296,12 @@ def _describe_changed_errors(changes: Sequence[Change], groups: Groups) -> Itera
 
 
 def _describe_other_letters(changes: Sequence[Change], groups: Groups, rule: AlertRule) -> Iterator[str]:
-    """Keep "No action needed" from hiding the letters that other incidents have left in the same group."""
+    """Yield a line if the first incident's group has unfinished letters that are not part of these incidents.
+
+    Without that line, "No action needed" would suggest that the whole group is finished.
+    """
     group = groups.get(changes[0].facts.incident.fingerprint)
-    if group is None or rule.message_type:  # The counts of a group do not tell tasks apart.
+    if group is None or rule.message_type:  # A group's counts cannot be filtered by message type.
         return
     counts = count_by_group([group.pk])[group.pk]
     by_status = counts.by_source.get(rule.source, {}) if rule.source else counts.by_status
@@ -290,7 +313,7 @@ def _describe_other_letters(changes: Sequence[Change], groups: Groups, rule: Ale
 
 
 def _describe_queues(changes: Sequence[Change]) -> Iterator[str]:
-    """Yield the backlog and the workers' builds, if the incidents have queued messages."""
+    """Yield lines with the number of queued messages and the workers' builds, if the incidents have queued messages."""
     lanes_by_source = defaultdict(list)
     for change in changes:
         has_queued = any(not cohort.is_letter for cohort in change.facts.open_cohorts)
@@ -308,6 +331,7 @@ def _describe_queues(changes: Sequence[Change]) -> Iterator[str]:
 
 
 def _count_queued(lanes_by_source: Mapping[str, Sequence[str]]) -> int | None:
+    """Return the number of messages queued in these lanes, or None if the query fails or times out."""
     with suppress(OperationalError), statement_timeout(COUNT_SECONDS):
         total = 0
         for source, lanes in lanes_by_source.items():
@@ -317,7 +341,7 @@ def _count_queued(lanes_by_source: Mapping[str, Sequence[str]]) -> int | None:
 
 
 def _describe_origin(changes: Sequence[Change]) -> Iterator[str]:
-    """Yield when the incidents started, their builds, and the message types of a destination or a perspective."""
+    """Yield lines with the start time of the incidents, and their perspectives, destinations, types and builds."""
     yield f"Started: {format_time(min(change.facts.incident.started_at for change in changes))}"
     names: dict[str, set[str]] = {"Perspective": set(), "Destination": set(), "Message type": set(), "Build": set()}
     for change in changes:
