@@ -61,7 +61,7 @@ class Copies:
     def __init__(self, mentions: Mentions) -> None:
         self.mentions = mentions
         # The subject itself, if letters of it stay, and the subjects of other types that have the same ID.
-        self.namesakes = DeadLetterSubject.objects.filter(id__iexact=mentions.id)
+        self.same_id_links = DeadLetterSubject.objects.filter(id__iexact=mentions.id)
 
     def find(self, rows: QuerySet[Any], *fields: str) -> Iterator[Any]:
         """Lock and yield the rows that mention the ID in one of the fields."""
@@ -99,7 +99,7 @@ class Copies:
         regrouping.lock_grouping()  # A roll-up may be creating a group from a letter that has just been purged.
         ids = list(groups.select_for_update(no_key=True).values_list("pk", flat=True))
         rollup.replace_samples(ids)
-        groups = groups.exclude(Exists(self.namesakes.filter(dead_letter=OuterRef("sample_letter_id"))))
+        groups = groups.exclude(Exists(self.same_id_links.filter(dead_letter=OuterRef("sample_letter_id"))))
         return self.erase_text(groups.exclude(_is_group_held("pk")), *GROUP_FIELDS)
 
     def erase_merged_groups(self, aliases: QuerySet[GroupAlias]) -> int:
@@ -109,7 +109,8 @@ class Copies:
             (group,) = json.loads(snapshot["group"])
             fields = group["fields"]
             redacted = {name: self.mentions.redact(fields[name]) for name in GROUP_FIELDS if name in fields}
-            if fields != fields | redacted and not self.namesakes.filter(dead_letter=fields["sample_letter_id"]):
+            has_mention = fields != fields | redacted
+            if has_mention and not self.same_id_links.filter(dead_letter=fields["sample_letter_id"]):
                 snapshot["group"] = json.dumps([{**group, "fields": {**fields, **redacted, "search_text": None}}])
                 alias.save(update_fields=["snapshot"])
                 count += 1
@@ -122,14 +123,14 @@ class Copies:
             notes.exclude(IS_PROTECTED)
             .exclude(_is_group_held("group"))
             .exclude(Exists(held_links))
-            .exclude(Exists(self.namesakes.filter(dead_letter=OuterRef("dead_letter"))))
-            .exclude(Exists(self.namesakes.filter(subject_key=OuterRef("subject_key"))))
+            .exclude(Exists(self.same_id_links.filter(dead_letter=OuterRef("dead_letter"))))
+            .exclude(Exists(self.same_id_links.filter(subject_key=OuterRef("subject_key"))))
         )
         return self.erase_text(notes, "text")
 
     def erase_latest_notes(self, letters: QuerySet[DeadLetter]) -> int:
         letters = letters.exclude(operator_notes=None, operator_actor=None).exclude(IS_PROTECTED)
-        letters = letters.exclude(Exists(self.namesakes.filter(dead_letter=OuterRef("pk"))))
+        letters = letters.exclude(Exists(self.same_id_links.filter(dead_letter=OuterRef("pk"))))
         return self.erase_text(letters.order_by("pk"), "operator_notes", "operator_actor")
 
     def erase_runs(self, runs: QuerySet[RecoveryRun]) -> int:
@@ -139,12 +140,13 @@ class Copies:
         for run in self.find(runs, "scope", "scope_label", "patch", *text_fields):
             values = {name: self.mentions.redact(getattr(run, name)) for name in text_fields}
             terms = run.scope.get("filter")
-            is_named = isinstance(terms, dict) and self.mentions.are_in_filter(terms)
-            if is_named:
+            selects_by_id = isinstance(terms, dict) and self.mentions.are_in_filter(terms)
+            if selects_by_id:
                 values |= {"scope": ERASED_SCOPE, "scope_label": "Letters of an erased subject"}
             elif not terms:
                 values["scope_label"] = self.mentions.redact(run.scope_label)
-            if (is_named and (run.patch or run.state == RunState.PREPARING)) or self.mentions.are_in(run.patch):
+            is_preparing = run.state == RunState.PREPARING
+            if (selects_by_id and (run.patch or is_preparing)) or self.mentions.are_in(run.patch):
                 values["patch"] = ""
                 if not run.has_ended:  # The dispatcher skips the waiting items, and ends the run.
                     values |= {"state": RunState.RUNNING, "stop_reason": run.stop_reason or StopReason.ERASED}
@@ -166,7 +168,8 @@ class Copies:
         count = 0
         for view in self.find(views, "name", "query"):
             if self.mentions.are_in_filter(dict(parse_qsl(view.query))):
-                count += view.delete()[0]
+                deleted_count, _by_model = view.delete()
+                count += deleted_count
             elif self.mentions.are_in(view.name):
                 count += views.filter(pk=view.pk).update(name=f"{self.mentions.redact(view.name)[:40]} {view.pk}")
         return count
@@ -253,7 +256,7 @@ def filter_by_group(rows: QuerySet[Any], field: str, groups: Sequence[FailureGro
     titles += [title.removesuffix(".") for title in titles]  # Notifications from before 0.3.0 have the full stop.
     quotes = [
         *(str(group.pk) for group in groups),
-        *(json.dumps(f": {t} in ", ensure_ascii=False)[1:-1] for t in titles),
+        *(json.dumps(f": {title} in ", ensure_ascii=False)[1:-1] for title in titles),
     ]
     is_quoted = Q(pk__in=[])
     for quote in quotes:
@@ -282,7 +285,9 @@ def _erase_responses(responses: Sequence[IdempotencyKey]) -> int:
             return {name: erase(item, name) for name, item in value.items()}
         if isinstance(value, list):
             return [erase(item, key) for item in value]
-        return ERASED if value and isinstance(value, str) and not _STRUCTURAL_KEY.fullmatch(key) else value
+        if value and isinstance(value, str) and not _STRUCTURAL_KEY.fullmatch(key):
+            return ERASED
+        return value
 
     for response in responses:
         response.content = json.dumps(erase(json.loads(response.content)))

@@ -157,7 +157,8 @@ def classify(letters: QuerySet[DeadLetter], *, unblock_streams: bool) -> QuerySe
 def list_kept_letters(letters: QuerySet[Any]) -> list[Kept]:
     """Group the result of `classify` by its code."""
     first_ids = Func(ArrayAgg("pk"), template=f"(%(expressions)s)[1:{MAX_LISTED_LETTERS}]")
-    tables = (*LETTER_TABLES, *KEPT_ROWS["subjects"][1])
+    _reason, count_tables = KEPT_ROWS["subjects"]
+    tables = (*LETTER_TABLES, *count_tables)
     return [
         Kept(code=code, reason=str(KEPT_LETTERS[code]), count=count, tables=tables, letters=list(map(str, ids)))
         for code, count, ids in letters.values_list("code").annotate(Count("pk"), ids=first_ids).order_by("code")
@@ -208,6 +209,7 @@ def list_unreachable(*, is_distinctive: bool) -> Iterator[Kept]:
         yield Kept(code="short_id", reason=str(SHORT_ID))
     entries: QuerySet[Any] = OperatorAction.objects.alias(prefix=Left("action", NAME_PREFIX))
     entries = entries.filter(prefix="retention")
-    yield Kept(code="archives", reason=str(ARCHIVES), count=entries.filter(after__has_key="archive").count() or None)
+    archive_count = entries.filter(after__has_key="archive").count()
+    yield Kept(code="archives", reason=str(ARCHIVES), count=archive_count or None)
     for code, reason in ELSEWHERE.items():
         yield Kept(code=code, reason=str(reason))

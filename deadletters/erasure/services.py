@@ -182,7 +182,8 @@ def _check_preview(user: Any, mentions: Mentions, count: int | None, *, unblock_
     if count is None:
         return
     subject = {"subject_type": mentions.type, "subject_id": mentions.id}
-    if (letters := preview_erasure(user=user, unblock_streams=unblock_streams, **subject).letters) > count:
+    letters = preview_erasure(user=user, unblock_streams=unblock_streams, **subject).letters
+    if letters > count:
         message = _("Nothing was erased, because there are now %(count)s letters to erase. Check the new preview.")
         raise ValidationError({"count": ValidationError(message % {"count": f"{letters:,}"}, code="more_letters")})
 
@@ -204,7 +205,9 @@ def _advance(erasure: Erasure, steps: Steps, deadline: float) -> bool:
     """
     remaining = list(dropwhile(lambda step: step.name != erasure.step, steps))
     if not remaining:  # The erasure is new, or its step no longer applies.
-        remaining, erasure.position, erasure.mentions = list(steps), None, {}
+        remaining = list(steps)
+        erasure.position = None
+        erasure.mentions = {}
     for step, next_step in zip_longest(remaining, remaining[1:]):
         erased_before = deepcopy(erasure.erased)
         erasure.step = step.name
@@ -244,7 +247,8 @@ def _process_batch(step: Step, steps: Steps, position: str | None, size: int) ->
     key = step.rows.model._meta.pk_fields[0].attname
     rows = step.rows if position is None else step.rows.filter(**{f"{key}__gt": position})
     last = next(iter(rows.order_by(key).values_list(key, flat=True)[size - 1 : size]), None)
-    steps.add_erased(step.name, step.process(rows if last is None else rows.filter(**{f"{key}__lte": last})))
+    batch = rows if last is None else rows.filter(**{f"{key}__lte": last})
+    steps.add_erased(step.name, step.process(batch))
     return None if last is None else str(last)
 
 

@@ -103,7 +103,8 @@ class Steps:
         self.purge_letters = partial(purge_letters, user=user, reason=reason, unblock_streams=unblock_streams)
 
     def __iter__(self) -> Iterator[Step]:
-        copies, models = self.copies, list_searched_models()
+        copies = self.copies
+        models = list_searched_models()
         yield Step("letters", self.links, self.purge_linked, PURGE_BATCH_SIZE)
         yield Step("subject", Erasure.objects.filter(pk=self.erasure.pk), self.erase_subject)
         yield Step("groups", FailureGroup.objects.all(), copies.erase_groups, PURGE_BATCH_SIZE)
@@ -127,7 +128,8 @@ class Steps:
                 yield Step(f"search {model._meta.db_table}", model._base_manager.all(), self.count_mentions)
 
     def purge_linked(self, links: QuerySet[DeadLetterSubject]) -> int:
-        return len(self.purge(DeadLetter.objects.filter(pk__in=list(links.values_list("dead_letter", flat=True)))))
+        letter_ids = list(links.values_list("dead_letter", flat=True))
+        return len(self.purge(DeadLetter.objects.filter(pk__in=letter_ids)))
 
     def purge_alerts(self, letters: QuerySet[DeadLetter]) -> int:
         alerts = self.copies.find(letters.filter(message_type=ALERT_MESSAGE_TYPE), "envelope")
@@ -141,14 +143,15 @@ class Steps:
         for start in range(0, len(all_ids), PURGE_BATCH_SIZE):
             ids = all_ids[start : start + PURGE_BATCH_SIZE]
             messages = list_messages(ids)
-            samples = list(FailureGroup.objects.filter(sample_letter_id__in=ids))
+            sampled_groups = list(FailureGroup.objects.filter(sample_letter_id__in=ids))
             key = get_subject_key(self.mentions.type, self.mentions.id)
             notes = [*Note.objects.filter(dead_letter__in=ids), *Note.objects.filter(subject_key=key)]
 
-            purged |= set(ids) - self.purge_letters(dead_letter_ids=ids).skipped.keys()
+            skipped = self.purge_letters(dead_letter_ids=ids).skipped
+            purged |= set(ids) - skipped.keys()
 
             kept_notes = set(Note.objects.filter(pk__in=[note.pk for note in notes]))
-            groups = [group for group in samples if group.sample_letter_id in purged]
+            groups = [group for group in sampled_groups if group.sample_letter_id in purged]
             attempts = [(message_id, source) for letter_id, message_id, source in messages if letter_id in purged]
             # A stream's id is an unkeyed hash of its name, which often contains the subject's ID.
             items = RecoveryItem.objects.filter(dead_letter_id__in=purged & set(ids), stream_id__isnull=False)

@@ -92,7 +92,8 @@ def remove_identifier(exception: ParsedException) -> ParsedException:
 
     A doubtful code stays: without it, a policy could not tell a temporary failure from a permanent one.
     """
-    name, identifier = exception.type.rpartition(".")[2], exception.code or exception.message
+    name = exception.type.rpartition(".")[2]
+    identifier = exception.code or exception.message
     if _DATABASE_TYPE.match(exception.type) or not _IDENTIFIER.fullmatch(identifier):
         return exception
     if _LOOKUP_TYPE.fullmatch(name):
@@ -131,7 +132,8 @@ def find_phrase(exception: ParsedException, hide: Callable[[str], str]) -> str:
         return ""
     pattern = normalize_message(hide(exception.message)).key
     preamble = _PREAMBLE.match(pattern)
-    words = _FIRST_WORDS.match(_OBJECT_NAME.sub(r"\1", pattern[preamble.end() if preamble else 0 :]))
+    start = preamble.end() if preamble else 0
+    words = _FIRST_WORDS.match(_OBJECT_NAME.sub(r"\1", pattern[start:]))
     return words[0] if words else ""
 
 

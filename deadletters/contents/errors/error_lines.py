@@ -32,7 +32,8 @@ def mask_error_line(error: str, limit: int = 4_000) -> str:
     text = error.lstrip(" \t\r\n")
     if _starts_with_headline(text):
         return _mask_first_line(text, limit)
-    exception, first_line = find_headline(clean_error_text(error)), text.partition("\n")[0].rstrip()
+    exception = find_headline(clean_error_text(error))
+    first_line = text.partition("\n")[0].rstrip()
     is_first_line = first_line.startswith(exception.type) and first_line.endswith(exception.message.strip())
     if is_first_line:
         return _mask_first_line(text, limit)
@@ -62,11 +63,12 @@ def _starts_with_headline(text: str) -> bool:
 
 def _format(exception: ParsedException, text: str) -> str:
     """Return the exception's line, followed by whatever follows its message in `text`."""
-    name = exception.type + (
-        f" [{exception.code}]" if exception.code and exception.code not in exception.message else ""
-    )
+    name = exception.type
+    if exception.code and exception.code not in exception.message:
+        name += f" [{exception.code}]"
     rest = text.rpartition(f"{exception.message}\n")[2] if exception.message else ""
-    return f"{': '.join(filter(None, [name, exception.message]))}\n{rest}"
+    line = ": ".join(filter(None, [name, exception.message]))
+    return f"{line}\n{rest}"
 
 
 def _find_enclosing_secret(exception: ParsedException, text: str, limit: int) -> str:
@@ -75,13 +77,15 @@ def _find_enclosing_secret(exception: ParsedException, text: str, limit: int) ->
     if (start := text.rfind(part)) < 0:
         return ""
     context = text[max(start - limit, 0) : start + min(len(part), MAX_LINE_LENGTH)]
-    line = mask_text(context).rpartition("\n")[2]
-    return "" if line == mask_text(context.rpartition("\n")[2]) else line.strip()
+    masked_in_context = mask_text(context).rpartition("\n")[2]
+    masked_alone = mask_text(context.rpartition("\n")[2])
+    return "" if masked_in_context == masked_alone else masked_in_context.strip()
 
 
 def _mask_first_line(text: str, limit: int) -> str:
     # The second line is included because it may close a secret that starts on the first.
     lines = text[:limit].split("\n", 2)
     # In an object that is still open, any later line can name a value as secret.
-    head = "\n".join(lines if lines[0].count("{") > lines[0].count("}") else lines[:2])
-    return mask_text(head).partition("\n")[0]
+    has_open_object = lines[0].count("{") > lines[0].count("}")
+    context = lines if has_open_object else lines[:2]
+    return mask_text("\n".join(context)).partition("\n")[0]

@@ -144,7 +144,9 @@ def compute_fingerprint(
     message = shown.message
     if interruption := _find_interruption(chain):
         site_parts = value_parts = _list_interruption_parts(interruption, message_type, hide)
-        title, message, location = interruption.type.rpartition(".")[2], interruption.message, ""
+        title = interruption.type.rpartition(".")[2]
+        message = interruption.message
+        location = ""
     return Fingerprint(
         value=custom_value or _hash("\n".join(value_parts)),
         site=custom_value or _hash("\n".join(site_parts)),
@@ -175,8 +177,10 @@ def _parse_chain(text: str, hide: Callable[[str], str]) -> tuple[str, Sequence[P
     # The value is shown to viewers, who could use it to test guesses at a secret that it depends on. Masking a whole
     # stack trace would slow down every move, so it is done only if the message counts.
     chain = parse_error_text(text)
-    if not any(exception.frames for exception in chain) and (masked := mask_text(hide(text))) != text:
-        text, chain = masked, parse_error_text(masked)
+    if not any(exception.frames for exception in chain):
+        masked = mask_text(hide(text))
+        if masked != text:
+            text, chain = masked, parse_error_text(masked)
     chain = python.remove_retry_wrappers(chain)
     for index, exception in enumerate(chain):
         if index and exception.type in _CANCELLATIONS:  # The frames of the timeout already say which call it limited.

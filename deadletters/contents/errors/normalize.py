@@ -111,7 +111,8 @@ def normalize_message(message: str) -> MessagePattern:
     marker = _TRUNCATION_MARKER.search(message[:MAX_MESSAGE_LENGTH])
     truncated = marker is not None or len(message) > MAX_MESSAGE_LENGTH
     # The fingerprint is shown to viewers, who could use it to test guesses at a secret that it depends on.
-    text = mask_text(message[: marker.start() if marker else MAX_MESSAGE_LENGTH])
+    end = marker.start() if marker else MAX_MESSAGE_LENGTH
+    text = mask_text(message[:end])
     text = " ".join(text.split())
     for regex, placeholder in _URL_AND_REPR_RULES:
         text = regex.sub(placeholder, text)
@@ -119,7 +120,9 @@ def normalize_message(message: str) -> MessagePattern:
     text = _replace_bracketed(text, truncated=truncated)
     for regex, placeholder in _VALUE_RULES:
         text = regex.sub(placeholder, text)
-    key = _TUPLE.sub("(*)", _ADJACENT_WILDCARDS.sub("*", _PLACEHOLDER.sub("*", text).replace(MASK, "*")))
+    key = _PLACEHOLDER.sub("*", text).replace(MASK, "*")
+    key = _ADJACENT_WILDCARDS.sub("*", key)
+    key = _TUPLE.sub("(*)", key)
     return MessagePattern(text=mask_text(text)[:MAX_PATTERN_LENGTH], key=key[:MAX_PATTERN_LENGTH])
 
 

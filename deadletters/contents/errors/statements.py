@@ -62,7 +62,8 @@ def _remove_wrapping(tokens: list[str]) -> list[str]:
     openings: list[int | None] = []
     for symbol in tokens:
         if symbol in "([{":
-            openings.append(len(result) if symbol == "(" and result[-1:] in (["="], [":"]) else None)
+            wraps_value = symbol == "(" and result[-1:] in (["="], [":"])
+            openings.append(len(result) if wraps_value else None)
         elif openings and symbol == ",":
             openings[-1] = None
         elif openings and symbol in ")]}" and (index := openings.pop()) is not None:
@@ -77,8 +78,9 @@ def _find_failing_item(source: str) -> list[int]:
     if not (carets := _CARETS.search(source)):
         return []
     earlier_lines, _, line = source[: carets.start()].removesuffix("\n").rpartition("\n")
+    caret_column = len(carets[1])
     commas = [0]  # A tuple needs no brackets.
-    for symbol in _split_tokens(f"{earlier_lines}\n{line[: len(carets[1])]}"):
+    for symbol in _split_tokens(f"{earlier_lines}\n{line[:caret_column]}"):
         if symbol in "([{":
             commas.append(0)
         elif len(commas) > 1 and symbol in ")]}":

@@ -165,7 +165,8 @@ def _split_exception(lines: Sequence[str], summary: str, in_app_paths: Sequence[
     parts = []
     for kind, run in groupby(blocks[:message_start], key=lambda block: block.kind):
         texts = ["\n".join(block.lines) for block in run]
-        parts.append(TracebackPart(kind=kind, text="\n".join(texts), frames=len(texts) if kind in _FRAME_KINDS else 0))
+        frame_count = len(texts) if kind in _FRAME_KINDS else 0
+        parts.append(TracebackPart(kind=kind, text="\n".join(texts), frames=frame_count))
 
     message_lines = [line for block in blocks[message_start:] for line in block.lines]
     message = "\n".join(message_lines)

@@ -69,7 +69,8 @@ def find_large_bodies(source: str, body_ids: Collection[UUID]) -> set[UUID]:
 
 def read_bodies(source: str, body_ids: Collection[UUID]) -> Iterator[MaskedBody]:
     """Yield the bodies that exist, smallest first. The small ones take one query, and each large one another."""
-    model, type_field = BODY_MODELS[source], "event_type" if source == PERSPECTIVES else "message_type"
+    model = BODY_MODELS[source]
+    type_field = "event_type" if source == PERSPECTIVES else "message_type"
 
     def select(ids: Collection[UUID], length: int) -> QuerySet[Any, Any]:
         payload = select_payload(F("event_data"), length + 1)
@@ -80,7 +81,8 @@ def read_bodies(source: str, body_ids: Collection[UUID]) -> Iterator[MaskedBody]
     for row in select(body_ids, SMALL_BYTES).order_by(select_size("event_data")):
         pk, _message_type, _parameters, data, metadata = row
         is_large = any(len(part or "") > SMALL_BYTES for part in (data, metadata))
-        for columns in select([pk], MAX_PAYLOAD_BYTES) if is_large else [row]:
+        full_rows = select([pk], MAX_PAYLOAD_BYTES) if is_large else [row]
+        for columns in full_rows:
             yield MaskedBody(source, *columns)
 
 

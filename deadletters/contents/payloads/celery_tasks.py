@@ -108,12 +108,13 @@ def _get_fixed_parts(body: Any) -> str | None:
     if not isinstance(args, list) or not isinstance(kwargs, dict):
         return None
     # Keyword arguments named "task" and "options" do not make a signature.
-    arguments = [args, kwargs if "__type__" in kwargs else {f"{name}=": value for name, value in kwargs.items()}]
-    active = dict(_find_active_values(arguments))
-    return json.dumps([isinstance(body, dict), rest, active], sort_keys=True)
+    if "__type__" not in kwargs:
+        kwargs = {f"{name}=": value for name, value in kwargs.items()}
+    code_selectors = dict(_find_code_selectors([args, kwargs]))
+    return json.dumps([isinstance(body, dict), rest, code_selectors], sort_keys=True)
 
 
-def _find_active_values(value: Any, pointer: str = "") -> Iterator[tuple[str, Any]]:
+def _find_code_selectors(value: Any, pointer: str = "") -> Iterator[tuple[str, Any]]:
     """Yield the pointer and value of arguments that select code: signatures, and objects for custom decoders."""
     if isinstance(value, dict):
         is_signature = "task" in value and not _SIGNATURE_KEYS.isdisjoint(value)
@@ -121,5 +122,6 @@ def _find_active_values(value: Any, pointer: str = "") -> Iterator[tuple[str, An
             yield pointer, value
             return
     if isinstance(value, dict | list):
-        for key, item in value.items() if isinstance(value, dict) else enumerate(value):
-            yield from _find_active_values(item, join_pointer(pointer, str(key)))
+        members = value.items() if isinstance(value, dict) else enumerate(value)
+        for key, item in members:
+            yield from _find_code_selectors(item, join_pointer(pointer, str(key)))

@@ -96,7 +96,8 @@ def decode_body(
     parameters = {name.lower(): value.strip('" ') for name, value in _PARAMETER.findall(declared_type)}
     source = SHORT_NAMES.get(source, source)
     path = _find_decoder(content_type, source, message_type)
-    if worker_view and content_type not in READABLE_TYPES and not (path and body):
+    can_run_decoder = path and body
+    if worker_view and content_type not in READABLE_TYPES and not can_run_decoder:
         return worker_view
 
     formats = _list_formats(content_type)
@@ -204,8 +205,11 @@ def _check_json_size(text: str) -> None:
     """Raise PayloadUnreadable if parsing the text could exceed the limits."""
     if not text.lstrip().startswith(("[", "{")):
         return
-    structure = _JSON_STRING.sub("", text) if text.count('"') <= 8 * LIMITS.values else None
-    if structure is None or sum(map(structure.count, ",[{")) > LIMITS.values or exceeds_depth(structure, LIMITS.depth):
+    if text.count('"') > 8 * LIMITS.values:
+        raise PayloadUnreadable(_TOO_LARGE)
+    structure = _JSON_STRING.sub("", text)
+    value_count = sum(map(structure.count, ",[{"))
+    if value_count > LIMITS.values or exceeds_depth(structure, LIMITS.depth):
         raise PayloadUnreadable(_TOO_LARGE)
 
 
@@ -213,7 +217,8 @@ def _read_json(data: bytes) -> str | None:
     """Return the text of valid JSON, whose numbers keep their digits, or None for anything else or too large."""
     with suppress(ValueError, PayloadUnreadable):
         if len(data) <= MAX_BYTES:
-            _check_json_size(text := data.decode())
+            text = data.decode()
+            _check_json_size(text)
             json.loads(text, parse_int=len, parse_float=len, parse_constant=int)  # int() rejects NaN and Infinity.
             return text
     return None
@@ -222,7 +227,8 @@ def _read_json(data: bytes) -> str | None:
 def _read_loose_json(data: bytes, charset: str) -> object:
     """Parse JSON that has NaN, as Celery's can, a byte order mark, or an encoding other than UTF-8."""
     with suppress(ValueError, LookupError):
-        text = data.decode(charset if _SINGLE_BYTE_CHARSET.fullmatch(charset) else json.detect_encoding(data))
+        encoding = charset if _SINGLE_BYTE_CHARSET.fullmatch(charset) else json.detect_encoding(data)
+        text = data.decode(encoding)
         _check_json_size(text)
         if isinstance(value := json.loads(text), dict | list):
             return value

@@ -124,11 +124,14 @@ def mask_secrets(document: Any, parameters: str = "") -> tuple[Any, dict[int, Se
         return placeholder
 
     draft = _replace_masked(document, mask(document, parameters), number_mask)
-    for stand_in in (*_STAND_INS[1:], None) if secrets else ():
-        shown = list(_find_shown(draft, mask(_fill(draft, secrets, "stand_in"), parameters), secrets))
-        if not shown:
+    if not secrets:
+        return draft, secrets
+    for stand_in in (*_STAND_INS[1:], None):
+        shown = mask(_fill(draft, secrets, "stand_in"), parameters)
+        exposed = list(_find_exposed(draft, shown, secrets))
+        if not exposed:
             break
-        for number, _path in shown:
+        for number, _path in exposed:
             secrets[number] = replace(secrets[number], stand_in=stand_in or secrets[number].value)
     return draft, secrets
 
@@ -146,7 +149,7 @@ def restore_secrets(document: Any, secrets: Mapping[int, Secret], parameters: st
     if secrets:
         # Stand-ins are tried first, because a refusal that depended on the real value would describe that value.
         for candidate in (_fill(document, secrets, "stand_in"), restored):
-            for _number, path in _find_shown(document, mask(candidate, parameters), secrets):
+            for _number, path in _find_exposed(document, mask(candidate, parameters), secrets):
                 raise _refuse("moved_mask", path)
     return restored
 
@@ -183,7 +186,7 @@ def _fill(document: Any, secrets: Mapping[int, Secret], attribute: str) -> Any:
     uses: Counter[int] = Counter()
 
     def find_secret(value: Any, path: tuple[str, ...], *, is_key: bool) -> Secret | None:
-        number = _get_number(value)
+        number = _get_mask_number(value)
         if number is None:
             return None
         uses[number] += 1
@@ -229,7 +232,7 @@ def _check_masked_keys(keys: Sequence[tuple[str, Secret | None]], path: tuple[st
         raise _refuse("moved_mask", path)
 
 
-def _find_shown(
+def _find_exposed(
     value: Any, shown: Any, secrets: Mapping[int, Secret], path: tuple[str, ...] = ("$",)
 ) -> Iterator[tuple[int, tuple[str, ...]]]:
     """Yield the number and path of each mask whose value the walker hides less than before.
@@ -243,10 +246,10 @@ def _find_shown(
         for index, (member, shown_child) in enumerate(zip(value, _get_children(shown), strict=False)):
             if is_object:
                 key, child = member
-                yield from _find_shown(child, shown_child, secrets, (*path, ".", key))
+                yield from _find_exposed(child, shown_child, secrets, (*path, ".", key))
             else:
-                yield from _find_shown(member, shown_child, secrets, (*path, f"[{index}]"))
-    elif (number := _get_number(value)) is not None:
+                yield from _find_exposed(member, shown_child, secrets, (*path, f"[{index}]"))
+    elif (number := _get_mask_number(value)) is not None:
         before = secrets[number].shown
         if _is_masked_by_position(before) or shown != before:
             yield number, path
@@ -261,7 +264,7 @@ def _get_children(shown: Any) -> Iterable[Any]:
     return repeat(None)
 
 
-def _get_number(value: Any) -> int | None:
+def _get_mask_number(value: Any) -> int | None:
     """Return the number of the mask in a string, 0 if the mask has none, or None if there is no mask."""
     if not isinstance(value, str) or MASK not in value:
         return None

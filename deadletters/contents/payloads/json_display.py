@@ -57,5 +57,7 @@ def _iter_lines(value: Any, indent: str = "", label: str = "", comma: str = "") 
     yield indent + label + ("{" if is_object else "[")
     for number, member in enumerate(value, 1):
         key = f"{dump_json(truncate(member, MAX_KEY_LENGTH))}: " if is_object else ""
-        yield from _iter_lines(value[member] if is_object else member, f"{indent}  ", key, "," * (number < len(value)))
+        child = value[member] if is_object else member
+        child_comma = "," if number < len(value) else ""
+        yield from _iter_lines(child, f"{indent}  ", key, child_comma)
     yield indent + ("}" if is_object else "]") + comma

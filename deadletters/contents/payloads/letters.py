@@ -100,7 +100,8 @@ class MaskedLetter:
     @cached_property
     def secrets(self) -> Secrets:
         """The masked values of the original payload and of the metadata, which are hidden in all the errors."""
-        letter, original = self._letter, None
+        letter = self._letter
+        original = None
         if letter.edited_version:
             versions = DeadLetterPayload.objects.filter(dead_letter=letter.pk, version=1)
             original = versions.values_list(select_payload(LETTER_PAYLOAD), flat=True).first()
@@ -202,7 +203,9 @@ def read_letters(
     batch_bytes = 0
     sizes = dict(_filter_letters(letter_ids, skip_large=skip_large).values_list("pk", size))
     existing = [pk for pk in letter_ids if pk in sizes]
-    for letter_id in sorted(existing, key=lambda pk: sizes[pk] // SIZE_CLASS_BYTES) if smallest_first else existing:
+    if smallest_first:
+        existing.sort(key=lambda pk: sizes[pk] // SIZE_CLASS_BYTES)
+    for letter_id in existing:
         stored_bytes = sizes[letter_id]
         batch_bytes += stored_bytes
         if not batches or len(batches[-1]) == LETTERS_PER_QUERY or batch_bytes > STORED_BYTES_PER_QUERY:

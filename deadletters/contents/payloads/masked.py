@@ -25,10 +25,12 @@ def mask_payload(
     only: Set[str] | None = None,
 ) -> MaskedJSON:
     """Mask a payload's first bytes. `parameters` and `only` are for `mask_json`, the rest for `decode_body`."""
-    data, is_complete = bytes(data), len(data) <= MAX_PAYLOAD_BYTES
+    data = bytes(data)
+    is_complete = len(data) <= MAX_PAYLOAD_BYTES
     with suppress(UnicodeDecodeError):
         text = codecs.getincrementaldecoder("utf-8")().decode(data, final=is_complete)
-        if not (document := mask_json(text, is_complete=is_complete, parameters=parameters, only=only)).is_hidden:
+        document = mask_json(text, is_complete=is_complete, parameters=parameters, only=only)
+        if not document.is_hidden:
             return document
     if worker_view and not is_complete:
         data = b""

@@ -64,7 +64,8 @@ def hide_in_message_errors(source: str, errors: Collection[Error]) -> dict[Error
         if pk in letter_ids:
             hidden[pk, text] = by_letter[letter_ids[pk], text]
         else:
-            hidden[pk, text] = _hide(text, by_body[body_ids[pk]] if pk in body_ids else Secrets())
+            message_secrets = by_body[body_ids[pk]] if pk in body_ids else Secrets()
+            hidden[pk, text] = _hide(text, message_secrets)
     return hidden
 
 
@@ -74,7 +75,8 @@ def _find_indexed(errors: Collection[Error]) -> dict[Error, str]:
     entries = current.only("has_secrets", "errors").in_bulk(letter_ids)
     hidden = {}
     for letter_id, text in errors:
-        entry, start = entries.get(letter_id), text[:MAX_ERROR_LENGTH]
+        entry = entries.get(letter_id)
+        start = text[:MAX_ERROR_LENGTH]
         if not text or (entry and not entry.has_secrets):
             hidden[letter_id, text] = start
         elif entry and entry.errors and (key := _hash(start)) in entry.errors:

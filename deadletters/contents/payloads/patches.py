@@ -128,9 +128,8 @@ class Patch:
         try:
             document = _to_dicts(before)
             for number, operation in enumerate(self.operations, 1):
-                document = _apply_operation(
-                    document, number, _locate_arguments(document, number, operation, parameters)
-                )
+                located = _locate_arguments(document, number, operation, parameters)
+                document = _apply_operation(document, number, located)
             after = editable_json.parse(dump_json(document))
         except (RecursionError, ValidationError) as error:  # Nested too deeply.
             raise PatchMismatch(ItemReason.PATCH_TOO_LARGE) from error
@@ -151,7 +150,8 @@ def set_arguments(text: str, parameters: str, values: Mapping[str, str]) -> str:
     try:
         document = _to_dicts(editable_json.parse(text))
         for name, value in values.items():
-            pointers = [each.pointer for each in read_arguments(document, parameters) or () if each.name == name]
+            arguments = read_arguments(document, parameters) or ()
+            pointers = [argument.pointer for argument in arguments if argument.name == name]
             if len(pointers) != 1:
                 raise field_error("payload", _("has no single argument named %(name)s") % {"name": mask_text(name)})
             try:

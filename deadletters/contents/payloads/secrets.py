@@ -70,7 +70,8 @@ class LazySecrets:
 
     def hide(self, letter_id: UUID, error: str) -> str:
         if letter_id not in self._loaded:
-            upcoming = self._letter_ids[self._letter_ids.index(letter_id) :][:LETTERS_PER_QUERY]
+            start = self._letter_ids.index(letter_id)
+            upcoming = self._letter_ids[start : start + LETTERS_PER_QUERY]
             self._loaded = load_letter_secrets(upcoming, PAGE_SECONDS)
         secrets = self._loaded[letter_id]
         return hide_secrets(letter_id, error) if secrets is UNKNOWN_SECRETS else secrets.hide(error)
@@ -96,8 +97,9 @@ def find_payloads(source: str, message_ids: Collection[UUID]) -> tuple[dict[UUID
     if not message_ids or source not in MODELS:
         return {}, {}
     rows = MODELS[source].objects.filter(pk__in=message_ids)
+    body_column = "event_id" if source == PERSPECTIVES else "pk"
     # With F(), because Django 5.2.0 drops a repeated field name.
-    queued = rows.values_list("pk", F("event_id" if source == PERSPECTIVES else "pk"), "dead_letter_id")
+    queued = rows.values_list("pk", F(body_column), "dead_letter_id")
     body_ids = {pk: body_id for pk, body_id, letter_id in queued if not letter_id}
     # A recovered message may carry an edit, so its letter is read instead.
     letter_ids = {pk: letter_id for pk, _body_id, letter_id in queued if letter_id}

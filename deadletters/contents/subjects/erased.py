@@ -59,7 +59,7 @@ def find_erasures(findings: Sequence[Finding]) -> dict[tuple[UUID, Subject], Era
     if not findings:
         return {}
     later = Erasure.objects.filter(started_at__gte=min(finding.failed_at for finding in findings))
-    digests = {subject: get_digests(subject.type, subject.id) for each in findings for subject in each.subjects}
+    digests = {subject: get_digests(subject.type, subject.id) for finding in findings for subject in finding.subjects}
     unverifiable = list(later & select_unverifiable())
     matching = list(later.filter(digest__in=[digest for group in digests.values() for digest in group]))
     result: dict[tuple[UUID, Subject], Erasure] = {}
@@ -67,7 +67,8 @@ def find_erasures(findings: Sequence[Finding]) -> dict[tuple[UUID, Subject], Era
         # Some sources, such as RabbitMQ, round down to whole seconds. A later failure must not pass for an earlier one.
         failed_at = finding.failed_at.replace(microsecond=finding.failed_at.microsecond or 999_999)
         for subject in finding.subjects:
-            for erasure in [*unverifiable, *(each for each in matching if each.digest in digests[subject])]:
+            subject_erasures = [erasure for erasure in matching if erasure.digest in digests[subject]]
+            for erasure in [*unverifiable, *subject_erasures]:
                 if failed_at <= erasure.started_at:
                     result[finding.letter_id, subject] = erasure
     return result
@@ -88,7 +89,8 @@ def find_erased_letters(
     earlier = DeadLetter.objects.filter(is_earlier, pk__in=letter_ids).values_list("pk", flat=True)
     findings = {finding.letter_id: finding for finding in find_subjects(list(earlier), load_rules().rules)}
     for pk in sent_before.keys() & findings.keys():
-        findings[pk].failed_at, findings[pk].precedes_erasure = min(sent_before[pk], findings[pk].failed_at), True
+        findings[pk].failed_at = min(sent_before[pk], findings[pk].failed_at)
+        findings[pk].precedes_erasure = True
     for link in DeadLetterSubject.objects.filter(dead_letter__in=findings):
         findings[link.dead_letter_id].subjects.append(Subject(link.type, link.id))
     erasures = sorted(find_erasures(list(findings.values())).items(), key=lambda item: is_verifiable(item[1]))

@@ -74,7 +74,11 @@ def evaluate(rule: SubjectRule, document: Mapping[str, Any], limit: int = DEFAUL
     values = result if isinstance(result, list) else [result]
     ids = dict.fromkeys(excerpt(str(value), DEFAULT_LIMITS.subject) for value in values if is_id(value))
     # An expression can join harmless values into a secret, and a subject's type can name one.
-    subjects = (Subject(rule.subject_type, each) for each in ids if mask_subject(rule.subject_type, each) == each)
+    subjects = (
+        Subject(rule.subject_type, subject_id)
+        for subject_id in ids
+        if mask_subject(rule.subject_type, subject_id) == subject_id
+    )
     return list(islice(subjects, limit))
 
 

@@ -81,11 +81,14 @@ def preview_rule(rule: SubjectRule) -> dict[str, Any]:
     sample = islice((pk for pk, source, message_type in newest if rule.matches(source, message_type)), SAMPLE_SIZE)
     findings = find_subjects(list(sample), [rule], seconds=SAMPLE_SECONDS)
     erasures = erased.find_erasures(findings)
-    found = [[subject for subject in each.subjects if (each.letter_id, subject) not in erasures] for each in findings]
-    counts = Counter(subject for subjects in found for subject in subjects)
+    subjects_per_letter = [
+        [subject for subject in finding.subjects if (finding.letter_id, subject) not in erasures]
+        for finding in findings
+    ]
+    counts = Counter(subject for subjects in subjects_per_letter for subject in subjects)
     return {
-        "checked": len(found),
-        "matched": sum(map(bool, found)),
+        "checked": len(subjects_per_letter),
+        "matched": sum(1 for subjects in subjects_per_letter if subjects),
         "examples": counts.most_common(MAX_EXAMPLES),
         "has_lost_key": erased.select_unverifiable().exists(),
     }

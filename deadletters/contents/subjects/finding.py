@@ -63,7 +63,8 @@ def find_subjects(
         return [rule for rule in rules if rule.matches(source, message_type)]
 
     deadline = time.monotonic() + seconds
-    findings, small = [], {}
+    findings: list[Finding] = []
+    small: dict[UUID, Any] = {}
     rows = fetch_all(
         "SELECT * FROM deadletters_read_for_rules(%s::uuid[], %s)",
         [uuid_array(letter_ids), SMALL_LENGTH if rules else 0],
@@ -96,7 +97,8 @@ def find_subjects(
 
     unread = {finding.letter_id: finding for finding in findings if finding.rules}
     large = [letter_id for letter_id in unread if letter_id not in small]
-    for letter_id, letter in chain(small.items(), read_letters(large, smallest_first=True) if large else ()):
+    large_letters = read_letters(large, smallest_first=True) if large else ()
+    for letter_id, letter in chain(small.items(), large_letters):
         _examine_letter(unread.pop(letter_id), letter, max_cost)
         if time.monotonic() >= deadline:
             break

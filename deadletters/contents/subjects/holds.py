@@ -44,7 +44,7 @@ def purge_erased(letter_ids: Sequence[UUID], sent_at: Mapping[UUID, datetime] | 
     The caller has called `lock_erasures`. A letter stays if it is held, or if the key of the erasure is missing.
     """
     matches = erased.find_erased_letters(letter_ids, sent_at)
-    erasures = {pk: each for pk, each in matches.items() if erased.is_verifiable(each)}
+    erasures = {pk: erasure for pk, erasure in matches.items() if erased.is_verifiable(erasure)}
     if not erasures:
         return
     occurrences = Occurrence.objects.filter(dead_letter__in=erasures)

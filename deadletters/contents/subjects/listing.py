@@ -103,7 +103,7 @@ def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
         next=cursor,
         truncated=bool(filters.q) and subjects[SCAN_LIMIT:].exists(),
         scan_limit=SCAN_LIMIT,
-        is_indexing=bool(filters.q) and _has_unmasked_ids(),
+        is_indexing=bool(filters.q) and _has_outdated_masked_ids(),
     )
 
 
@@ -123,8 +123,11 @@ def _fetch_page(filters: SubjectFilter) -> tuple[Sequence[Row], CountCursor | Cu
         "limit": filters.size + 1,
     }
     if after := filters.after:
-        params.update(after=after.at if isinstance(after, Cursor) else after.count, after_key=after.id)
-    subjects = (_PREFIX_MATCHES if filters.q else _SUBJECTS).format(column="last_seen_at" if is_by_time else "n")
+        params["after"] = after.at if isinstance(after, Cursor) else after.count
+        params["after_key"] = after.id
+    template = _PREFIX_MATCHES if filters.q else _SUBJECTS
+    sort_column = "last_seen_at" if is_by_time else "n"
+    subjects = template.format(column=sort_column)
     rows = fetch_all(_PAGE_SQL.format(subjects=subjects), params)
     if len(rows) <= filters.size:
         return rows, None
@@ -143,7 +146,7 @@ def _list_types() -> list[str]:
     return fetch_distinct("deadletters_subject_counts", f"left(type, {TYPE_PREFIX})", where="n > 0", limit=MAX_TYPES)
 
 
-def _has_unmasked_ids() -> bool:
+def _has_outdated_masked_ids() -> bool:
     versions = SubjectCount.objects.aggregate(Min("rules_version"), Max("rules_version"))
     return any(version not in (None, get_view_version()) for version in versions.values())
 
@@ -154,8 +157,11 @@ def _split_search(filters: SubjectFilter) -> SubjectFilter:
     if filters.type or not match:
         return filters
     types = list_filter_types()
-    types = [name for name in (match["type"], *types) if name in types and name.lower() == match["type"].lower()]
-    return replace(filters, type=types[0], q=match["id"] or "") if types else filters
+    word = match["type"]
+    for name in (word, *types):  # A type in exactly the same case is preferred.
+        if name in types and name.lower() == word.lower():
+            return replace(filters, type=name, q=match["id"] or "")
+    return filters
 
 
 def find_exact(filters: SubjectFilter) -> list[SubjectRow]:
@@ -163,35 +169,37 @@ def find_exact(filters: SubjectFilter) -> list[SubjectRow]:
     if not filters.q or filters.after:
         return []
     known_types = {filters.type} if filters.type else {name for name in _list_types() if len(name) < TYPE_PREFIX}
-    readings = _list_readings(filters)
+    interpretations = _list_interpretations(filters)
     # The first letters of a new type are not rolled up yet.
-    deltas = SubjectDelta.objects.filter(subject_id__in=[subject_id for _word, subject_id in readings])
+    deltas = SubjectDelta.objects.filter(subject_id__in=[subject_id for _word, subject_id in interpretations])
     known_types.update(deltas.values_list("subject_type", flat=True).distinct()[:MAX_TYPES])
     candidates: dict[tuple[str, str], bool] = {}
-    for word, subject_id in readings:
+    for word, subject_id in interpretations:
         queued_types = list_queued_types(subject_id)
         for name in sorted(known_types.union(queued_types, [word]) - {""}):
-            has_word = not word or (name.lower() == word.lower() and mask_text(name) == name)
-            if has_word and filters.type in ("", name) and mask_subject(name, subject_id) == subject_id:
+            matches_word = not word or (name.lower() == word.lower() and mask_text(name) == name)
+            if matches_word and filters.type in ("", name) and mask_subject(name, subject_id) == subject_id:
                 candidates[name, subject_id] = name in queued_types
     sql = """
         SELECT deadletters_subject_key(type, id) AS subject_key, type, id
           FROM unnest(%s::text[], %s::text[]) AS c(type, id)
     """
-    rows = _build_rows(fetch_all(sql, [[name for name, _id in candidates], [pk for _name, pk in candidates]]))
+    types = [name for name, _id in candidates]
+    ids = [subject_id for _name, subject_id in candidates]
+    rows = _build_rows(fetch_all(sql, [types, ids]))
     noted = set(Note.objects.filter(subject_key__in=[row.key for row in rows]).values_list("subject_key", flat=True))
     rows = [replace(row, is_exact=True, is_queued=candidates[row.type, row.id]) for row in rows]
     return [row for row in rows if row.total or row.is_queued or row.key in noted]
 
 
-def _list_readings(filters: SubjectFilter) -> list[tuple[str, str]]:
+def _list_interpretations(filters: SubjectFilter) -> list[tuple[str, str]]:
     """Return the types and IDs that a search term can mean. An empty type stands for any."""
-    readings = [("", filters.q)]
+    interpretations = [("", filters.q)]
     if filters.q.startswith("#"):
-        readings.append(("", filters.q[1:]))
+        interpretations.append(("", filters.q[1:]))
     if not filters.type and (match := _TYPE_AND_ID.fullmatch(filters.q)) and match["id"]:
-        readings.append((match["type"], match["id"]))
-    return readings
+        interpretations.append((match["type"], match["id"]))
+    return interpretations
 
 
 def _build_rows(subjects: Sequence[Row]) -> Sequence[SubjectRow]:
