@@ -1,1 +1,13 @@
-"""Erase a subject: its letters, and the copies of their contents. Start reading at `services`."""
+"""Erase a subject, such as a customer who has asked for their data to be deleted.
+
+An erasure deletes the subject's letters, removes the subject's ID from other tables, and reports the data that it had
+to keep. Start reading at `services`, which runs the `steps` in batches and returns one of the `reports`.
+
+Terms:
+
+- Mention: An occurrence of the subject's ID in a text. See `mentions`.
+- Copy: Data that another table has taken from a letter or that mentions the ID, such as a note. See `copies`.
+- Link: A `DeadLetterSubject` row, which records that a letter has a subject.
+- Purge: To delete a letter permanently.
+- Reveal: The permission to see masked values.
+"""

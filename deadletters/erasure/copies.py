@@ -1,7 +1,10 @@
-"""Erase what other tables have copied from a subject's letters.
+"""Erase a subject's data from the tables outside its letters, such as groups, notes, alerts and the audit log.
 
-Each `erase_` method takes one batch of rows, and returns the number that it changed. Rows that belong to a letter which
-stays, or to a legal hold, are left alone. The erasure's last steps find and report them.
+Deleting the letters is not enough, because other rows quote them or mention the subject's ID. Most `erase_` methods of
+`Copies` take one batch of a table's rows from `erasure.steps`, and return the number of rows that they changed.
+
+Rows are left alone if they belong to a letter that the erasure keeps, or are under a legal hold. The last steps of the
+erasure find and report those rows.
 """
 
 import json
@@ -48,19 +51,26 @@ from queues.db import fetch_all
 from queues.models import DeliveryLogEntry, OutboxMessage
 
 GROUP_FIELDS = ("title", "pattern", "location", "message_type", "sample_line", "sample_message", "ticket", "runbook")
+"""The text fields of a `FailureGroup` in which the ID is replaced."""
 ERASED_ALERT = {"title": "Check Deadletters", "body": "The text of this notification was erased.", "link": ""}
 ERASED_SCOPE = {"erased": True}
-"""Not a valid scope, so it selects nothing. A filter without its subject would select other letters."""
+"""Replaces the scope (the selection of letters) of a recovery run that filtered by the subject.
+
+This value is not a valid scope, so it selects nothing. Removing only the subject from the filter would select other
+letters.
+"""
 
 _STRUCTURAL_KEY = re.compile(r"(.*_)?(id|ids|at)|by|state|kind|outcome")
+"""Matches the keys whose values are kept in an erased API response, such as "id", "group_id" and "created_at"."""
 
 
 class Copies:
-    """The copies of one subject's data."""
+    """Erases the copies of one subject's data, with one method for each kind of copy."""
 
     def __init__(self, mentions: Mentions) -> None:
         self.mentions = mentions
-        # The subject itself, if letters of it stay, and the subjects of other types that have the same ID.
+        # The remaining links between a letter and a subject with this ID. Either the erasure has kept the letter, or
+        # the subject has another type (order 42 rather than customer 42). Rows about those letters are not changed.
         self.same_id_links = DeadLetterSubject.objects.filter(id__iexact=mentions.id)
 
     def find(self, rows: QuerySet[Any], *fields: str) -> Iterator[Any]:
@@ -74,7 +84,7 @@ class Copies:
         )
 
     def erase_text(self, rows: QuerySet[Any], *fields: str) -> int:
-        """Replace the ID in these fields, and keep the rest of their text."""
+        """Replace the subject's ID with "[erased]" in `fields`, and return the number of rows that changed."""
         count = 0
         for row in self.find(rows, *fields):
             values = {name: self.mentions.redact(getattr(row, name)) for name in fields}
@@ -86,7 +96,8 @@ class Copies:
         return count
 
     def erase_subject(self) -> None:
-        """Delete the notes on the subject and its counts, unless it still has letters."""
+        """Delete the subject's notes and its letter counts, unless the subject still has letters."""
+        # Wait for any update of the subject counts, because `deadletters_forget_subjects` does nothing during one.
         fetch_all("SELECT pg_advisory_xact_lock(hashtext('deadletters_roll_up_subjects'))", [])
         key = get_subject_key(self.mentions.type, self.mentions.id)
         fetch_all("SELECT deadletters_forget_subjects(%s)", [[key]])
@@ -96,16 +107,20 @@ class Copies:
             notes.delete()
 
     def erase_groups(self, groups: QuerySet[FailureGroup]) -> int:
-        regrouping.lock_grouping()  # A roll-up may be creating a group from a letter that has just been purged.
+        """Erase the ID from groups, and replace the sample errors that they copied from letters that are now purged."""
+        # The job that updates the groups may be creating one from a letter that has just been purged.
+        regrouping.lock_grouping()
         ids = list(groups.select_for_update(no_key=True).values_list("pk", flat=True))
         rollup.replace_samples(ids)
         groups = groups.exclude(Exists(self.same_id_links.filter(dead_letter=OuterRef("sample_letter_id"))))
         return self.erase_text(groups.exclude(_is_group_held("pk")), *GROUP_FIELDS)
 
     def erase_merged_groups(self, aliases: QuerySet[GroupAlias]) -> int:
+        """Erase the ID from the snapshots of merged groups, which are stored so that a merge can be undone."""
         count = 0
         for alias in aliases.filter(snapshot__isnull=False).select_for_update():
             snapshot: Any = alias.snapshot
+            # The snapshot holds the group in Django's serialization format, as a list of one object.
             (group,) = json.loads(snapshot["group"])
             fields = group["fields"]
             redacted = {name: self.mentions.redact(fields[name]) for name in GROUP_FIELDS if name in fields}
@@ -117,7 +132,8 @@ class Copies:
         return count
 
     def erase_notes(self, notes: QuerySet[Note]) -> int:
-        regrouping.lock_grouping()  # A split may be copying the notes of a group.
+        """Erase the ID from notes, except those under a legal hold or about a letter or subject that is kept."""
+        regrouping.lock_grouping()  # A user who is splitting a group may be copying its notes.
         held_links = DeadLetterSubject.objects.filter(IS_PROTECTED, subject_key=OuterRef("subject_key"))
         notes = (
             notes.exclude(IS_PROTECTED)
@@ -129,12 +145,17 @@ class Copies:
         return self.erase_text(notes, "text")
 
     def erase_latest_notes(self, letters: QuerySet[DeadLetter]) -> int:
+        """Erase the ID from the latest note and its author, which are also stored in each letter's own row."""
         letters = letters.exclude(operator_notes=None, operator_actor=None).exclude(IS_PROTECTED)
         letters = letters.exclude(Exists(self.same_id_links.filter(dead_letter=OuterRef("pk"))))
         return self.erase_text(letters.order_by("pk"), "operator_notes", "operator_actor")
 
     def erase_runs(self, runs: QuerySet[RecoveryRun]) -> int:
-        """Erase scopes and patches. A run that has selected its letters continues, unless it has lost its patch."""
+        """Erase the ID from recovery runs, including their scope (the selection of letters) and their JSON Patch.
+
+        An unfinished run is stopped if its patch is erased, or if its scope is erased before it has selected its
+        letters. Any other run continues.
+        """
         count = 0
         text_fields = ("reason", "stop_params", "warnings")
         for run in self.find(runs, "scope", "scope_label", "patch", *text_fields):
@@ -148,7 +169,7 @@ class Copies:
             is_preparing = run.state == RunState.PREPARING
             if (selects_by_id and (run.patch or is_preparing)) or self.mentions.are_in(run.patch):
                 values["patch"] = ""
-                if not run.has_ended:  # The dispatcher skips the waiting items, and ends the run.
+                if not run.has_ended:  # Seeing `stop_reason`, the dispatcher skips the rest and ends the run.
                     values |= {"state": RunState.RUNNING, "stop_reason": run.stop_reason or StopReason.ERASED}
                     wakeups.wake_dispatcher()
             if any(getattr(run, name) != value for name, value in values.items()):
@@ -157,24 +178,32 @@ class Copies:
         return count
 
     def erase_unused_patches(self, letter_ids: Iterable[UUID]) -> int:
-        """Erase the patches of the runs whose last letters these were, because a patch holds their corrected data."""
+        """Erase the JSON Patch of each recovery run that included these purged letters and has no letters left.
+
+        A patch contains corrected payload data, so it must not outlive the letters that it was written for.
+        """
         run_ids = RecoveryItem.objects.filter(dead_letter_id__in=letter_ids).values("run")
         remaining = RecoveryItem.objects.filter(run=OuterRef("pk"), dead_letter_id__in=DeadLetter.objects.values("pk"))
         runs = RecoveryRun.objects.filter(~Exists(remaining), pk__in=run_ids)
         return runs.exclude(patch="").exclude(state=RunState.PREPARING).update(patch="")
 
     def erase_saved_views(self, views: QuerySet[SavedView]) -> int:
-        """Delete the views that select by the ID, because they would select other letters without it."""
+        """Delete the saved views that filter by the ID, and rename those that have the ID only in their name.
+
+        A filter is not redacted, because it would then select other letters.
+        """
         count = 0
         for view in self.find(views, "name", "query"):
             if self.mentions.are_in_filter(dict(parse_qsl(view.query))):
                 deleted_count, _by_model = view.delete()
                 count += deleted_count
             elif self.mentions.are_in(view.name):
+                # The appended id keeps two redacted names apart.
                 count += views.filter(pk=view.pk).update(name=f"{self.mentions.redact(view.name)[:40]} {view.pk}")
         return count
 
     def erase_lifted_holds(self, holds: QuerySet[LegalHold]) -> int:
+        """Erase the ID from the subject and the reason of legal holds that are no longer in force."""
         lifted = holds.filter(lifted_at__isnull=False)
         count = self.erase_text(lifted, "reason")
         for hold in lifted.filter(subject_type=self.mentions.type, subject_id=self.mentions.id):
@@ -184,28 +213,36 @@ class Copies:
         return count
 
     def erase_audit_texts(self, texts: QuerySet[AuditText]) -> int:
+        """Erase the ID from the comments and values in the audit log, except for letters under a legal hold."""
         held_entries = OperatorAction.objects.filter(IS_PROTECTED, text=OuterRef("pk"))
         return self.erase_text(texts.exclude(Exists(held_entries)), "before", "after", "reason")
 
     def erase_connector_states(self, states: QuerySet[ConnectorState]) -> int:
-        for state in self.find(states, "warnings"):  # The sentences are the keys.
+        # `warnings` maps the text of each warning to a time, and `redact` does not change the keys of a dictionary.
+        for state in self.find(states, "warnings"):
             state.warnings = {self.mentions.redact(warning): at for warning, at in state.warnings.items()}
             state.save(update_fields=["warnings"])
         return self.erase_text(states, "last_error")
 
     def erase_delivery_log(self, entries: QuerySet[Any]) -> int:
-        """Erase the errors of attempts whose message has no letter, because it succeeded or was purged earlier."""
+        """Erase the subject from the delivery log entries of messages that have no letter.
+
+        Such a message has succeeded, or its letter was purged earlier. If an entry lists the subject in its
+        `failure_detail`, its whole error is removed. If it only mentions the ID, the ID is replaced in
+        `failure_message`, and a `failure_detail` that contains the ID is removed.
+        """
         letters = DeadLetter.objects.filter(source_id=OuterRef("message_id"))
         versions = DeadLetterPayload.objects.filter(message_id=OuterRef("message_id"))
         entries = entries.filter(~Exists(letters), ~Exists(versions)).alias(types=get_subject_types(self.mentions.id))
         count = entries.filter(types__contains=[self.mentions.type]).update(failure_message=None, failure_detail=None)
-        entries = entries.filter(types=[])  # The others belong to another type of subject.
+        # Skip the entries in which the ID belongs to a subject of another type.
+        entries = entries.filter(types=[])
         ids = [entry.pk for entry in self.find(entries, "failure_detail")]
         count += entries.filter(pk__in=ids).update(failure_detail=None)
         return count + self.erase_text(entries, "failure_message")
 
     def erase_attempts(self, messages: Sequence[tuple[UUID, str]]) -> int:
-        """Erase the errors in the delivery log for the `list_messages` of letters that have been purged."""
+        """Remove the errors of these messages from the delivery log. Each message is `(message id, queue table)`."""
         count = 0
         for source in {source for _id, source in messages}:
             ids = [message_id for message_id, message_source in messages if message_source == source]
@@ -219,28 +256,32 @@ class Copies:
         return _erase_alerts(alerts.filter(pk__in=[alert.pk for alert in self.find(alerts, "event_data")]))
 
     def erase_alerts_about(self, groups: Sequence[FailureGroup]) -> int:
-        """Erase the queued notifications that quote the samples of these groups."""
+        """Erase the text of the queued notifications about these groups, which quote the groups' sample errors."""
         alerts = OutboxMessage.objects.filter(message_type=ALERT_MESSAGE_TYPE)
         return _erase_alerts(filter_by_group(alerts, "event_data", groups))
 
     def erase_responses(self, responses: QuerySet[IdempotencyKey]) -> int:
+        """Erase the API responses that are stored for idempotency keys and mention the ID."""
         return _erase_responses(list(self.find(responses, "content")))
 
     def erase_responses_about(self, groups: Sequence[FailureGroup], notes: Sequence[Note]) -> int:
-        """Erase the stored API responses that quote the samples of these groups, or these notes."""
+        """Erase the stored API responses that quote one of these groups or notes."""
         responses = IdempotencyKey.objects.all()
         about_notes = responses.filter(content__in=[dump_json(NOTE.serialize(note)) for note in notes])
         return _erase_responses([*filter_by_group(responses, "content", groups), *about_notes])
 
 
 def get_subject_types(subject_id: str) -> Func:
-    """Return the types under which a row's `failure_detail` names a subject with this ID."""
+    """Return an SQL expression for the types of the subjects in a row's `failure_detail` that have this ID."""
     output_field = ArrayField(TextField())
     return Func(F("failure_detail"), Value(subject_id), function="deadletters_subject_types", output_field=output_field)
 
 
 def list_messages(letter_ids: Sequence[UUID]) -> list[tuple[UUID, UUID, str]]:
-    """Return `(letter id, message id, queue table)` for each id under which a letter's message was delivered."""
+    """Return the messages behind these letters, as `(letter id, message id, queue table)`.
+
+    One letter can have several entries, because each version of its payload records a message id.
+    """
     letters = DeadLetter.objects.filter(pk__in=letter_ids)
     versions = DeadLetterPayload.objects.filter(dead_letter__in=letter_ids)
     return [
@@ -251,13 +292,19 @@ def list_messages(letter_ids: Sequence[UUID]) -> list[tuple[UUID, UUID, str]]:
 
 
 def filter_by_group(rows: QuerySet[Any], field: str, groups: Sequence[FailureGroup]) -> QuerySet[Any]:
-    """Keep the rows whose JSON field quotes one of the groups. A summary of alerts has their titles, but no ids."""
+    """Return the rows whose JSON `field` contains the id or the title of one of the groups.
+
+    Titles are searched too, because a notification that summarizes several alerts has no group ids.
+    """
+    # A title matters only if it was copied from the error message of the group's sample letter.
     titles = [group.title for group in groups if group.title and group.sample_message.startswith(group.title)]
     titles += [title.removesuffix(".") for title in titles]  # Notifications from before 0.3.0 have the full stop.
     quotes = [
         *(str(group.pk) for group in groups),
+        # A notification has the title between ": " and " in ". Escape that text for JSON, without the outer quotes.
         *(json.dumps(f": {title} in ", ensure_ascii=False)[1:-1] for title in titles),
     ]
+    # Start with a condition that matches no row.
     is_quoted = Q(pk__in=[])
     for quote in quotes:
         is_quoted |= Q(text__contains=quote)
@@ -266,19 +313,28 @@ def filter_by_group(rows: QuerySet[Any], field: str, groups: Sequence[FailureGro
 
 
 def _is_group_held(field: str) -> Exists:
-    """Return the condition that the group in a row's field, or one that was merged into it, is under a legal hold."""
+    """Return the condition that the group in `field`, or a group that was merged into it, is under a legal hold."""
     merged_ids = GroupAlias.objects.filter(group=OuterRef(OuterRef(field))).values("alias")
     return Exists(LegalHold.objects.filter(Q(group_id=OuterRef(field)) | Q(group_id__in=merged_ids), lifted_at=None))
 
 
 def _erase_alerts(alerts: QuerySet[OutboxMessage]) -> int:
-    """Replace the text of notifications. They are still true, so they are sent, with their key for a pager."""
+    """Replace the text of queued notifications with `ERASED_ALERT`, and return their number.
+
+    The notifications are still sent, because the problems that they report still exist. Their other JSON members, such
+    as the key that identifies the alert to a pager, are kept.
+    """
+    # `event_data || ERASED_ALERT` merges the two jsonb objects.
     event_data = Func("event_data", Value(ERASED_ALERT, JSONField()), template="%(expressions)s", arg_joiner=" || ")
     return alerts.update(event_data=event_data, envelope_raw=None, envelope_bytes=len(json.dumps(ERASED_ALERT)))
 
 
 def _erase_responses(responses: Sequence[IdempotencyKey]) -> int:
-    """Keep the status, shape and ids of each response, so that a repeated request is still not performed again."""
+    """Replace the strings in stored API responses with "[erased]", and return the number of responses.
+
+    The rows are not deleted, because a repeated request with the same idempotency key would then be performed again.
+    Each response keeps its status, its structure, and its ids, times and states (see `_STRUCTURAL_KEY`).
+    """
 
     def erase(value: Any, key: str = "") -> Any:
         if isinstance(value, dict):

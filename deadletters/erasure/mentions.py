@@ -1,4 +1,9 @@
-"""Find a subject's ID in text, and replace it."""
+"""Find a subject's ID in stored text, and replace it with "[erased]".
+
+The ID can appear in any case, URL-encoded or escaped. A short ID such as 42 can also appear by chance. `Mentions`
+builds regular expressions that allow for both. A search has two stages: PostgreSQL selects candidate rows with a simple
+pattern (`as_filter`), and Python checks each candidate with the exact pattern (`are_in`).
+"""
 
 import json
 import re
@@ -14,11 +19,12 @@ from deadletters.models.activity import ERASED
 from queues.core.messages import as_uuid, stream_uuid
 
 _TEXT_FIELDS = ("ArrayField", "BinaryField", "CharField", "JSONField", "TextField", "UUIDField")
-# What stands between the type and the ID in `order 42`, `order:42`, `"order_id": "42"`, `"order", "id": "42"` and
+# Matches the text between the type and the ID in `order 42`, `order:42`, `"order_id": "42"`, `"order", "id": "42"` and
 # `orders%2F42`.
 _SEPARATOR = r"""s?(?:(?:[_ .-]?|", ?"(?:subject_)?)id)?(?:[\s:=#/"'\\+_(-]|%3A|%3D|%2F|%20){1,8}"""
 # Thai, Chinese, Japanese and other scripts without spaces between words. Their letters do not continue a Latin word.
 _UNSPACED = r"\u0e00-\u109f\u1780-\u17ff\u2e80-\ud7ff"
+# A letter or digit that continues a word.
 _LETTER = rf"[^\W_{_UNSPACED}]"
 # A word starts after an escape such as %20, \n or \u003c, although these end with a letter or a digit.
 _ESCAPES = (
@@ -35,10 +41,13 @@ _METACHARACTER = re.compile(r"[\\^$.|?*+()\[\]{}]")
 
 
 class Mentions:
-    """The occurrences of one subject's ID, in any case, and also URL-encoded or escaped.
+    """Finds and replaces the occurrences of one subject's ID, in any case, and also URL-encoded or escaped.
 
-    An ID that could be anything, such as 42, counts only next to the subject's type, as in "order 42". Nothing counts
-    within one of `other_ids`, so that acme-corp can be erased without touching acme-corp-eu.
+    A distinctive ID, such as an email address, matches wherever it is a whole word. Any other ID, such as 42, matches
+    only next to the subject's type, as in "order 42".
+
+    `other_ids` are the IDs of other subjects that contain this ID. They are never matched, so that acme-corp can be
+    erased without changing acme-corp-eu.
     """
 
     def __init__(self, subject_type: str, subject_id: str, other_ids: Iterable[str] = ()) -> None:
@@ -50,14 +59,15 @@ class Mentions:
         start, end = _build_start_pattern(subject_id), _build_end_pattern(subject_id)
         stream_ids = "|".join(self._list_stream_ids())
 
-        # Group 1 is the text before the ID, which a redaction keeps.
+        # In both patterns, group 1 is the text before the ID, such as "order ". A redaction keeps that text.
+        # `next_to_type` also accepts the type after the ID, as in `"id": "42", "type": "order"`.
         id_or_stream = f"{id_forms}{end}|{stream_ids}"
         anywhere = f"({_WORD_START}{type_before}|{start}){id_or_stream}"
         next_to_type = f'({_WORD_START}{type_before}|id": "(?={id_forms}{type_after})){id_or_stream}'
         self._anywhere = re.compile(anywhere, re.IGNORECASE)
         self._others = _compile_other_ids(other_ids, end)
 
-        # PostgreSQL narrows the rows down with `_sql_pattern`. It has no lookarounds, which are slow there.
+        # `_sql_pattern` is looser than `_regex`. It leaves out the lookarounds, which are slow in PostgreSQL.
         if self.is_distinctive:
             self._regex = self._anywhere
             self._sql_pattern = f"{id_forms}|{stream_ids}"
@@ -66,9 +76,10 @@ class Mentions:
             self._sql_pattern = f"{type_before}{id_forms}|{id_forms}{type_after}|{stream_ids}"
 
     def _list_stream_ids(self) -> list[str]:
-        """Return the ids of the streams that could be named after the subject.
+        """Return the UUIDs of the message streams that could be named after the subject, such as "order:42".
 
-        A stream's id is an unkeyed hash of its name, so it would confirm a guess at the ID.
+        These UUIDs are erased like the ID. Each is an unkeyed hash of the stream's name, so anyone could use it to
+        confirm a guess at the ID.
         """
         names = [f"{self.type}:{self.id}", f"{self.type}-{self.id}"]
         if self.is_distinctive:
@@ -76,22 +87,26 @@ class Mentions:
         return [str(stream_uuid(name)) for name in names if not as_uuid(name)]
 
     def _split(self, text: str) -> list[str]:
-        """Split a text at the IDs of other subjects, which are the parts at odd positions."""
+        """Split `text` around any `other_ids`. Odd positions hold those IDs, and even positions the text between."""
         return self._others.split(text) if self._others else [text]
 
     def are_in(self, text: str) -> bool:
+        """Return True if `text` mentions the subject's ID."""
         between_other_ids = self._split(text)[::2]
         return any(map(self._regex.search, between_other_ids))
 
     def are_in_filter(self, terms: Mapping[str, Any]) -> bool:
-        """Return True if the terms of a letter filter name the subject, rather than another type with the same ID."""
+        """Return True if the values of a letter filter, such as `{"subject": "order:42"}`, mention the subject.
+
+        A "subject" term with the same ID but another type is ignored.
+        """
         subject_type, _colon, subject_id = str(terms.get("subject", "")).partition(":")
         if subject_id == self.id and subject_type != self.type:
             terms = {**terms, "subject": ""}
         return any(self.are_in(str(value)) for value in terms.values())
 
     def redact(self, value: Any) -> Any:
-        """Replace the ID in a text, or in the strings of a list or dictionary. Keys stay as they are."""
+        """Return a copy of a string, list or dictionary with the ID replaced. Dictionary keys are not changed."""
         if isinstance(value, list):
             return [self.redact(item) for item in value]
         if isinstance(value, dict):
@@ -105,16 +120,19 @@ class Mentions:
         return "".join(parts)
 
     def redact_comment(self, comment: str) -> str:
-        """Replace the ID in a text that is known to be about the subject, where even a bare 42 is the ID."""
+        """Replace the ID in a comment about the subject. Unlike `redact`, this also replaces a bare ID such as 42."""
         return self._anywhere.sub(rf"\1{ERASED}", comment)
 
     def as_filter(self, text: Expression) -> Q:
-        """Return a condition that the rows with a mention meet, and a few others. Check them with `are_in`."""
+        """Return a query condition that selects the rows whose `text` may mention the ID.
+
+        The condition also matches some rows without a mention, so check each result with `are_in`.
+        """
         return Q(IRegex(text, self._sql_pattern))
 
 
 def join_columns(model: type[Model], *names: str) -> Expression:
-    """Return the named columns of a row as one text. The default is every column that can hold an ID."""
+    """Return an SQL expression that joins the named columns into one text. The default is all `list_text_fields`."""
     fields = list_text_fields(model)
     if names:
         fields = [field for field in fields if field.name in names]
@@ -128,6 +146,7 @@ def _cast_to_text(field: "Field[Any, Any]") -> Expression:
 
 
 def list_text_fields(model: type[Model]) -> "list[Field[Any, Any]]":
+    """Return the fields of a model that can contain a subject's ID."""
     return [field for field in model._meta.concrete_fields if field.get_internal_type() in _TEXT_FIELDS]
 
 
@@ -144,7 +163,10 @@ def _is_distinctive(subject_id: str) -> bool:
 
 
 def _build_forms_pattern(text: str) -> str:
-    """Return a pattern for the ways in which a text is stored, which PostgreSQL and Python both understand."""
+    """Return a pattern that matches `text` as it is, URL-encoded, or escaped for JSON or `bytea`.
+
+    The pattern is valid in both PostgreSQL and Python.
+    """
     forms: set[str] = set()
     for cased in (text, text.lower(), text.upper()):  # The database's locale may not know the cases of every letter.
         in_json = {_escape_json(cased, ensure_ascii=True), _escape_json(cased, ensure_ascii=False)}
@@ -168,7 +190,7 @@ def _escape_bytea(text: str) -> str:
 
 
 def _build_start_pattern(subject_id: str) -> str:
-    """Return a lookbehind that fails where the ID is only the end of something longer."""
+    """Return a lookbehind that stops the ID from matching the end of a longer word, such as 42 in 142."""
     if not subject_id[0].isalnum():
         return ""
     if "@" in subject_id:  # jo.ann@shop.example is not ann@shop.example.
@@ -177,7 +199,7 @@ def _build_start_pattern(subject_id: str) -> str:
 
 
 def _build_end_pattern(subject_id: str) -> str:
-    """Return a lookahead that fails where the ID is only the start of something longer."""
+    """Return a lookahead that stops the ID from matching the start of a longer word, such as 42 in 421."""
     letter = _LETTER if subject_id[-1].isascii() else r"[^\W_]"
     if "@" in subject_id:  # ann@shop.example.org is not ann@shop.example.
         return rf"(?!{letter}|[.-]{letter})"

@@ -1,4 +1,9 @@
-"""What an erasure will do or has done, and what it has kept. A report never contains the subject's ID."""
+"""Build the `ErasureReport` that tells a user what an erasure will delete or has deleted, and what it keeps.
+
+Each `Kept` entry of a report explains one kind of remaining data. There are three sources of entries: the subject's
+letters that cannot be deleted (`list_kept_letters`), other rows that still mention the ID (`list_kept_rows`), and
+places outside the database (`list_unreachable`). A report never contains the subject's ID.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -38,6 +43,7 @@ COPY_LABELS = {
     "connectors": _("Errors of connectors"),
     "other_texts": _("Other errors and comments"),
 }
+"""The label of each count in `Erasure.erased`, other than the count of letters."""
 
 KEPT_LETTERS = {
     "recovering": _("Letters that are being recovered. Erase again when the recovery has ended."),
@@ -46,6 +52,7 @@ KEPT_LETTERS = {
     "blocks_stream": _("Letters that block a stream. Erase again and choose to unblock the streams."),
     "purgeable": _("Letters that arrived or became erasable during the erasure. Erase again."),
 }
+"""The explanation for each code that `classify` gives to a letter."""
 KEPT_ROWS: Mapping[str, tuple[Any, Sequence[str]]] = {
     "other_letters": (_("Other letters that mention the ID without having the subject. Review them."), LETTER_TABLES),
     "queued_messages": (
@@ -74,7 +81,7 @@ KEPT_ROWS: Mapping[str, tuple[Any, Sequence[str]]] = {
         ("deadletters_recovery_policies", "deadletters_alert_rules", "deadletters_subject_rules", "queues_pauses"),
     ),
 }
-"""Why rows of these tables still mention the ID. Those of any other table are reported as `OTHER_ROWS`."""
+"""Why rows can still mention the ID, as `{code: (explanation, tables)}`. Other tables get `OTHER_ROWS`."""
 OTHER_ROWS = _("Rows in “%(table)s” that belong to a kept letter, a legal hold or another subject.")
 NOT_SEARCHED = _(
     "Other letters, queued messages, events and audit entries may mention the ID. They were not searched, because that"
@@ -108,11 +115,20 @@ ERASURE = Shape(
     other_subjects=List(Nested(_OTHER_SUBJECT), help_text="In a preview, up to 20 subjects that lose the letters too."),
     released=Nested(RELEASED, null=True, help_text="In a preview, the messages that `unblock_streams` lets run."),
 )
+"""The JSON representation of an `ErasureReport`, and its API schema."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Kept:
-    """Something that an erasure leaves. `count` is None if it is unknown, and `letters` lists the first few ids."""
+    """One kind of data that an erasure does not remove.
+
+    Attributes:
+        code: Identifies the kind, such as "legal_hold" or "backups".
+        reason: The explanation for the user.
+        count: The number of letters or rows, or None if it is unknown.
+        tables: The tables that contain the data.
+        letters: The ids of the first few affected letters.
+    """
 
     code: str
     reason: str
@@ -142,7 +158,10 @@ class ErasureReport:
 
 
 def classify(letters: QuerySet[DeadLetter], *, unblock_streams: bool) -> QuerySet[Any]:
-    """Annotate letters with the `code` of the reason why `purge_letters` would skip them, or with "purgeable"."""
+    """Annotate each letter with a `code`: "purgeable" if it can be deleted, or else the reason why it is kept.
+
+    The codes are the keys of `KEPT_LETTERS`, and predict the decision of `purge_letters`.
+    """
     rules = [When(recovery_status=RecoveryStatus.RECOVERING, then=Value("recovering"))]
     if LegalHold.objects.filter(lifted_at=None).exists():
         rules.append(When(IS_LEGALLY_HELD, then=Value("legal_hold")))
@@ -155,7 +174,7 @@ def classify(letters: QuerySet[DeadLetter], *, unblock_streams: bool) -> QuerySe
 
 
 def list_kept_letters(letters: QuerySet[Any]) -> list[Kept]:
-    """Group the result of `classify` by its code."""
+    """Group letters by the `code` from `classify`, and return a `Kept` entry for each code, including "purgeable"."""
     first_ids = Func(ArrayAgg("pk"), template=f"(%(expressions)s)[1:{MAX_LISTED_LETTERS}]")
     _reason, count_tables = KEPT_ROWS["subjects"]
     tables = (*LETTER_TABLES, *count_tables)
@@ -166,7 +185,11 @@ def list_kept_letters(letters: QuerySet[Any]) -> list[Kept]:
 
 
 def list_other_subjects(letters: QuerySet[Any], mentions: Mentions) -> list[dict[str, Any]]:
-    """Return the other subjects that can lose letters, from the result of `classify`. The same type comes first."""
+    """List the other subjects that would lose letters in this erasure, as dicts with "type", "id" and "letters".
+
+    For example, erasing a customer also deletes letters about their orders. `letters` must be annotated by `classify`.
+    Subjects of the same type as the erased subject come first.
+    """
     erasable = letters.exclude(code__in=["recovering", "legal_hold"])
     links = DeadLetterSubject.objects.filter(dead_letter__in=erasable.values("pk"))
     counts = links.exclude(type=mentions.type, id=mentions.id).values_list("type", "id").annotate(n=Count("*"))
@@ -178,7 +201,10 @@ def list_other_subjects(letters: QuerySet[Any], mentions: Mentions) -> list[dict
 
 
 def find_released(letters: QuerySet[DeadLetter], mentions: Mentions) -> ReleasedMessages | None:
-    """Return the messages that run if the erasure unblocks streams. A stream that has the subject's ID is not named."""
+    """Return the queued messages that these letters block, and that would run if the erasure unblocked their streams.
+
+    A stream whose id equals the subject's ID is left out of the list of streams, because a report must not show the ID.
+    """
     released = find_released_messages(classify(letters, unblock_streams=True).filter(code="purgeable"))
     if released is None:
         return None
@@ -187,7 +213,7 @@ def find_released(letters: QuerySet[DeadLetter], mentions: Mentions) -> Released
 
 
 def list_kept_rows(erasure: Erasure) -> Iterator[Kept]:
-    """Explain the mentions that the last steps of an erasure have found."""
+    """Yield `Kept` entries for the rows in which the erasure's final search still found the subject's ID."""
     if not erasure.can_reveal:
         tables = [model._meta.db_table for model in list_searched_models()]
         yield Kept(code="not_searched", reason=str(NOT_SEARCHED), tables=tables)
@@ -197,6 +223,7 @@ def list_kept_rows(erasure: Erasure) -> Iterator[Kept]:
         if rows := {table: mentions.pop(table) for table in known_tables if table in mentions}:
             counts = [row["count"] for row in rows.values()]
             letters = sorted({letter_id for row in rows.values() for letter_id in row["letters"]})
+            # One letter can mention the ID in several tables, so a sum would count it more than once.
             count = max(*counts, len(letters)) if code == "other_letters" else sum(counts)
             yield Kept(code=code, reason=str(reason), count=count, tables=[*rows], letters=letters[:MAX_LISTED_LETTERS])
     for table, row in mentions.items():
@@ -204,7 +231,10 @@ def list_kept_rows(erasure: Erasure) -> Iterator[Kept]:
 
 
 def list_unreachable(*, is_distinctive: bool) -> Iterator[Kept]:
-    """List what no erasure can reach or count."""
+    """Yield `Kept` entries for the data that an erasure cannot change, such as archives, backups and exports.
+
+    If the ID is not distinctive (such as 42), the first entry warns that some mentions of it are not recognized.
+    """
     if not is_distinctive:
         yield Kept(code="short_id", reason=str(SHORT_ID))
     entries: QuerySet[Any] = OperatorAction.objects.alias(prefix=Left("action", NAME_PREFIX))

@@ -1,9 +1,12 @@
-"""Preview and perform the erasure of a subject, for the subject's page, the API and the command line.
+"""Preview and perform the erasure of a subject, such as one customer.
 
-Both services raise:
-    PermissionDenied: The user may not purge in every source, or the ID is masked and they may not reveal.
-    ValidationError: The subject is invalid, or is under a legal hold (code "legal_hold"). An erasure also does not
-        start while subject rules of its type are still being applied (code "rules_pending").
+An erasure can take longer than a web request. `erase_subject` therefore works through the steps in `erasure.steps` in
+batches, and stores its progress in an `Erasure` row, from which the next call continues.
+
+`preview_erasure` and `erase_subject` both raise:
+    PermissionDenied: The user lacks the purge permission for some source, or the ID is a masked value and the user
+        lacks the reveal permission.
+    ValidationError: The subject is invalid, or is under a legal hold (code "legal_hold").
 """
 
 import time
@@ -38,14 +41,15 @@ from queues.db import execute
 from queues.masking.text import mask_subject
 
 CONFLICTS = ("legal_hold", "more_letters", "rules_pending")
-"""The codes of the validation errors that blame the subject's state rather than the request."""
+"""The codes of the validation errors that are caused by the subject's state, rather than by invalid input."""
 MAX_LENGTH = 1_000
+"""The maximum number of characters in a subject's type or ID."""
 MAX_UNSEEN = 1_000
-"""An erasure applies the subject rules to this many letters itself, instead of waiting for the scan."""
+"""An erasure applies the subject rules to up to this many letters that the background scan has not reached yet."""
 REQUEST_SECONDS = 3
-"""How long one call starts new batches. A web request holds their locks until it ends."""
+"""How long one call keeps starting new batches. This is short because a web request holds all locks until it ends."""
 RESUME_WITHIN = timedelta(minutes=10)
-"""After a longer interruption an erasure starts again, because the tables that it has passed may have changed."""
+"""An erasure that was interrupted for longer starts over, because the tables that it has finished may have changed."""
 
 
 def preview_erasure(*, user: Any, subject_type: str, subject_id: str, unblock_streams: bool = False) -> ErasureReport:
@@ -84,17 +88,25 @@ def erase_subject(
 ) -> ErasureReport:
     """Start or continue the user's erasure of a subject. Call this again for as long as the state is "running".
 
-    Each batch is atomic, and includes its audit entries and the progress.
+    Each batch runs in one atomic block, together with its audit entries and the erasure's progress.
 
     Args:
         user: Needs the purge permission for every source.
         subject_type: The subject's type.
         subject_id: The subject's ID, exactly as it is stored.
         reason: A required comment. The ID is removed from it.
-        count: The `letters` of the preview. The erasure does not start if there are more now (code "more_letters").
+        count: The number of letters that the preview showed, or None to skip the comparison with the current number.
         unblock_streams: Also erase letters that block a stream, and unblock it.
-        restart: Do not continue an interrupted erasure, which may have passed letters that can be purged now.
+        restart: Start over instead of continuing an interrupted erasure, which may have skipped erasable letters.
         seconds: No further batch starts after this time. The default is REQUEST_SECONDS.
+
+    Returns:
+        A report whose `state` is "running" or "finished".
+
+    Raises:
+        PermissionDenied: The user may not erase this subject.
+        ValidationError: The subject is invalid or under a legal hold ("legal_hold"), there are more than `count`
+            letters to erase ("more_letters"), or subject rules are still being applied ("rules_pending").
     """
     deadline = time.monotonic() + (REQUEST_SECONDS if seconds is None else seconds)
     actor = _authorize(user, subject_type, subject_id)
@@ -113,9 +125,9 @@ def erase_subject(
         with statement_timeout(conf().page_timeout_seconds):
             # A concurrent call waits here, and then continues with the next batch.
             erasure.refresh_from_db(from_queryset=Erasure.objects.select_for_update())
-            if erasure.finished_at:  # That call has finished it.
+            if erasure.finished_at:  # A concurrent call has finished the erasure.
                 return _build_result(erasure, mentions, unblock_streams=unblock_streams)
-            execute("LOCK TABLE deadletters_legal_holds IN SHARE MODE")  # No hold is placed meanwhile.
+            execute("LOCK TABLE deadletters_legal_holds IN SHARE MODE")  # Block new holds during the batch.
             _refuse_if_held(subject_type, subject_id)
             with statement_timeout(conf().page_timeout_seconds / 2):
                 has_advanced = _advance(erasure, steps, deadline)
@@ -132,18 +144,24 @@ def erase_subject(
 
 
 def _authorize(user: Any, subject_type: str, subject_id: str) -> log.Actor:
+    """Check the user's permissions and validate the subject. Return the actor for the audit log."""
     actor = log.authorize(user, permissions.PURGE)
     if not all(
         is_storable_text(part) and part.strip() and len(part) <= MAX_LENGTH for part in (subject_type, subject_id)
     ):
         raise field_error("subject", _("needs a type and an ID, each of at most 1,000 characters"))
-    if mask_subject(subject_type, subject_id) != subject_id:  # Any count would confirm a guess at the ID.
+    # If pages mask this ID as a secret, even a count of its letters would confirm that the user has guessed it.
+    if mask_subject(subject_type, subject_id) != subject_id:
         log.authorize(user, permissions.REVEAL)
     return actor
 
 
 def _apply_rules(subject_type: str) -> None:
-    """Let the rules see every letter. Once the erasure exists, they no longer give its subject to earlier letters."""
+    """Apply the subject rules to the letters that they have not processed yet, so that the erasure finds them all.
+
+    This must happen before the `Erasure` row is created. From then on, the rules no longer link earlier letters to the
+    erased subject. Raises `ValidationError` ("rules_pending") if unprocessed letters remain.
+    """
     record_settings()
     rules, version = load_rules()
     if any(rule.subject_type == subject_type for rule in rules):
@@ -163,7 +181,7 @@ def _refuse_if_held(subject_type: str, subject_id: str) -> None:
 
 
 def _identify(user: Any, actor: log.Actor, mentions: Mentions) -> dict[str, Any]:
-    """Return the fields that a call must share with an erasure to continue it."""
+    """Return the `Erasure` fields that identify the subject and the user. A call continues only a matching erasure."""
     return {
         "digest": erased.get_digests(mentions.type, mentions.id)[0],
         "actor_id": actor.id,
@@ -172,12 +190,14 @@ def _identify(user: Any, actor: log.Actor, mentions: Mentions) -> dict[str, Any]
 
 
 def _find_running(user: Any, actor: log.Actor, mentions: Mentions) -> Erasure | None:
+    """Return the user's unfinished erasure of the subject if it made progress within `RESUME_WITHIN`, or else None."""
     recent = Erasure.objects.filter(**_identify(user, actor, mentions), advanced_at__gt=Now() - RESUME_WITHIN)
     latest = recent.order_by("pk").last()
     return latest if latest and not latest.finished_at else None
 
 
 def _check_preview(user: Any, mentions: Mentions, count: int | None, *, unblock_streams: bool) -> None:
+    """Raise `ValidationError` if the subject is under a legal hold, or has more than `count` letters to erase."""
     _refuse_if_held(mentions.type, mentions.id)
     if count is None:
         return
@@ -199,10 +219,14 @@ def _start(user: Any, actor: log.Actor, mentions: Mentions, reason: str) -> Eras
 
 
 def _advance(erasure: Erasure, steps: Steps, deadline: float) -> bool:
-    """Process the next batch of a locked erasure, without saving it. Return False if the batch has to be tried again.
+    """Process the next batch, and update the progress in `erasure`. The caller locks and saves that row.
 
-    A step that finds nothing to erase holds few locks, so the next step follows in the same transaction.
+    If a step ends without erasing anything, it holds few locks, so the next step runs in the same transaction.
+
+    Returns:
+        False if the batch was rolled back and has to be tried again.
     """
+    # Skip the steps that earlier batches have completed.
     remaining = list(dropwhile(lambda step: step.name != erasure.step, steps))
     if not remaining:  # The erasure is new, or its step no longer applies.
         remaining = list(steps)
@@ -243,9 +267,13 @@ def _try_batch(erasure: Erasure, step: Step, steps: Steps) -> bool:
 
 
 def _process_batch(step: Step, steps: Steps, position: str | None, size: int) -> str | None:
-    """Process about `size` rows after a key. Return the last of their keys, or None at the end of the table."""
+    """Run a step on the next `size` or so rows whose primary key is greater than `position`.
+
+    A `position` of None is the start of the table. Return the position for the next batch, or None at the end.
+    """
     key = step.rows.model._meta.pk_fields[0].attname
     rows = step.rows if position is None else step.rows.filter(**{f"{key}__gt": position})
+    # The key of the last row in the batch, or None if fewer than `size` rows remain.
     last = next(iter(rows.order_by(key).values_list(key, flat=True)[size - 1 : size]), None)
     batch = rows if last is None else rows.filter(**{f"{key}__lte": last})
     steps.add_erased(step.name, step.process(batch))
@@ -253,7 +281,7 @@ def _process_batch(step: Step, steps: Steps, position: str | None, size: int) ->
 
 
 def _build_result(erasure: Erasure, mentions: Mentions, *, unblock_streams: bool) -> ErasureReport:
-    """Report the letters that are stored now, whatever the steps have seen."""
+    """Return the report of a finished erasure. The kept letters are counted again, as some may have arrived since."""
     letters = select_letters(mentions.type, mentions.id)
     kept = reports.list_kept_letters(reports.classify(letters, unblock_streams=unblock_streams))
     copies = dict(erasure.erased)

@@ -1,4 +1,10 @@
-"""The steps of an erasure. Each one reads a table in batches, in the order of its key, and can be repeated."""
+"""The steps of an erasure, in the order in which they run.
+
+The first step deletes the subject's letters. The following steps remove its data from other tables, with the methods in
+`erasure.copies`. The last steps search every table for remaining mentions of the ID, for the report.
+
+Each step reads one table in batches, in primary key order, and is safe to repeat.
+"""
 
 import re
 from collections.abc import Callable, Iterator, Sequence
@@ -48,6 +54,7 @@ LETTER_TABLES = (
     "wh_dead_letters", "deadletters_occurrences", "deadletters_payload_versions", "deadletters_search_entries",
     "deadletters_subjects", "deadletters_recovery_tokens",
 )  # fmt: skip
+"""The tables whose rows belong to one letter, through a `dead_letter_id` column."""
 SEARCHED_APPS = ("deadletters", "queues", "admin", "django_celery_beat")
 FREE_TEXT = {
     "admin.LogEntry": ["object_repr"],
@@ -61,12 +68,18 @@ FREE_TEXT = {
     "queues.PerspectiveCursor": ["error"],
     "queues.SourcePause": ["reason"],
 }
-"""The other columns in which the ID is replaced. Nothing selects letters or messages by them."""
+"""Further fields in which the ID is replaced, by model. This is safe because no filter or rule depends on them."""
 
 
 @dataclass(frozen=True)
 class Step:
-    """`process` takes a batch of `rows`, and returns how many letters or copies it has erased."""
+    """One pass of an erasure over a table.
+
+    Attributes:
+        name: Identifies the step in `Erasure.step` and `Erasure.erased`.
+        rows: All the rows that the step reads.
+        process: Takes one batch of `rows`, and returns the number of erased items to record under `name`.
+    """
 
     name: str
     rows: QuerySet[Any]
@@ -93,7 +106,10 @@ def _list_similar_ids(mentions: Mentions) -> list[str]:
 
 
 class Steps:
-    """Lists and performs the steps of one erasure. They update `erasure`, and the caller saves it."""
+    """The steps of one erasure. Iterating yields each `Step` in order.
+
+    The steps record their counts in the `erasure` object, which the caller must save.
+    """
 
     def __init__(self, erasure: Erasure, mentions: Mentions, *, user: Any, reason: str, unblock_streams: bool) -> None:
         self.erasure = erasure
@@ -123,7 +139,9 @@ class Steps:
         for model in (model for model in models if model._meta.label in FREE_TEXT):
             fields = FREE_TEXT[model._meta.label]
             yield Step(model._meta.db_table, model._base_manager.all(), partial(self.erase_text, fields))
-        if self.erasure.can_reveal:  # The search reads unmasked values, so it could confirm a guess at one.
+        # The search reads unmasked values. Its counts would let a user without the reveal permission confirm a guess at
+        # a secret.
+        if self.erasure.can_reveal:
             for model in models:
                 yield Step(f"search {model._meta.db_table}", model._base_manager.all(), self.count_mentions)
 
@@ -132,16 +150,21 @@ class Steps:
         return len(self.purge(DeadLetter.objects.filter(pk__in=letter_ids)))
 
     def purge_alerts(self, letters: QuerySet[DeadLetter]) -> int:
+        """Delete the dead-lettered alert notifications that mention the ID, and return their number."""
         alerts = self.copies.find(letters.filter(message_type=ALERT_MESSAGE_TYPE), "envelope")
         return len(self.purge(DeadLetter.objects.filter(pk__in=[alert.pk for alert in alerts])))
 
     def purge(self, letters: QuerySet[DeadLetter]) -> set[UUID]:
-        """Purge letters, with the copies that can only be traced while the letters exist. Return the purged ids."""
+        """Delete letters and the data that was copied from them. Return the ids of the deleted letters.
+
+        Letters that cannot be deleted, for example because of a legal hold, are skipped.
+        """
         purged: set[UUID] = set()
         locked = letters.order_by("pk").select_for_update()
         all_ids = list(locked.values_list("pk", flat=True))
         for start in range(0, len(all_ids), PURGE_BATCH_SIZE):
             ids = all_ids[start : start + PURGE_BATCH_SIZE]
+            # Look up the related rows first, because they cannot be traced once the letters are gone.
             messages = list_messages(ids)
             sampled_groups = list(FailureGroup.objects.filter(sample_letter_id__in=ids))
             key = get_subject_key(self.mentions.type, self.mentions.id)
@@ -153,7 +176,8 @@ class Steps:
             kept_notes = set(Note.objects.filter(pk__in=[note.pk for note in notes]))
             groups = [group for group in sampled_groups if group.sample_letter_id in purged]
             attempts = [(message_id, source) for letter_id, message_id, source in messages if letter_id in purged]
-            # A stream's id is an unkeyed hash of its name, which often contains the subject's ID.
+            # Clear the stream id in recovery runs too. It is an unkeyed hash of the stream's name, which often contains
+            # the subject's ID.
             items = RecoveryItem.objects.filter(dead_letter_id__in=purged & set(ids), stream_id__isnull=False)
             items.update(stream_id=None)
             self.add_erased("runs", self.copies.erase_unused_patches(purged & set(ids)))
@@ -162,6 +186,7 @@ class Steps:
             self.add_erased("queued_alerts", self.copies.erase_alerts_about(groups))
             deleted_notes = [note for note in notes if note not in kept_notes]
             self.add_erased("api_responses", self.copies.erase_responses_about(groups, deleted_notes))
+            # Dead-lettered alerts about these groups quote the deleted letters, so delete those alerts too.
             if groups:
                 alerts = DeadLetter.objects.alias(prefix=Left("message_type", TYPE_PREFIX))  # The indexed expression.
                 quoting = filter_by_group(alerts.filter(prefix=ALERT_MESSAGE_TYPE), "envelope", groups)
@@ -169,17 +194,22 @@ class Steps:
         return purged
 
     def erase_subject(self, _erasure: QuerySet[Erasure]) -> int:
+        """Delete the subject's notes and counts. The step's only row is the erasure itself, so this runs once."""
         self.copies.erase_subject()
         return 0
 
     def erase_text(self, fields: Sequence[str], rows: QuerySet[Any]) -> int:
+        """Replace the ID in the `FREE_TEXT` fields of `rows`. Return 0, because the count goes to "other_texts"."""
         if rows.model._meta.app_label == "admin":  # The history of a host project's own models is not ours to change.
             rows = rows.filter(content_type__app_label__in=("deadletters", "queues"))
         self.add_erased("other_texts", self.copies.erase_text(rows, *fields))
         return 0
 
     def count_mentions(self, rows: QuerySet[Any]) -> int:
-        """Record the rows in which the ID remains. The subject's own letters are reported separately."""
+        """Count the rows that still mention the ID, in `erasure.mentions`. Return 0, because nothing is erased.
+
+        Rows of the subject's own letters are not counted, because the report lists those letters separately.
+        """
         table = rows.model._meta.db_table
         key = "dead_letter_id" if table in LETTER_TABLES else "pk"
         if table in LETTER_TABLES:
@@ -193,17 +223,19 @@ class Steps:
             mentions = self.erasure.mentions.setdefault(table, {"count": 0, "letters": []})
             mentions["count"] += len(keys)
             if table in LETTER_TABLES:
+                # The report must not show a letter id that contains the subject's ID.
                 listed = [letter_id for letter_id in sorted(map(str, keys)) if not self.mentions.are_in(letter_id)]
                 mentions["letters"] = [*mentions["letters"], *listed][:MAX_LISTED_LETTERS]
         return 0
 
     def add_erased(self, name: str, count: int) -> None:
+        """Add `count` to the number of erased items that the report shows under `name`."""
         if count:
             self.erasure.erased[name] = self.erasure.erased.get(name, 0) + count
 
 
 def list_searched_models() -> list[type[Model]]:
-    """Return every model that could hold the ID. A new model is searched, and reported, without being named here."""
+    """Return the models of `SEARCHED_APPS` that have a field which could contain a subject's ID."""
     return [
         model
         for model in apps.get_models()

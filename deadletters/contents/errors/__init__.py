@@ -1,1 +1,12 @@
-"""Read and fingerprint untrusted error texts, without the database and in linear time. Start with `fingerprints`."""
+"""Parse error texts, to group letters by their error and to display them. Start with `fingerprints`.
+
+Error texts are untrusted, so all parsing takes linear time. Nothing here uses the database.
+
+Terms:
+
+- Fingerprint: The hash of an error that selects its group.
+- Chain: An exception and the exceptions that caused it, outermost first.
+- Application frame: A stack frame in the user's own code, rather than in a library.
+- Pattern: An error message with placeholders for its variable data, such as "order <number> not found".
+- `hide`: A function argument that removes the secrets of the letter's payload from a text.
+"""

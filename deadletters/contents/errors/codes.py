@@ -1,6 +1,10 @@
-"""Find the error codes in an exception's message, which tell apart the causes that share a class and a line.
+"""Find the error codes in an exception's message, such as "HTTP 503" or "SlowDown".
 
-A rule must not match the message's data: it needs a label, or a form that only codes have.
+One line of code can raise the same exception class for very different causes. The codes are part of the fingerprint, so
+that those causes get separate groups.
+
+Mistaking data, such as a product ID, for a code would create a group for each value. A text therefore counts as a code
+only if it has a label ("error code: 12") or a form that only codes have.
 """
 
 import re
@@ -15,6 +19,7 @@ from queues.masking.text import mask_text
 MAX_SEARCHED_LENGTH = 2_000
 
 _SYMBOL = r"(?:[A-Za-z]++(?>_[A-Za-z]++)++|[A-Za-z][a-z]++(?>[A-Z][a-z]++)++)"  # invalid_grant or SlowDown
+# Each rule is (regex, label). The resulting code is the label followed by the regex's first group.
 _RULES = [
     (re.compile(pattern), label)
     for pattern, label in (
@@ -22,6 +27,8 @@ _RULES = [
         (rf"^\(({_SYMBOL})\)", ""),  # Azure and OAuth
         (rf"Error\(\d{{3}}, '({_SYMBOL})'", ""),  # Elasticsearch
         (r"(?:StatusCode\.|\[SSL: |\[type=)(\w+)", ""),  # gRPC, OpenSSL and Pydantic
+        # Oracle errors and signals. The next three rules match `error_code: 1234`, `"error": "invalid_grant"` and
+        # `"code": "card_declined"`.
         (r"(ORA-\d{5}|SIG(?:ABRT|BUS|KILL|SEGV|TERM))\b", ""),
         (
             (
@@ -41,7 +48,8 @@ _RULES = [
         (r"exit(?:ed with)? (?:status|code):? (-?\d{1,3})\b", "exit "),
     )
 ]
-# A symbol without a label is a code if one of its words names a problem. In quotes or in a path, it is data.
+# A `_SYMBOL` that stands by itself, outside quotes and paths. It is a code if one of its words matches `_PROBLEM`, as
+# in "card_declined".
 _BARE_SYMBOL = re.compile(rf"(?<![^\s(\[=])_?({_SYMBOL})(?<!Error)(?![^\s,;:.)\]]|\.\w)")
 _WORD = re.compile(r"[A-Z]?[a-z]+|[A-Z]+")
 _PROBLEM = re.compile(
@@ -51,34 +59,43 @@ _PROBLEM = re.compile(
     r"|bad|blocked|illegal|inactive|incorrect|suspended|unexpected|unrecognized|wrong",
     re.IGNORECASE,
 )
+# PostgreSQL, SQLAlchemy and Pydantic quote data after these markers, so the search for codes stops there.
 _QUOTED_DATA = re.compile(r"\n(?:DETAIL:|\[SQL:)|input_value=")
-# The class of these exceptions says as much as their number, or their message is only data.
+# The messages of these exceptions are not searched. Either the class already says as much as the error number
+# (`FileNotFoundError`), or the message is only data (`KeyError`).
 _CODELESS_TYPE = re.compile(
     r"(?:Key|Attribute|Name|Connection[A-Z]\w+|BrokenPipe|File\w+|\w+ADirectory|Permission)Error|sqlalchemy\..+"
 )
 _DATABASE_TYPE = re.compile(r"(?:sqlite3|psycopg2?|asyncpg|pymysql|MySQLdb|pyodbc|django\.db\.utils|redis|valkey)\.")
+# Exceptions whose message starts with an error number, as in MySQL's "(1062, 'Duplicate entry')".
 _NUMBERED_TYPE = re.compile(r"(?i:sql|smtp|odbc)|django\.db\.")
 _ERROR_NUMBER = re.compile(r"""\('?(\d{3,5}|[0-9A-Z]{5})'?, ["']""")
+# The text before the actual reason, such as "certificate verify failed: ".
 _PREAMBLE = re.compile(r".*(?:(?:port \*|socket \*|verify) failed|caused error): (?:FATAL: )?")
 _OBJECT_NAME = re.compile(r"\b(table|column|index) \w+")
 _FIRST_WORDS = re.compile(r"(?:[A-Za-z]+\b ?){0,4}")
 
+# Words that describe the result of a call rather than an object, as in UnknownStatus or UnknownError.
 _OUTCOME_WORD = (
     "(?i:error|exception|fail|fault|status|code|decline|re(?:sponse|ply|quest|sult|turn)|exit|api|http|server)"
 )
-# UnknownProduct or CouponNotFound. Such a class already names the problem, so its `code` identifies the object.
+# Classes for a failed lookup, such as UnknownProduct or CouponNotFound. The class already names the problem, so the
+# exception's `code` usually identifies the object.
 _LOOKUP_TYPE = re.compile(
     rf"(?:Unknown|NoSuch|Unsupported|Unrecogni[sz]ed|Missing|Duplicate)"
     rf"(?!{_OUTCOME_WORD}|\w+(?:Response|Status))[A-Z]\w*"
     r"|\w+(?:NotFound|DoesNotExist|AlreadyExists|NotSupported|Missing)(?:Error|Exception)?|(?=\w*OutOfStock)\w+"
 )
-# UnknownProductError is a failed lookup, but UnknownPaymentError is any other error of a payment.
+# These names can be read in two ways: UnknownProductError is a failed lookup, but UnknownPaymentError is an unspecified
+# payment error.
 _AMBIGUOUS_TYPE = re.compile(r"Unknown\w+(?:Error|Exception)")
-# InvalidCoupon or CouponExpired. For other objects, as in InvalidCard, the code is usually a reason.
+# Objects that are identified by a code, so the code of InvalidCoupon or CouponExpired is data. For other objects, as in
+# InvalidCard, the code is usually the reason for the error.
 _CODED_OBJECT = "(?:Coupon|Voucher|Promo|Discount|Product|Item|Sku|SKU|Currency|Country)"
 _REJECTION_TYPE = re.compile(
     rf"(?:Invalid|Expired){_CODED_OBJECT}\w*|{_CODED_OBJECT}(?=\w*(?:Expired|Discontinued))\w*"
 )
+# Captures the identifier in "unknown product A-17" (as `after`) or "product A-17 not found" (as `before`).
 _LOOKUP_MESSAGE = re.compile(
     rf"""(?:unknown|no[ ]such|unsupported)[ ](?!{_OUTCOME_WORD})[a-z]+(?:[ ]code)?:?[ ]['"]?(?P<after>[\w.-]*\w)
         |(?!{_OUTCOME_WORD})[a-z]+[ ]['"]?(?P<before>[\w.-]+)['"]?[ ](?:not[ ]found|does[ ]not[ ]exist)""",
@@ -88,14 +105,17 @@ _IDENTIFIER = re.compile(r"[\w.-]{1,64}")
 
 
 def remove_identifier(exception: ParsedException) -> ParsedException:
-    """Return an exception such as `UnknownProduct [A-17]: A-17` without the identifier, which is data.
+    """Return the exception without its code, if that code only identifies an object such as a product.
 
-    A doubtful code stays: without it, a policy could not tell a temporary failure from a permanent one.
+    In `UnknownProduct [A-17]: A-17`, "A-17" is data and must not select the group. The result has no code, and "<id>"
+    in its message. In a doubtful case the exception is returned unchanged, because a recovery policy may need the code
+    to tell a temporary failure from a permanent one.
     """
     name = exception.type.rpartition(".")[2]
     identifier = exception.code or exception.message
     if _DATABASE_TYPE.match(exception.type) or not _IDENTIFIER.fullmatch(identifier):
         return exception
+    # The identifier can be data if the class or the message reports a failed lookup or a rejected object.
     if _LOOKUP_TYPE.fullmatch(name):
         is_data = identifier in exception.message or not (_names_problem(identifier) or _AMBIGUOUS_TYPE.match(name))
     elif phrase := _LOOKUP_MESSAGE.match(exception.message):
@@ -120,13 +140,17 @@ def find_codes(exception: ParsedException, hide: Callable[[str], str]) -> list[s
     if _DATABASE_TYPE.match(exception.type):
         return codes
     text = "\n".join([exception.message, *exception.details])[:MAX_SEARCHED_LENGTH]
-    if set(_search(text)) <= set(codes):  # Masking is slow, and most messages add nothing.
+    # Masking is slow, so search the unmasked text first. Most messages contain no further code.
+    if set(_search(text)) <= set(codes):
         return codes
     return codes + _search(mask_text(hide(text)))
 
 
 def find_phrase(exception: ParsedException, hide: Callable[[str], str]) -> str:
-    """Return the fixed words that a database or OpenSSL gives instead of a code, such as "no such table", or ""."""
+    """Return the first words of a database or certificate error, such as "no such table", or "" for other errors.
+
+    These words take the place of a code in the fingerprint. A database error that has a code also returns "".
+    """
     is_database = _DATABASE_TYPE.match(exception.type) and not exception.code
     if not is_database and exception.type != "ssl.SSLCertVerificationError":
         return ""
@@ -138,6 +162,7 @@ def find_phrase(exception: ParsedException, hide: Callable[[str], str]) -> str:
 
 
 def _search(text: str) -> list[str]:
+    """Return the labelled codes in `text`, and the first symbol in its first line that names a problem."""
     text = _QUOTED_DATA.split(text, maxsplit=1)[0]
     symbols = _BARE_SYMBOL.findall(text.partition("\n")[0])
     return _find_labelled_codes(text) + [symbol for symbol in symbols if _names_problem(symbol)][:1]

@@ -1,4 +1,8 @@
-"""The line that stands for an error in lists, headings and the search index."""
+"""Pick the one line of an error text that is shown in lists and headings, and the lines that search indexes.
+
+The line that names the exception is not always the first: Python prints it last. Every returned line is masked.
+Neighbouring lines are masked together with it, because a secret can span several lines.
+"""
 
 from deadletters.common.failures.chain import RETRY_WRAPPER
 from deadletters.common.stack_traces import (
@@ -12,12 +16,12 @@ from deadletters.common.stack_traces import (
 from queues.masking.text import mask_text
 
 MAX_LINE_LENGTH = 300
-"""Characters in the line by which lists show an error."""
+"""The maximum length of an error line in a list."""
 MAX_SEARCHED_EXCEPTIONS = 5
 
 
 def get_error_line(masked_error: str | None) -> str | None:
-    """Return the line by which lists show an error, given the whole masked error. None stays None."""
+    """Return the line that lists show for an error, given its whole masked text. None and "" are returned as is."""
     return masked_error and mask_error_line(masked_error)[:MAX_LINE_LENGTH]
 
 
@@ -41,7 +45,7 @@ def mask_error_line(error: str, limit: int = 4_000) -> str:
 
 
 def mask_other_error_lines(error: str, limit: int) -> list[str]:
-    """Return masked lines by which users may also search for an error, such as those of its causes."""
+    """Return further masked lines of an error for the search index, such as the lines of its causes."""
     text = error.lstrip(" \t\r\n")
     if _starts_with_headline(text) and "\nCaused by:\n" not in text:
         return []
@@ -53,7 +57,11 @@ def mask_other_error_lines(error: str, limit: int) -> list[str]:
 
 
 def _starts_with_headline(text: str) -> bool:
-    """Return True for one line, and for what our own workers and SQL functions write, except for a retry wrapper."""
+    """Return True if the first line of an error text is already the best line to show, so no parsing is needed.
+
+    This is true for a single line, and for the errors that the built-in queues write. It is false if the first line
+    only says that retries have ended, such as `MaxRetriesExceeded`, because the real error is then further down.
+    """
     if "\n" not in text.rstrip():
         return True
     if RETRY_WRAPPER.match(text[:MAX_LINE_LENGTH]):
@@ -62,7 +70,7 @@ def _starts_with_headline(text: str) -> bool:
 
 
 def _format(exception: ParsedException, text: str) -> str:
-    """Return the exception's line, followed by whatever follows its message in `text`."""
+    """Return "Type [code]: message", and then the lines that follow the message in `text`, as context for masking."""
     name = exception.type
     if exception.code and exception.code not in exception.message:
         name += f" [{exception.code}]"
@@ -72,7 +80,10 @@ def _format(exception: ParsedException, text: str) -> str:
 
 
 def _find_enclosing_secret(exception: ParsedException, text: str, limit: int) -> str:
-    """Return the exception's line, masked, if the lines before it make it part of a secret. Otherwise return ""."""
+    """Return the masked line of `exception` if the preceding lines change how it is masked, or else "".
+
+    A line inside a multi-line secret can look like an exception. Masking that line by itself would expose it.
+    """
     part = exception.message or exception.type
     if (start := text.rfind(part)) < 0:
         return ""
@@ -83,9 +94,10 @@ def _find_enclosing_secret(exception: ParsedException, text: str, limit: int) ->
 
 
 def _mask_first_line(text: str, limit: int) -> str:
+    """Return the first line of `text`, masked together with the following lines that could affect it."""
     # The second line is included because it may close a secret that starts on the first.
     lines = text[:limit].split("\n", 2)
-    # In an object that is still open, any later line can name a value as secret.
+    # If the first line opens an object, a key on any later line can show that a value on the first line is a secret.
     has_open_object = lines[0].count("{") > lines[0].count("}")
     context = lines if has_open_object else lines[:2]
     return mask_text("\n".join(context)).partition("\n")[0]

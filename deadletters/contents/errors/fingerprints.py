@@ -3,13 +3,13 @@
 Fingerprints are computed from the stored error text rather than from the exception, so the same rules apply to
 letters written by other languages. A letter's fingerprint has one of these versions:
 
-- 1: The SQL function `deadletters_error_fingerprint`. `groups.refingerprint` later replaces it with `VERSION`.
+- 1: The SQL function `deadletters_error_fingerprint`. A periodic job later replaces it with `VERSION`.
 - 2: A hash of the cause and reason, which SQL computes for letters without an error text.
 - 4: The rules in this package.
 
-Changing these rules requires a new `VERSION`, which regroups every letter. The fingerprints of a retired version stay
-with their groups, for earlier failures. If a change affects only some errors, a migration sets
-`GroupFingerprint.is_revised` for those instead.
+Changing these rules requires a new `VERSION`, after which `triage.groups.refingerprint` regroups every letter. Groups
+keep their old fingerprints, because earlier failures still refer to them. If a change affects only some errors, keep
+`VERSION`, and set `GroupFingerprint.is_revised` for their fingerprints in a migration.
 """
 
 import json
@@ -41,10 +41,13 @@ CUSTOM_KEY = "error_fingerprint"
 MAX_TITLE_LENGTH = 120
 MAX_LOCATION_LENGTH = 200
 MAX_ERROR_NAME_LENGTH = 200
-"""Of an error class or code. The fields of `RecoveryPolicy` have the same limit."""
+"""The maximum length of an error class or code. The fields of `RecoveryPolicy` have the same limit."""
 
 _BROKER_KEYS = ("rabbitmq ", "sqs ")
-"""Prefixes of the custom keys that connectors give to messages without an error. They name only a queue."""
+"""Prefixes of the custom keys that connectors give to messages that have no error text.
+
+Such a key names only a queue, so the message type is added to it.
+"""
 _INTERRUPTION = re.compile(
     r"""(?:[\w.]+\.)? (?: (?:Soft)?TimeLimitExceeded | JobTimeoutException | Worker(?:Shutdown|Terminate) )
     | greenlet\.GreenletExit | (?:gevent|eventlet)\.timeout\.Timeout | billiard\.exceptions\.Terminated
@@ -53,9 +56,12 @@ _INTERRUPTION = re.compile(
     | SystemExit | KeyboardInterrupt | RecursionError""",
     re.VERBOSE,
 )
-"""Matches the exceptions that are raised at whichever line happens to be running."""
+"""Matches interruptions: exceptions such as a time limit, which are raised at whichever line is running."""
 _CANCELLATIONS = ("asyncio.exceptions.CancelledError", "asyncio.CancelledError")
-"""Interruptions too, unless they cause another exception. asyncio implements the timeout of any one call with them."""
+"""asyncio's cancellation, which counts as an interruption only if it is the outermost exception.
+
+asyncio also uses a cancellation to implement the timeout of a single call. It is then the cause of a `TimeoutError`.
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -64,12 +70,12 @@ class Fingerprint:
 
     Attributes:
         value: 16 hexadecimal characters.
-        site: Like `value`, but without the failing line and the invalid field, so that it survives an edit.
+        site: A coarser hash that ignores the failing line and the invalid field. Editing that line does not change it.
         title: The exception type and error code, or else the pattern. Never empty.
-        default_pattern: The pattern if there is no error text.
+        default_pattern: The text that `pattern` returns for a failure without an error text, or else "".
         message: The first line of the message, not masked.
         location: The innermost application frame, or "" if there is none.
-        error_class: The masked, qualified name of the exception that ended the task, or "". Policies select it.
+        error_class: The masked, qualified name of the exception that ended the task, or "". Policies match on it.
         error_code: The masked code of that exception, or "".
     """
 
@@ -85,7 +91,7 @@ class Fingerprint:
 
     @cached_property
     def pattern(self) -> str:
-        """The message with placeholders for its variable data. Storing a failure does not need it."""
+        """The error message with placeholders for its variable data, such as "order <number> not found"."""
         return self.default_pattern or normalize_message(self.message).text
 
 
@@ -128,6 +134,7 @@ def compute_fingerprint(
     text, chain = _parse_chain(text, hide)
     location = next((frame for exception in chain for frame in exception.frames), "")
     codes = [find_codes(exception, hide) for exception in chain]
+    # `site_parts` are hashed into `Fingerprint.site`, and `value_parts` into `Fingerprint.value`.
     site_parts = _list_site_parts(chain, codes, hide)
     if not location:
         message_pattern = normalize_message(remove_identifier(chain[0]).message)
@@ -135,7 +142,7 @@ def compute_fingerprint(
     invalid_fields = [find_invalid_field(exception, hide) for exception in chain]
     value_parts = site_parts + _list_line_parts(chain, invalid_fields)
 
-    # The description is of one exception, which need not be the first in the chain.
+    # The title and message describe one exception. For some formats, that is not the first exception in the chain.
     shown, shown_codes = chain[0], codes[0]
     if not python.starts_with_summary(text) and (headline := find_headline(text)) != shown:
         shown, shown_codes = headline, find_codes(headline, hide)
@@ -173,9 +180,13 @@ def _hash_custom_key(custom_key: object, text: str, message_type: str, hide: Cal
 
 
 def _parse_chain(text: str, hide: Callable[[str], str]) -> tuple[str, Sequence[ParsedException]]:
-    """Return an error text, masked if it has no application frame, and the exceptions in it."""
-    # The value is shown to viewers, who could use it to test guesses at a secret that it depends on. Masking a whole
-    # stack trace would slow down every move, so it is done only if the message counts.
+    """Parse an error text, and return the text and its exceptions, outermost first.
+
+    If the error has no application frame, the text is masked first, and the masked text is returned.
+    """
+    # Without application frames, the message becomes part of the fingerprint. Viewers can see the fingerprint, and
+    # could use it to test guesses at a secret in the message. Other texts are not masked here, because that would slow
+    # down the creation of every dead letter.
     chain = parse_error_text(text)
     if not any(exception.frames for exception in chain):
         masked = mask_text(hide(text))
@@ -183,19 +194,22 @@ def _parse_chain(text: str, hide: Callable[[str], str]) -> tuple[str, Sequence[P
             text, chain = masked, parse_error_text(masked)
     chain = python.remove_retry_wrappers(chain)
     for index, exception in enumerate(chain):
-        if index and exception.type in _CANCELLATIONS:  # The frames of the timeout already say which call it limited.
+        # A cancellation that caused another exception is an asyncio timeout. Drop its frames and its causes: they show
+        # only where the call happened to be, and the outer frames already identify the call.
+        if index and exception.type in _CANCELLATIONS:
             return text, [*chain[:index], replace(exception, frames=(), source="")]
     return text, chain
 
 
 def _find_interruption(chain: Sequence[ParsedException]) -> ParsedException | None:
-    """Return the outermost interruption, whatever it has interrupted and whatever wraps it."""
+    """Return the outermost exception in `chain` that is an interruption, such as a time limit, or None."""
     if chain[0].type in _CANCELLATIONS:
         return chain[0]
     return next((exception for exception in chain if _INTERRUPTION.fullmatch(exception.type)), None)
 
 
 def _list_interruption_parts(interruption: ParsedException, message_type: str, hide: Callable[[str], str]) -> list[str]:
+    """Return the texts to hash for an interruption. Its frames are left out, because they differ each time."""
     parts = ["interruption", mask_source(interruption.type), mask_source(message_type)]
     if interruption.type == "SystemExit" and interruption.message[:1].isalpha():  # The task has given a reason.
         parts.append(normalize_message(mask_text(hide(interruption.message))).key)
@@ -206,8 +220,8 @@ def _list_site_parts(
     chain: Sequence[ParsedException], codes: Sequence[Sequence[str]], hide: Callable[[str], str]
 ) -> list[str]:
     """Return the texts to hash for the types, frames and `codes` of the exceptions in a chain."""
-    # Sorted sets, because the members of an exception group vary in order and number. A code counts once, whether the
-    # client has stored it or a message has it.
+    # Use sorted sets, because the members of an exception group vary in order and number. The "HTTP " prefix is removed
+    # so that the stored code "503" and "HTTP 503" in a message count as the same code.
     signatures = [f"{_get_signature(exception)} {find_phrase(exception, hide)}" for exception in chain]
     distinct_codes = {code.removeprefix("HTTP ") for exception_codes in codes for code in exception_codes}
     return [signatures[0], *sorted(set(signatures)), *sorted(distinct_codes)]
@@ -221,7 +235,7 @@ def _list_line_parts(chain: Sequence[ParsedException], invalid_fields: Sequence[
 
 
 def _choose_code(exception: ParsedException, codes: Sequence[str]) -> str:
-    """Return the code to show for an exception that has these `codes`, or "". A stored code is preferred."""
+    """Return the error code to display: the exception's own code, or else the first of `codes`, or ""."""
     if not codes:
         return ""
     return remove_identifier(exception).code or codes[0]
@@ -247,6 +261,7 @@ def _hash(text: str) -> str:
 
 
 def _describe_cause(cause: str, reason: int) -> str:
+    """Return a title made of the cause and the failure reason, for a failure whose error provides no title."""
     try:
         reason_label = FailureReason(reason).name.replace("_", " ").lower()
     except ValueError:

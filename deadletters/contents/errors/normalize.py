@@ -1,5 +1,8 @@
 """Replace the variable data in an error message, such as IDs, numbers and host names, with placeholders.
 
+"order 42 not found" and "order 43 not found" both become "order <number> not found", so they can share a group.
+`normalize_message` replaces URLs and reprs first, then quoted and bracketed text, and finally applies `_VALUE_RULES`.
+
 Changing these rules changes fingerprints and requires a new `fingerprints.VERSION`.
 """
 
@@ -9,9 +12,10 @@ from dataclasses import dataclass
 from queues.masking.text import MASK, mask_text
 
 MAX_MESSAGE_LENGTH = 8_200
-"""Characters that are normalized. This covers the longest message that the drainer stores."""
+"""How many characters of a message are normalized. This covers the longest message that the drainer stores."""
 MAX_PATTERN_LENGTH = 300
 
+# The start of the note that ends a truncated message, as in "… (truncated, 9,000 characters)".
 _TRUNCATION_MARKER = re.compile(r"… \((?:cut|truncated), ")
 _OPENING_QUOTE = re.compile(r"(?<!\w)[bBfFrRuU]{0,2}([\"'`“‘«„])")
 _CLOSING_QUOTES = {
@@ -43,14 +47,18 @@ _NAME = rf"(?!{_COMMON_WORD}(?![\w\-]|\.\w))[^\W\d]\w*+(?>[.'\\\-]\w++){{0,8}}+(
 _HOST_START = r"(?<![\w.\-])"
 _DOMAIN_SUFFIX = "(?:com|net|org|io|dev|cloud|internal|local|localdomain|lan|corp|svc|consul|example|eu|uk|de|fr|ch)"
 
+# Each rule is (regex, replacement). "<Order object at 0x7f3a>" and "<Order: 42>" both become "<Order>".
 _URL_AND_REPR_RULES = (
     (re.compile(r"\b[a-zA-Z][a-zA-Z0-9+.\-]{1,30}://[^\s<>\"'`]*[^\s<>\"'`.,;:!?)\]}]"), "<url>"),
     (re.compile(r"<([^<>]{1,100}?)(?: object)? at 0x[0-9a-fA-F][^<>]*+>"), r"<\1>"),
     (re.compile(r"<([^\W\d][\w.]{0,100}): [^<>]*>"), r"<\1>"),
 )
+# The rules are applied in order, from the most specific to the most general.
 _VALUE_RULES = (
     (re.compile(r"=\([^()]*\)"), "=<value>"),  # PostgreSQL: "Key (id)=(42)"
+    # ann@shop.example
     (re.compile(r"(?<![\w.+\-])[\w.+\-]{1,64}@[\w\-]{1,63}(?:\.[\w\-]{1,63}){0,8}"), "<email>"),
+    # "2026-01-31T12:00:00Z", and in the next rule "Mon, 3 Jan 2026"
     (re.compile(rf"(?<!\w)\d{{4}}-\d{{2}}-\d{{2}}(?:[T ]{_TIME}{_ZONE})?"), "<time>"),
     (
         re.compile(
@@ -60,12 +68,17 @@ _VALUE_RULES = (
         ),
         "<time>",
     ),
+    # 10.0.0.1:5432
     (re.compile(r"(?<![\w.])\d{1,3}(?:\.\d{1,3}){3}(?:[:/]\d{1,5})?(?![\w.]\d)"), "<address>"),
+    # A time of day, or a duration such as "1 day, 2:03:04"
     (re.compile(rf"(?<!\w)(?:-?\d+ days?, )?{_TIME}{_ZONE}(?![\w:])"), "<time>"),
+    # An IPv6 address, such as fe80::1
     (re.compile(r"(?<![\w:.])(?=[0-9a-fA-F:]*\d)(?:[0-9a-fA-F]{0,4}:){2,7}[0-9a-fA-F]{0,4}(?:%\w+)?"), "<address>"),
+    # /var/log/app, and in the next rule C:\logs\app
     (re.compile(r"(?<![\w/.~])(?:~|\.{1,2})?(?:/[^\s/:,;\"'<>()|]+){2,}/?"), "<path>"),
     (re.compile(r"(?<!\w)(?:[A-Za-z]:|\\)\\[^\s,;\"'<>()|]+"), "<path>"),
-    # A host name has a well-known suffix or a port, or follows a networking verb. Other dotted names may be code.
+    # A host name has a well-known suffix ("db.internal") or a port ("redis:6379"), or follows a networking term
+    # ("connect to db-main", "ENOTFOUND db"). Other dotted names are kept, because they may be code.
     (re.compile(rf"{_HOST_START}(?:[\w\-]++\.){{1,8}}{_DOMAIN_SUFFIX}(?::\d{{1,5}})?(?![\w\-]|\.\w)"), "<host>"),
     (re.compile(rf"{_HOST_START}[a-z][a-z\d.\-]*+:\d{{2,5}}(?!\w|[.:]\d)"), "<host>"),
     (
@@ -73,6 +86,7 @@ _VALUE_RULES = (
         r"\1<host>",
     ),
     (re.compile(r"\b((?:ENOTFOUND|EAI_AGAIN|tcp: lookup) )[\w.\-]+"), r"\1<host>"),
+    # These three rules match the name in "user=ann" or "for user ann", "unknown user ann" and "user ann is locked".
     (re.compile(rf"\b({_NAMED_ENTITY}=|{_PREPOSITION} {_NAMED_ENTITY} ){_NAME}", re.IGNORECASE), r"\1<name>"),
     (
         re.compile(rf"\b((?:unknown|invalid|no such|find|resolve) {_NAMED_ENTITY}:? ){_NAME}", re.IGNORECASE),
@@ -84,10 +98,13 @@ _VALUE_RULES = (
         re.compile(r"(?<![\w\-])[+\-−]?[.,]?\d+(?:[.,'’٬٫_]\d+)*(?:[eE][+\-]?\d+)?[^\W\d_]{0,3}%?(?![\w\-])"),
         "<number>",
     ),
+    # Any other word with a digit, such as ord-42a
     (re.compile(r"(?<![\w\-])[\w\-]*\d[\w\-]*"), "<id>"),
+    # A list of equal placeholders, such as "<number>, <number>", becomes a single placeholder.
     (re.compile(r"(<\w+>)(?:[\s,;|/&]+\1)+"), r"\1"),
 )
 _PLACEHOLDER = re.compile(r"<(?:address|email|host|id|items|name|number|path|time|url|value)>")
+# In a key, "*, *" is reduced to "*" and "(*,)" to "(*)", so that the number of values does not matter.
 _ADJACENT_WILDCARDS = re.compile(r"\*[\s,;:./_+*\-]*\*")
 _TUPLE = re.compile(r"\(\*,?\)")
 
@@ -110,7 +127,8 @@ def normalize_message(message: str) -> MessagePattern:
     """Return the pattern of an error message. Never raises."""
     marker = _TRUNCATION_MARKER.search(message[:MAX_MESSAGE_LENGTH])
     truncated = marker is not None or len(message) > MAX_MESSAGE_LENGTH
-    # The fingerprint is shown to viewers, who could use it to test guesses at a secret that it depends on.
+    # Mask first. The key is hashed into the fingerprint, which viewers can see. If the key contained a secret, they
+    # could test guesses at the secret against that hash.
     end = marker.start() if marker else MAX_MESSAGE_LENGTH
     text = mask_text(message[:end])
     text = " ".join(text.split())

@@ -1,6 +1,10 @@
-"""Reduce the source lines of a Python frame to a form that reformatting does not change.
+"""Normalize the source code that a Python traceback prints for a frame, for use in a fingerprint.
 
-The lines can be an incomplete statement, or use a newer syntax than this process, so `ast` cannot read them.
+The failing statement is part of an error's fingerprint. Running a code formatter must not move the error to a new
+group, so whitespace, comments, quote style and optional punctuation are removed.
+
+The code is split with a regular expression. `ast` cannot be used, because a traceback can show an incomplete statement,
+or syntax from a newer Python version.
 """
 
 import re
@@ -10,7 +14,9 @@ from queues.masking.text import get_rules_version, mask_text
 
 MAX_SOURCE_LENGTH = 4_000
 
+# The line such as "    ~~~^^^" with which Python underlines the failing expression. Group 1 is its indentation.
 _CARETS = re.compile(r"^( *)[~^]+$", re.MULTILINE)
+# Matches a comment or Python's "...<3 lines>..." marker (both are dropped), a string literal, or a word or symbol.
 _TOKEN = re.compile(
     r"""\#.* | \.\.\.<\d+[ ]lines>\.\.\.
         | [bBfFrRuU]{0,2}(?P<quote>"{3}|'{3}|["'])(?P<string>(?>(?s:\\.|(?!(?P=quote)).))*+)(?P=quote)?
@@ -18,31 +24,39 @@ _TOKEN = re.compile(
     re.VERBOSE,
 )
 _QUOTE = re.compile(r"""\\?["']""")
+# Whitespace, parentheses, commas and a final colon, which depend on the formatting.
 _OPTIONAL = re.compile(r"[\s(),]|:$")
 
 
 def normalize_statement(source: str) -> str:
-    """Return a statement without its secrets, layout and comments, and with the position of the item that failed."""
+    """Return a text that identifies a statement regardless of its formatting, comments and secrets.
+
+    The text consists of the masked statement, its identifiers, and the position of the failing argument or item. For
+    example, `charge(order, amount)` becomes "chargeorderamount charge order amount".
+    """
     source = source[:MAX_SOURCE_LENGTH]
     tokens = _split_tokens(_CARETS.sub("", source))
-    # Adjacent strings are joined. The names are added because a mask can cover code, as in `token = load()`.
+    # Removing `""` joins adjacent string literals, which may be one long string that was split over several lines.
     statement = "".join(_remove_wrapping(tokens)).replace('""', "").replace(",", ", ")
     masked = mask_source(statement)
+    # The identifiers are listed separately, because masking can also hide code, such as the call in `token = load()`.
     names = filter(str.isidentifier, tokens)
     return " ".join([_OPTIONAL.sub("", masked), *names, *map(str, _find_failing_item(source))])
 
 
 def mask_source(text: str) -> str:
-    """Mask a name or a statement. Unlike messages, these are the same in many failures, so the result is cached."""
+    """Mask the secrets in a name or a statement. The result is cached, because many failures share the same code."""
     return _mask_with_rules(text[:MAX_SOURCE_LENGTH], get_rules_version())
 
 
 @lru_cache(maxsize=1_024)
 def _mask_with_rules(text: str, _rules_version: str) -> str:
+    """Mask `text`. `_rules_version` is only part of the cache key, so that changed masking rules take effect."""
     return mask_text(text)
 
 
 def _split_tokens(source: str) -> list[str]:
+    """Split code into tokens, without comments and trailing commas. Every string literal gets double quotes."""
     tokens: list[str] = []
     for match in _TOKEN.finditer(source):
         if match["quote"]:
@@ -57,8 +71,12 @@ def _split_tokens(source: str) -> list[str]:
 
 
 def _remove_wrapping(tokens: list[str]) -> list[str]:
-    """Remove the parentheses around an assigned value that is not a tuple. They would change the extent of a mask."""
+    """Remove redundant parentheses after "=" or ":", so that `token = (load())` becomes `token = load()`.
+
+    The parentheses would otherwise change how much of the statement is masked. The parentheses of a tuple are kept.
+    """
     result: list[str] = []
+    # For each open bracket, its index in `result` if it is to be removed, or None if it stays.
     openings: list[int | None] = []
     for symbol in tokens:
         if symbol in "([{":
@@ -74,12 +92,17 @@ def _remove_wrapping(tokens: list[str]) -> list[str]:
 
 
 def _find_failing_item(source: str) -> list[int]:
-    """Count the commas before the carets, in each open bracket. This tells apart the lines of a long call or dict."""
+    """Return the position of the argument or item that the traceback's carets (^^^) point to.
+
+    This distinguishes failures in different items of one long call or dictionary. The position is the number of
+    preceding commas in each enclosing bracket, without zeros. For `d` in `f(a, b, g(c, d))`, it is [2, 1].
+    """
     if not (carets := _CARETS.search(source)):
         return []
     earlier_lines, _, line = source[: carets.start()].removesuffix("\n").rpartition("\n")
     caret_column = len(carets[1])
-    commas = [0]  # A tuple needs no brackets.
+    # The first count is for the commas outside all brackets, as in `x = a, b`.
+    commas = [0]
     for symbol in _split_tokens(f"{earlier_lines}\n{line[:caret_column]}"):
         if symbol in "([{":
             commas.append(0)

@@ -1,7 +1,8 @@
 """Split an error text for display: outermost exception first, with library frames marked for collapsing.
 
-Python prints the outermost exception last and the drainer stores it first; both orders are understood, and so
-are Java's stack traces. Any other text is returned unchanged. Fingerprints use the parsers in `common.stack_traces`.
+Three formats are understood: Python's own, which prints the outermost exception last; that of the drainer (the worker
+loop of the built-in queues), which stores it first; and Java's. Any other text is returned as a plain message.
+This module is only for display. Fingerprints use the parsers in `common.stack_traces`.
 """
 
 import re
@@ -14,7 +15,9 @@ from operator import itemgetter
 from deadletters.common.failures.frames import find_application_path, is_application_file
 from deadletters.common.stack_traces import java
 
+# The "  | " or "  + " that Python prints before each line of an exception group.
 _GROUP_MARGIN = re.compile(r"^ *(?:[|+] ?)+")
+# Python's `File "/app/shop.py", line 12, in charge`.
 _FRAME = re.compile(r'\s*File "(?P<file>[^"]+)", line (?P<line>\d+)(?:, in (?P<function>.+))?')
 # Node's "at f (/a.js:1:2)", .NET's "at F() in /a.cs:line 1", Ruby's "from /a.rb:1:in" and Go's "/a.go:1".
 _OTHER_FRAME = re.compile(
@@ -24,8 +27,10 @@ _OTHER_LIBRARY_PATH = re.compile(r"[\\/](?:node_modules|vendor|gems|pkg[\\/]mod)
 _MAX_FRAME_LENGTH = 1_000
 _HEADER = re.compile(r"(?:Exception Group )?Traceback \(most recent call last\):$")
 _REPEATED_FRAME = re.compile(r"\s*\[Previous line repeated \d+ more times?\]$")
+# "... 12 more", with which Java abbreviates the frames that a cause shares with the outer exception.
 _SHARED_JAVA_FRAMES = re.compile(r"\s*\.\.\. \d+ (?:more|common frames omitted)$")
 _JAVA_CAUSE = "Caused by: "
+# "+---------------- 2 ----------------", which precedes each member of an exception group.
 _GROUP_MEMBER = re.compile(r"\+(?:-\+)?-{10,} (?:\d+|\.\.\.) -{10,}$")
 
 
@@ -42,11 +47,11 @@ class Relation(StrEnum):
 class PartKind(StrEnum):
     """The role of consecutive lines in a traceback."""
 
-    MESSAGE = "message"
-    IN_APP = "in-app"
+    MESSAGE = "message"  # The first line of an exception's message.
+    IN_APP = "in-app"  # Frames of the application's own code.
     LIBRARY = "library"
-    TEXT = "text"
-    HEADER = "header"
+    TEXT = "text"  # Any other lines.
+    HEADER = "header"  # "Traceback (most recent call last):"
     REPEATED = "repeated"  # A copy of the message at the top of the text.
     SEPARATOR = "separator"  # The line between two chained exceptions.
 
@@ -78,7 +83,10 @@ class ChainedException:
 
     @property
     def is_repeated(self) -> bool:
-        """True if the exception only repeats the top message, as one wrapped in `Terminal` does."""
+        """True if this exception has no frames, and only repeats the message at the top of the error text.
+
+        This happens to an exception that a handler has wrapped in `Terminal`.
+        """
         return all(part.kind in (*_HEADING_KINDS, PartKind.REPEATED) for part in self.parts)
 
 
@@ -93,7 +101,7 @@ class _Block:
 def split_traceback(text: str, in_app_paths: Sequence[str] = ()) -> list[ChainedException]:
     """Split an error text into its chained exceptions, outermost first.
 
-    Every non-blank line is preserved, except that a relation replaces the "Caused by: " before a Java exception.
+    Every non-blank line is preserved. Only Java's "Caused by: " prefix is removed, because `relation` records it.
 
     Args:
         text: The error text.
@@ -103,6 +111,7 @@ def split_traceback(text: str, in_app_paths: Sequence[str] = ()) -> list[Chained
     start = next((index for index, line in enumerate(lines) if _HEADER.match(_GROUP_MARGIN.sub("", line))), len(lines))
     if start == len(lines) and any(map(java.FRAME.match, lines)):
         return _split_java(lines)
+    # The drainer writes the exception's message above the first "Traceback" header. Python writes nothing there.
     summary = "\n".join(lines[:start]).strip()
     frames = [
         (frame["file"], frame["function"] or "", source)
@@ -112,8 +121,9 @@ def split_traceback(text: str, in_app_paths: Sequence[str] = ()) -> list[Chained
     if application_path := find_application_path(frames):
         in_app_paths = [*in_app_paths, application_path]
 
-    # Python's separators introduce an outer exception, so those sections are reversed. The other separators
-    # introduce an inner exception, which keeps its position within the section.
+    # A section is a list of exceptions, each as (relation, lines). Python's two chaining sentences introduce an outer
+    # exception, so they start a new section, and the sections are reversed afterwards. The other separators introduce
+    # an inner exception, which is appended to the current section.
     sections: list[list[tuple[Relation, list[str]]]] = [[(Relation.NONE, [])]]
     for line in lines[start:]:
         relation = _parse_separator(line)
@@ -136,7 +146,7 @@ def split_traceback(text: str, in_app_paths: Sequence[str] = ()) -> list[Chained
 
 
 def parse_application_frame(text: str, in_app_paths: Sequence[str] = ()) -> tuple[str, str] | None:
-    """Return the file and the line number if a line of a stack trace names a frame that is not in a library."""
+    """Return `(file, line number)` if `text` is a stack trace line for an application frame, or else None."""
     if len(text) > _MAX_FRAME_LENGTH:
         return None
     if not (frame := _FRAME.match(_GROUP_MARGIN.sub("", text))):
@@ -155,11 +165,15 @@ def _parse_separator(line: str) -> Relation | None:
 
 
 def _split_exception(lines: Sequence[str], summary: str, in_app_paths: Sequence[str]) -> list[TracebackPart]:
-    """Split the lines of one exception into its headings, frames and message."""
+    """Split the lines of one exception into its headings, frames and message.
+
+    If the message repeats `summary`, the text above the traceback, it is marked as `PartKind.REPEATED`.
+    """
     blocks = _classify_lines(lines, in_app_paths)
     frames = [block for block in blocks if block.kind in _FRAME_KINDS]
     if frames and all(frame.kind is not PartKind.IN_APP for frame in frames):
         frames[-1].kind = PartKind.IN_APP  # Without any application frame, show the frame that raised.
+    # The message is the plain text after the last frame or heading.
     message_start = max((index + 1 for index, block in enumerate(blocks) if block.kind is not PartKind.TEXT), default=0)
 
     parts = []
@@ -183,7 +197,8 @@ def _split_exception(lines: Sequence[str], summary: str, in_app_paths: Sequence[
 def _classify_lines(lines: Sequence[str], in_app_paths: Sequence[str]) -> list[_Block]:
     """Return one block per frame, including its source lines, and one per other line."""
     blocks: list[_Block] = []
-    has_margin = any(map(_GROUP_MARGIN.match, lines[:3]))  # Otherwise, "+" and "|" are operators.
+    # Strip margins only in an exception group. Elsewhere, a leading "+" or "|" is an operator in the source code.
+    has_margin = any(map(_GROUP_MARGIN.match, lines[:3]))
     for line in lines:
         content = _GROUP_MARGIN.sub("", line) if has_margin else line
         if frame := _FRAME.match(content):
@@ -201,7 +216,7 @@ def _classify_lines(lines: Sequence[str], in_app_paths: Sequence[str]) -> list[_
 
 
 def _continues_frame(block: _Block, content: str) -> bool:
-    """Return True if the block is a frame, and the next line is its source or says how often it was repeated."""
+    """Return True if `block` is a frame and the line `content` belongs to it, as source code or a repeat count."""
     return block.kind in _FRAME_KINDS and (content.startswith("    ") or bool(_REPEATED_FRAME.match(content)))
 
 

@@ -14,7 +14,7 @@ from queues.masking.documents import MaskedJSON
 from queues.masking.text import MASK, mask_text
 
 MAX_JSON_LENGTH = 16_000
-"""Characters in the longest payload or set of headers that is examined."""
+"""A payload or a set of headers with more characters than this yields no attributes."""
 MAX_ATTRIBUTE_LENGTH = 190
 """The values of longer attributes are ignored, so that every attribute fits in a filter."""
 ROOTS = frozenset({"payload", "header"})
@@ -23,13 +23,15 @@ MISSING = "!"
 
 
 def extract_attributes(payload: MaskedJSON, metadata: MaskedJSON, parameters: str = "") -> set[str]:
-    """Return the attributes of a message, including the bare name of every field that it has.
+    """Return the attributes of a message: `field=value` for each value, and the bare name of each field.
 
-    A payload or a set of headers that is too long, or hidden in any part, is left out. The result includes those of the
-    `ROOTS` that were examined.
+    The payload or the headers are skipped if they are too long, or if masking could not examine all of them. The result
+    contains "payload" and "header" only if that part was examined, so that a skipped part can be told from an absent
+    field.
     """
     attributes: set[str] = set()
     headers = metadata.get("headers") or MaskedJSON({})
+    # `whole` is the masked column that contains `document`. Only that object has a `hidden_reason`.
     for root, document, whole in (("payload", payload, payload), ("header", headers, metadata)):
         if not whole.hidden_reason and len(document.text) <= MAX_JSON_LENGTH:
             attributes.update(_flatten(root, document.value))
@@ -40,11 +42,12 @@ def extract_attributes(payload: MaskedJSON, metadata: MaskedJSON, parameters: st
 
 
 def get_root(attribute: str) -> str:
-    """Return the one of the `ROOTS` from which `field`, `field=value` or `!field` is read."""
+    """Return "header" or "payload": the part of a message that an attribute refers to."""
     return "header" if attribute.removeprefix(MISSING).startswith("header") else "payload"
 
 
 def _flatten(field: str, value: object) -> Iterator[str]:
+    """Yield the attributes of `value` and its members. `field` is the path to `value`, such as `payload.items[]`."""
     if len(field) > MAX_ATTRIBUTE_LENGTH:
         return
     if not field.endswith("[]"):

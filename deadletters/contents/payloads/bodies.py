@@ -1,4 +1,8 @@
-"""The masked bodies of queued messages. A perspective's message has none of its own, so its event's is read."""
+"""Read and mask the bodies (payload and metadata) of messages that are still in a queue.
+
+`source` is the name of a queue table. An inbox or outbox message contains its own body, so its *body id* is the
+message's id. A message for a perspective only refers to a stored event, so its body id is the id of that event.
+"""
 
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
@@ -25,7 +29,10 @@ from queues.models import StoredEvent
 from queues.models.messages import MODELS
 
 LARGE_BYTES_PER_PAGE = 100_000
-"""Queued messages are not indexed, so a list of them also reads bodies over `SMALL_BYTES`, up to this total."""
+"""The total size of the bodies over `SMALL_BYTES` that one page may read.
+
+Unlike letters, queued messages have no search index with masked copies, so a list has to read their bodies.
+"""
 BODY_MODELS = {**MODELS, PERSPECTIVES: StoredEvent}
 
 
@@ -61,7 +68,10 @@ def get_body_column(source: str) -> str:
 
 
 def find_large_bodies(source: str, body_ids: Collection[UUID]) -> set[UUID]:
-    """Return the bodies that do not fit in `LARGE_BYTES_PER_PAGE`."""
+    """Return the ids of the bodies that are too large to read for one page.
+
+    Bodies up to `SMALL_BYTES` are always read. Larger bodies are read, smallest first, up to `LARGE_BYTES_PER_PAGE`.
+    """
     bodies = BODY_MODELS[source].objects.filter(pk__in=body_ids).annotate(size=select_size("event_data", "metadata"))
     sizes = dict(bodies.filter(size__gt=SMALL_BYTES).order_by("size", "pk").values_list("pk", "size"))
     return {pk for pk, total in zip(sizes, accumulate(sizes.values()), strict=True) if total > LARGE_BYTES_PER_PAGE}

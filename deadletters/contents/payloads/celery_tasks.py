@@ -1,7 +1,8 @@
 """Decide whether an edit changes more of a Celery task than its arguments.
 
-The rest of a task's body names other tasks, so an editor who could change it could run any registered task. The
-formats are described in https://docs.celeryq.dev/en/stable/internals/protocol.html
+Besides the arguments, a task's body can name other tasks to run, such as callbacks and chains (Celery's "canvas"). A
+user who could edit those parts could run any registered task, so only the arguments may change. The message formats
+are described in https://docs.celeryq.dev/en/stable/internals/protocol.html
 """
 
 import json
@@ -27,15 +28,16 @@ _PLAIN_TYPES = ("datetime", "date", "time", "decimal", "uuid", "bytes", "base64"
 def is_allowed_edit(
     before: str, after: str, *, headers: Mapping[str, Any], content_type: object, is_for_celery: bool
 ) -> bool:
-    """Return True unless the body is or becomes a Celery task, and more than its arguments change.
+    """Return True if an edit is safe: the message is not a Celery task, or only the task's arguments change.
 
     Args:
-        before: The body, which need not be JSON.
+        before: The original body, which need not be JSON.
         after: The edited body.
         headers: The message's headers.
         content_type: The message's content type, or None.
-        is_for_celery: The message goes to a Celery worker, whatever it looks like.
+        is_for_celery: The message is known to go to a Celery worker, even if it does not look like a task.
     """
+    # Refuse pickles and whole kombu messages (also in Base64), because the task is nested inside them.
     old, new = _parse(before), _parse(after)
     if _is_envelope(old) or _is_envelope(new) or content_type == "application/x-python-serialize":
         return False
@@ -85,9 +87,10 @@ def _is_envelope(body: Any) -> bool:
 
 
 def _is_harmless_body(old: Any, new: Any, headers: Mapping[str, Any]) -> bool:
-    """Return True if a body that names a task keeps that name, and has neither arguments nor a workflow.
+    """Return True if an edit is safe although the body has the keys "task" and "id", like a Celery task.
 
-    Such a body is rarely a task. If it is one, its other keys cannot make a worker run other code.
+    The edit must keep "task" the same, and neither version may have arguments, callbacks, a chain or a chord. Such a
+    body is probably not a Celery task. Even if it is, its other keys cannot make a worker run different code.
     """
     if "task" in headers or not isinstance(old, dict) or not isinstance(new, dict):
         return False
@@ -96,18 +99,22 @@ def _is_harmless_body(old: Any, new: Any, headers: Mapping[str, Any]) -> bool:
 
 
 def _get_fixed_parts(body: Any) -> str | None:
-    """Return a comparable text of all that must not change, or None if the body is not valid in either protocol."""
+    """Return the parts of a task's body that an edit must not change, as JSON text for comparison.
+
+    These parts are everything but the arguments, and any arguments that select code to run. Return None if the body is
+    not valid in either of Celery's protocols.
+    """
     match body:
-        case [list(args), dict(kwargs), dict() | None as canvas]:
+        case [list(args), dict(kwargs), dict() | None as canvas]:  # Protocol 2
             rest = {key: value for key, value in (canvas or {}).items() if value is not None or key not in _CANVAS_KEYS}
-        case dict():
+        case dict():  # Protocol 1
             args, kwargs = body.get("args", []), body.get("kwargs", {})
             rest = {key: value for key, value in body.items() if key not in ("args", "kwargs")}
         case _:
             return None
     if not isinstance(args, list) or not isinstance(kwargs, dict):
         return None
-    # Keyword arguments named "task" and "options" do not make a signature.
+    # Append "=" to each name, so that keyword arguments named "task" and "options" are not mistaken for a signature.
     if "__type__" not in kwargs:
         kwargs = {f"{name}=": value for name, value in kwargs.items()}
     code_selectors = dict(_find_code_selectors([args, kwargs]))
@@ -115,7 +122,10 @@ def _get_fixed_parts(body: Any) -> str | None:
 
 
 def _find_code_selectors(value: Any, pointer: str = "") -> Iterator[tuple[str, Any]]:
-    """Yield the pointer and value of arguments that select code: signatures, and objects for custom decoders."""
+    """Yield `(JSON Pointer, value)` for each nested value that decides which code a worker runs.
+
+    Such a value is a Celery signature, or an object whose `__type__` selects one of the application's own decoders.
+    """
     if isinstance(value, dict):
         is_signature = "task" in value and not _SIGNATURE_KEYS.isdisjoint(value)
         if is_signature or (value.keys() == {"__type__", "__value__"} and value["__type__"] not in _PLAIN_TYPES):

@@ -16,7 +16,9 @@ MAX_MEMBERS = 100
 """A gzip file can consist of several members, whose contents are joined."""
 
 _MAX_LZMA_MEMORY = 80 * 1024 * 1024  # The stream chooses the size of its dictionary. The highest preset needs 65 MiB.
-_ZLIB_HEADERS = tuple(number.to_bytes(2) for number in range(0, 0x8000, 31) if number & 0x0F20 == 0x0800)  # RFC 1950
+# Every valid two-byte zlib header (RFC 1950): a multiple of 31, with the deflate method and no preset dictionary.
+_ZLIB_HEADERS = tuple(number.to_bytes(2) for number in range(0, 0x8000, 31) if number & 0x0F20 == 0x0800)
+# Maps the first bytes of each format to a function that creates its decompressor.
 _DECOMPRESSORS: dict[bytes | tuple[bytes, ...], Callable[[], Any]] = {
     GZIP_MAGIC: partial(zlib.decompressobj, wbits=16 + zlib.MAX_WBITS),
     _ZLIB_HEADERS: zlib.decompressobj,  # kombu calls this gzip, and HTTP calls it deflate.

@@ -1,6 +1,9 @@
 """Decode a body that is not JSON, for display, masking, search and subject rules. See `docs/how-to/decoders.md`.
 
-The result is never sent anywhere, and nothing here unpickles. No error quotes the body.
+`decode_body` removes Base64 and compression. It then uses a decoder from the DECODERS setting if one matches, or else
+the built-in support for MessagePack and non-standard JSON.
+
+A recovery never sends the decoded form. Bodies are untrusted, so nothing is unpickled, and no error quotes a body.
 """
 
 import json
@@ -29,7 +32,7 @@ from queues.core.payloads import exceeds_depth, read_metadata
 from queues.core.sources import SHORT_NAMES
 
 VERSION = 1
-"""Increase it when a change to this module, or to `json_view`, changes a result. Stored views are then rebuilt."""
+"""Increase this when a change to this module or `json_view` changes a result, so that the search index is rebuilt."""
 MAX_BYTES = 4 * 1024 * 1024
 LIMITS = ViewLimits(values=50_000, characters=MAX_BYTES, depth=100, items=50_000)
 
@@ -37,14 +40,16 @@ _TOO_LARGE = (
     f"The decoded body exceeds a limit: {LIMITS.values:,} values, {LIMITS.characters:,} characters or "
     f"{LIMITS.depth} levels."
 )
-_MAX_METADATA_DEPTH = 400  # A level of a typed header can take three levels of JSON.
+_MAX_METADATA_DEPTH = 400  # Headers are stored with type tags, which can triple their nesting depth.
 _MAX_HEADER_LENGTH = 500
 _ALIASES = {"messagepack": "msgpack", "protobuffer": "protobuf", "google.protobuf": "protobuf"}
 _BASE64_GZIP_MAGIC = b64encode(GZIP_MAGIC)
+# A parameter of a content type, such as "; charset=utf-8".
 _PARAMETER = re.compile(r';\s*+([\w-]++)=("[^"]*+"|[^;]*+)')
 _COMPRESSION_NAME = re.compile("gzip|zlib|deflate|bz|lzma|xz|zst")
 _SINGLE_BYTE_CHARSET = re.compile(r"iso-8859-\d{1,2}|latin-?1|(windows-|cp)125\d")
 _JSON_STRING = re.compile(r'"(?>[^"\\]++|\\.)*+"?', re.DOTALL)
+# The first bytes with which MessagePack starts an array or a map.
 _MSGPACK_ARRAYS = {*range(0x90, 0xA0), 0xDC, 0xDD}
 _MSGPACK_MAPS = {*range(0x80, 0x90), 0xDE, 0xDF}
 
@@ -77,7 +82,7 @@ class EncodedBody:
 def decode_body(
     body: bytes, *, source: str, message_type: str, metadata: str | Mapping[str, Any], worker_view: str | None = None
 ) -> str:
-    """Return a body as unmasked JSON text, within `LIMITS`. A body that is JSON already goes to no decoder.
+    """Return a body as unmasked JSON text, within `LIMITS`. A body that is already JSON is returned as is.
 
     Args:
         body: The stored bytes.
@@ -96,6 +101,7 @@ def decode_body(
     parameters = {name.lower(): value.strip('" ') for name, value in _PARAMETER.findall(declared_type)}
     source = SHORT_NAMES.get(source, source)
     path = _find_decoder(content_type, source, message_type)
+    # Use the worker's view unless a built-in or configured decoder can read the body.
     can_run_decoder = path and body
     if worker_view and content_type not in READABLE_TYPES and not can_run_decoder:
         return worker_view
@@ -143,7 +149,11 @@ def check_decoders() -> None:
 
 
 def _read_declarations(metadata: str | Mapping[str, Any]) -> tuple[Mapping[str, Any], str, str]:
-    """Return the headers, the content type and the encodings, however the sender has spelled their names."""
+    """Return `(headers, content type, encodings)` from a message's metadata.
+
+    Header names are matched regardless of case, hyphens and underscores. `encodings` joins the values of all the
+    encoding and compression headers, such as " base64 gzip".
+    """
     if isinstance(metadata, str):
         try:
             metadata = read_metadata(metadata, _MAX_METADATA_DEPTH)
@@ -153,7 +163,7 @@ def _read_declarations(metadata: str | Mapping[str, Any]) -> tuple[Mapping[str, 
         part if isinstance(part := metadata.get(name), Mapping) else {} for name in ("properties", "headers")
     )
     content_type = encodings = ""
-    # kombu reads only this spelling, so it comes first.
+    # The first content type wins. `properties["content_type"]` comes first, because kombu reads only that one.
     for key, value in (("content_type", properties.get("content_type")), *properties.items(), *headers.items()):
         name = key.lower().replace("-", "").replace("_", "")
         text = value.get("$bytes") if isinstance(value, Mapping) else value
@@ -167,7 +177,7 @@ def _read_declarations(metadata: str | Mapping[str, Any]) -> tuple[Mapping[str, 
 
 
 def _list_formats(content_type: str) -> list[str]:
-    """Return the subtype and the suffixes of a media type, such as ["shop.order", "msgpack"], without their aliases."""
+    """Return the formats in a media type: "application/vnd.shop.order+x-msgpack" gives ["shop.order", "msgpack"]."""
     names = (name.removeprefix("x-").removeprefix("vnd.") for name in content_type.partition("/")[2].split("+"))
     return [_ALIASES.get(name, name) for name in names]
 
@@ -188,7 +198,10 @@ def _find_decoder(content_type: str, source: str, message_type: str) -> str | No
 
 
 def _unwrap(data: bytes, formats: list[str], encodings: str) -> bytes:
-    """Remove Base64, which SQS needs for any binary body, and compression. A declaration alone changes nothing."""
+    """Return a body with its Base64 encoding and its compression removed.
+
+    SQS needs Base64 for any binary body. A declared encoding is ignored if the data does not actually have it.
+    """
     if len(data) > MAX_BYTES:
         raise PayloadUnreadable(f"The body has more than {MAX_BYTES:,} bytes, so it is not decoded.")
     declares_compression = bool(_COMPRESSION_NAME.search(" ".join([encodings, *formats])))
@@ -205,6 +218,7 @@ def _check_json_size(text: str) -> None:
     """Raise PayloadUnreadable if parsing the text could exceed the limits."""
     if not text.lstrip().startswith(("[", "{")):
         return
+    # Estimate the size without parsing: count the quotes, and then the commas and opening brackets outside strings.
     if text.count('"') > 8 * LIMITS.values:
         raise PayloadUnreadable(_TOO_LARGE)
     structure = _JSON_STRING.sub("", text)
@@ -214,18 +228,19 @@ def _check_json_size(text: str) -> None:
 
 
 def _read_json(data: bytes) -> str | None:
-    """Return the text of valid JSON, whose numbers keep their digits, or None for anything else or too large."""
+    """Return `data` as text if it is valid JSON within the size limits, or else None."""
     with suppress(ValueError, PayloadUnreadable):
         if len(data) <= MAX_BYTES:
             text = data.decode()
             _check_json_size(text)
-            json.loads(text, parse_int=len, parse_float=len, parse_constant=int)  # int() rejects NaN and Infinity.
+            # This only validates. `len` avoids converting the numbers, and `int` rejects NaN and Infinity.
+            json.loads(text, parse_int=len, parse_float=len, parse_constant=int)
             return text
     return None
 
 
 def _read_loose_json(data: bytes, charset: str) -> object:
-    """Parse JSON that has NaN, as Celery's can, a byte order mark, or an encoding other than UTF-8."""
+    """Parse a JSON object or array that has NaN (which Celery allows), a byte order mark or a non-UTF-8 encoding."""
     with suppress(ValueError, LookupError):
         encoding = charset if _SINGLE_BYTE_CHARSET.fullmatch(charset) else json.detect_encoding(data)
         text = data.decode(encoding)
@@ -236,7 +251,10 @@ def _read_loose_json(data: bytes, charset: str) -> object:
 
 
 def read_msgpack(data: bytes) -> object:
-    """Read arrays and maps item by item. `unpackb` would allocate the length that each of them declares."""
+    """Decode a MessagePack map or array within `LIMITS`. Raises `PayloadUnreadable` if it is invalid or too large.
+
+    Containers are read item by item, because `msgpack.unpackb` would allocate any length that the data declares.
+    """
     unpacker = msgpack.Unpacker(
         raw=False, unicode_errors="surrogateescape", ext_hook=lambda _code, content: content, max_buffer_size=MAX_BYTES
     )
@@ -255,6 +273,7 @@ def read_msgpack(data: bytes) -> object:
         if marker in _MSGPACK_ARRAYS:
             return [read(depth + 1) for _ in range(length)]
         pairs = ((read(depth + 1), read(depth + 1)) for _ in range(length))
+        # A list or dict cannot be a dictionary key, so an opaque object takes its place.
         return {object() if isinstance(key, list | dict) else key: value for key, value in pairs}
 
     with suppress(msgpack.UnpackException, ValueError, IndexError):
@@ -273,8 +292,9 @@ def _convert_timestamp(value: object) -> object:
 
 
 def _run_decoder(path: str, body: EncodedBody) -> object:
+    """Call the configured decoder at the dotted `path`. Raises `PayloadUnreadable` if it fails."""
     try:
-        # If a query of the decoder fails, the import or the dead-lettering that called it must still commit.
+        # Use a savepoint, so that a failed query in the decoder does not abort the transaction that stores the letter.
         with transaction.atomic() if connection.in_atomic_block else nullcontext():
             value = import_string(path)(body)
     except (Exception, SystemExit) as error:

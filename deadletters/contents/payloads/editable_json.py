@@ -1,12 +1,15 @@
-"""Prepare a payload for editing, and restore its secrets afterwards.
+"""Let a user edit a JSON payload without seeing its secrets.
 
-Each secret is replaced by a numbered mask that the user can leave in place. Exact digits, key order and duplicate
-keys survive the round trip.
+`mask_secrets` produces a *draft*, in which each secret is replaced by a numbered mask (`MASK` followed by "#1"). After
+the edit, `restore_secrets` puts the original values back. Exact digits, key order and duplicate keys are preserved.
 
-An editor must learn nothing about a secret. So after an edit, the walker must again mask every value that was
-restored, and nothing that the editor enters is compared with those values.
+An edit must not reveal a secret. A value is often masked only *by position*, for example because its key is "password".
+Moving its mask to the key "comment" would expose it. `restore_secrets` therefore masks the edited payload again, and
+rejects the edit if a secret is no longer hidden. The first check uses *stand-ins*, dummy values in place of the
+secrets, so that a rejection says nothing about the real values. User input is never compared with a secret.
 
-`parameters` names the positional arguments of a task. See `common.calls`.
+Throughout this module, `shown` is the output of `queues.masking.documents.mask` for a value, and `parameters` has the
+names of a task's positional arguments (see `common.calls`).
 """
 
 import difflib
@@ -32,26 +35,30 @@ from queues.masking.text import MASK
 MAX_DIFF_LINES = 2_000
 MAX_COMPARED_LINES = 5_000
 MAX_VALUES = 100_000
-"""The most values in a payload that is patched, or edited in a browser. Each edit is masked several times."""
+"""The maximum number of values in a payload that is patched or edited in a browser. Each edit masks it repeatedly."""
 MAX_COPIES = 10
-"""How often one mask may be used. Each use stands for a value of any size."""
+"""How often one mask may appear in an edit. Each copy expands to the secret, which can have any size."""
 
 _NUMBERED_MASK = re.compile(re.escape(MASK) + r"#(\d{1,9})#?")
 _STAND_INS = (RawJSON("1"), "word", "x7Kq2mZ9vR4tW8bN3cY6hJ1dF5gL0pSa")
-"""Values that look more and more like a secret. Some names, such as "tokens", do not hide every value."""
+"""Dummy values, from the least to the most secret-looking.
+
+Several are needed because some keys, such as "tokens", mask only the values that look like a secret.
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Secret:
-    """The key or value behind a numbered mask.
+    """The original key or value behind a numbered mask.
 
     Attributes:
-        placeholder: The string shown in the editor.
-        value: The original.
-        shown: What the walker shows for it. That is a plain string if the sender wrote the mask's characters.
-        stand_in: What represents it in the first check of an edit. For a value that is masked by its position, this is
-            the least suspicious value that would be masked there.
-        owner: For a key, a number that identifies its object.
+        placeholder: The string in the editor, which contains the numbered mask.
+        value: The original key or value.
+        shown: The masked form without a number. It is a plain `str`, not `Masked`, if the original itself contained the
+            mask's characters.
+        stand_in: The value that replaces the secret in the first check of an edit. For a value that is masked by
+            position, this is the first of `_STAND_INS` that is masked there too. Otherwise it is the original.
+        owner: For a masked key, the `id()` of the object that contains it. None for a value.
     """
 
     placeholder: str
@@ -112,7 +119,7 @@ def dump_indented(value: Any) -> str:
 
 
 def mask_secrets(document: Any, parameters: str = "") -> tuple[Any, dict[int, Secret]]:
-    """Replace the secrets in a result of `parse` with numbered masks. Return it and the secrets by number."""
+    """Replace the secrets in a document from `parse` with numbered masks. Return `(draft, {number: secret})`."""
     secrets: dict[int, Secret] = {}
 
     def number_mask(value: Any, shown: str, owner: int | None) -> str:
@@ -126,6 +133,7 @@ def mask_secrets(document: Any, parameters: str = "") -> tuple[Any, dict[int, Se
     draft = _replace_masked(document, mask(document, parameters), number_mask)
     if not secrets:
         return draft, secrets
+    # Give each secret the next stand-in until masking hides it. The final None falls back to the real value.
     for stand_in in (*_STAND_INS[1:], None):
         shown = mask(_fill(draft, secrets, "stand_in"), parameters)
         exposed = list(_find_exposed(draft, shown, secrets))
@@ -139,7 +147,8 @@ def mask_secrets(document: Any, parameters: str = "") -> tuple[Any, dict[int, Se
 def restore_secrets(document: Any, secrets: Mapping[int, Secret], parameters: str = "") -> Any:
     """Replace the numbered masks in an edited document with their original values.
 
-    Store the result with its exact bytes if there are secrets. jsonb would sort a masked key among the editor's own.
+    If there are secrets, store the result as exact bytes, not as jsonb. jsonb sorts keys, so the position of a masked
+    key among the keys that the user has added would give away information about it.
 
     Raises:
         ValidationError: A mask has no known number ("unknown_mask"), the text around it was edited ("edited_mask"),
@@ -147,7 +156,7 @@ def restore_secrets(document: Any, secrets: Mapping[int, Secret], parameters: st
     """
     restored = _fill(document, secrets, "value")
     if secrets:
-        # Stand-ins are tried first, because a refusal that depended on the real value would describe that value.
+        # Check the stand-ins first. A rejection that depended on the real value would tell the user something about it.
         for candidate in (_fill(document, secrets, "stand_in"), restored):
             for _number, path in _find_exposed(document, mask(candidate, parameters), secrets):
                 raise _refuse("moved_mask", path)
@@ -168,7 +177,10 @@ def mask_new_secrets(document: Any, parameters: str = "") -> Any:
 def _replace_masked(
     value: Any, shown: Any, convert: Callable[[Any, str, int | None], str], owner: int | None = None
 ) -> Any:
-    """Copy a document, with `convert(original, shown, owner)` for each key and value that is shown with a mask."""
+    """Return a copy of `value` in which each masked key or value is replaced by the result of `convert`.
+
+    `shown` is the masked form of `value`. `convert` receives the original, its masked form and its `Secret.owner`.
+    """
     if isinstance(shown, str) and MASK in shown:
         return convert(value, shown, owner)
     if isinstance(value, JSONObject):
@@ -182,7 +194,11 @@ def _replace_masked(
 
 
 def _fill(document: Any, secrets: Mapping[int, Secret], attribute: str) -> Any:
-    """Copy a document, with an attribute of each secret in the place of its mask. See `restore_secrets` for errors."""
+    """Return a copy of `document` in which each numbered mask is replaced by its secret.
+
+    `attribute` is "value" to insert the real values, or "stand_in" for the dummy values. Masked keys always get their
+    real value. Raises `ValidationError` if a mask is misused, as described in `restore_secrets`.
+    """
     uses: Counter[int] = Counter()
 
     def find_secret(value: Any, path: tuple[str, ...], *, is_key: bool) -> Secret | None:
@@ -211,7 +227,7 @@ def _fill(document: Any, secrets: Mapping[int, Secret], attribute: str) -> Any:
 
 
 def _find_mask_error(text: str, secret: Secret | None, *, uses: int, is_key: bool) -> str | None:
-    """Return the code of the error if a text with a mask may not stand for its secret, or None if it may."""
+    """Return the error code if `text` is an invalid use of the mask for `secret`, or None if it is valid."""
     if secret is None:
         return "unknown_mask"
     if secret.placeholder != text:
@@ -225,8 +241,11 @@ def _find_mask_error(text: str, secret: Secret | None, *, uses: int, is_key: boo
 
 
 def _check_masked_keys(keys: Sequence[tuple[str, Secret | None]], path: tuple[str, ...]) -> None:
-    """Refuse masked keys that come from different objects, or stand beside a key that looks like a secret."""
-    # A guess beside a masked key would be a duplicate key if it were right.
+    """Raise `ValidationError` if the keys of one edited object could be used to guess a masked key.
+
+    That is the case if the masked keys come from different objects, or if the user has added a key that looks like a
+    secret. A correct guess would produce a duplicate key, which the user could notice.
+    """
     owners = {secret.owner for _key, secret in keys if secret}
     if len(owners) > 1 or (owners and any(not secret and MASK in mask(key) for key, secret in keys)):
         raise _refuse("moved_mask", path)
@@ -235,14 +254,15 @@ def _check_masked_keys(keys: Sequence[tuple[str, Secret | None]], path: tuple[st
 def _find_exposed(
     value: Any, shown: Any, secrets: Mapping[int, Secret], path: tuple[str, ...] = ("$",)
 ) -> Iterator[tuple[int, tuple[str, ...]]]:
-    """Yield the number and path of each mask whose value the walker hides less than before.
+    """Yield `(mask number, path)` for each secret that would no longer be masked as it was before the edit.
 
-    Keys are not checked, because the walker masks a key in the same way wherever it is.
+    `value` is the draft with its numbered masks. `shown` is the result of filling in those masks and masking the
+    document again. Keys are not checked, because a key is masked in the same way wherever it is.
     """
     if _is_masked_by_position(shown):
         return
     if isinstance(value, list):
-        is_object = isinstance(value, JSONObject)
+        is_object = isinstance(value, JSONObject)  # A `JSONObject` is a list of (key, value) pairs.
         for index, (member, shown_child) in enumerate(zip(value, _get_children(shown), strict=False)):
             if is_object:
                 key, child = member
@@ -256,7 +276,7 @@ def _find_exposed(
 
 
 def _get_children(shown: Any) -> Iterable[Any]:
-    """Return what the walker shows for each member of an object or array. If it shows no members, each is None."""
+    """Return the members of a masked object or array, or an endless iterator of None for any other value."""
     if isinstance(shown, dict):
         return shown.values()
     if isinstance(shown, list):
@@ -273,6 +293,7 @@ def _get_mask_number(value: Any) -> int | None:
 
 
 def _is_masked_by_position(shown: Any) -> bool:
+    """Return True if a value is masked because of its key or its neighbours, rather than its own content."""
     return isinstance(shown, Masked) and shown.is_by_position
 
 

@@ -1,6 +1,6 @@
-"""The identifiers that logging and tracing libraries put in a message's headers.
+"""Extract request, correlation and trace IDs from a message's headers, so that users can search letters by them.
 
-They are read from the masked metadata, so a masked value can be neither found nor put in a link.
+The IDs are read from the masked metadata, so a secret can be neither searched for nor put in a link.
 """
 
 import json
@@ -18,26 +18,34 @@ from queues.masking.text import MASK
 
 MAX_IDENTIFIERS = 40
 MAX_VALUES = 500
-"""The headers, and values inside them, that are read. Those that are nested least come first."""
+"""How many headers and nested values are read. The search is breadth-first, so the deepest values are dropped."""
 MAX_VALUE_LENGTH = 1_000
 MAX_PATH_LENGTH = 200
 
+# The metadata keys that Deadletters itself adds. They are not headers.
 _OWN_KEYS = ("parameters", "stream")
 _OTHER_TASKS = (".parent_id", ".root_id", ".group", ".parent_task_id")
-"""Celery's headers with the IDs of other tasks. An action on a task's ID must not select its children."""
-_TYPE_TAGS = ("$bytes", "$uuid")  # See `typed_json`.
+"""Celery headers with the IDs of related tasks. They are skipped, so that a task's ID does not match its children."""
+# `typed_json` stores bytes and UUIDs as objects with one of these keys.
+_TYPE_TAGS = ("$bytes", "$uuid")
 _IDENTIFIER = re.compile(r"(?!\d{,7}\Z|\d{4}-\d\d-\d\d(?:T|\Z))(?=\D*\d|[\w-]{16})[!-~]{6,200}", re.ASCII)
-"""One word with a digit, or a long one. Dates and short numbers, such as offsets, would match by chance."""
+"""Matches a word of 6 to 200 characters that contains a digit or is at least 16 characters long.
+
+Dates and numbers of up to 7 digits, such as offsets, are excluded, because searches would match them by chance.
+"""
 _PARTS = (
     re.compile(r"[^\s,;=:/|]+"),
     re.compile(r"[\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12}|[\da-f]{8}-[\da-f]{24}|[\da-f]{16,}", re.IGNORECASE),
 )
-"""Find the fields of a compound value, and the UUIDs, X-Ray IDs and hexadecimal IDs in it."""
+"""Split a compound value such as "Root=1-abc;Parent=def" into fields, and find UUIDs, X-Ray IDs and hexadecimal IDs."""
 _HEXADECIMAL = re.compile(r"[\da-f-]{14,}")
 
 
 def list_headers(metadata: MaskedJSON) -> list[tuple[str, str]]:
-    """Return the path and text of each header or property that has nothing masked, such as `("headers.a.b", "1")`."""
+    """Return the headers and properties as flat `(path, value)` pairs, such as `("headers.a.b", "1")`.
+
+    A value that contains a mask is left out.
+    """
     root = metadata.value if isinstance(metadata.value, dict) else {}
     # jsonb orders keys by their length, so "headers" precedes "properties".
     pending: deque[tuple[str, Any]] = deque(item for item in root.items() if item[0] not in _OWN_KEYS)
@@ -57,7 +65,10 @@ def list_headers(metadata: MaskedJSON) -> list[tuple[str, str]]:
 
 
 def _unwrap(value: Any) -> Any:
-    """Return bytes, UUIDs and numbers as text, and JSON text, as Datadog writes it for SQS, as an object."""
+    """Convert a header value: bytes, UUIDs and numbers become text, and a string with a JSON object is parsed.
+
+    Datadog, for example, sends its trace headers through SQS as one JSON string.
+    """
     if isinstance(value, dict) and len(value) == 1 and next(iter(value)) in _TYPE_TAGS:
         (value,) = value.values()
     if isinstance(value, str) and value.startswith("{") and len(value) <= MAX_VALUE_LENGTH:
@@ -69,7 +80,10 @@ def _unwrap(value: Any) -> Any:
 
 
 def get_header(headers: list[tuple[str, str]], name: str) -> str:
-    """Return the first of `list_headers` whose path ends with a name such as "b" or "a.b", in any case, or ""."""
+    """Return the value of the first header whose path ends with `name`, ignoring case, or "" if there is none.
+
+    `headers` comes from `list_headers`. Both "b" and "a.b" match the path "headers.a.b".
+    """
     return next((value for path, value in headers if f".{path}".lower().endswith(f".{name.lower()}")), "")
 
 
@@ -93,7 +107,7 @@ def find_identifiers(metadata: MaskedJSON) -> list[str]:
 
 
 def _iter_candidates(headers: list[tuple[str, str]]) -> Iterator[str]:
-    # A value with several spaces is prose, such as an error that a consumer has recorded.
+    # Skip a value with more than two spaces. It is prose, such as an error that a consumer has recorded.
     values = [value for path, value in headers if value.count(" ") <= 2 and not path.endswith(_OTHER_TASKS)]
     yield get_trace_id(headers)
     yield from values

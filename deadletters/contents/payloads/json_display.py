@@ -37,7 +37,7 @@ def format_json(document: MaskedJSON) -> FormattedJSON:
 
 
 def format_pairs(document: MaskedJSON | None) -> list[tuple[str, str]]:
-    """Return the (name, value) pairs of an object such as a message's headers. Any other value has none."""
+    """Return the `(name, value)` pairs of a JSON object, such as a message's headers, or [] for any other value."""
     if document is None or not isinstance(document.value, dict):
         return []
     return [(name, _format_value(value)) for name, value in islice(document.value.items(), MAX_HEADERS)]
@@ -49,6 +49,7 @@ def _format_value(value: Any) -> str:
 
 
 def _iter_lines(value: Any, indent: str = "", label: str = "", comma: str = "") -> Iterator[str]:
+    """Yield the indented lines of a JSON value. `label` is its `"key": ` prefix, and `comma` ends its last line."""
     if not value or not isinstance(value, dict | list):
         literal = dump_json(truncate(value, MAX_VALUE_LENGTH) if isinstance(value, str) else value)
         yield f"{indent}{label}{literal}{comma}"

@@ -1,7 +1,10 @@
-"""The masked view of a letter, from which pages, the API, exports and the search index take its contents.
+"""Read a letter's contents from the database, and mask them for pages, the API, exports and the search index.
 
-Only recovery, editing and the audited reveal read the original. Building a view never raises: a part that cannot be
-processed is hidden, and `MaskedJSON.hidden_reason` says why.
+There are two stages. `with_contents` or `read_letters` loads only the start of each large column, into attributes such
+as `payload_start`. `mask_letter` then wraps the letter in a `MaskedLetter`, the letter's *masked view*. Only recovery,
+editing and the audited reveal action use the unmasked contents.
+
+Masking never raises: a part that cannot be processed is hidden, and `MaskedJSON.hidden_reason` says why.
 """
 
 import re
@@ -43,20 +46,20 @@ from queues.masking.quoted import Secrets
 from queues.masking.text import Budget, get_rules_version, mask_and_truncate
 
 VERSION = 7
-"""Increase this to have the stored views rebuilt, after changing what this module or `letters.search` produces."""
+"""Increase this after changing the output of this module or `triage.letters.search`, to rebuild the search index."""
 
 MAX_JSON_LENGTH = 1024 * 1024
 """How many characters of the metadata and of the failure detail are read."""
 MAX_JSON_STEPS = 1_000_000
-"""The `Budget` of each of those two."""
+"""The limit on masking work (see `Budget`) for the metadata, and separately for the failure detail."""
 MAX_FIELD_LENGTH = 256 * 1024
 LETTERS_PER_QUERY = 50
 STORED_BYTES_PER_QUERY = 256 * 1024
-"""Limits the letters that are in memory at once. It is low because PostgreSQL may have compressed them 100 to 1."""
+"""Limits the stored size of the letters in one batch. It is low because PostgreSQL can compress them 100 to 1."""
 SIZE_CLASS_BYTES = 2_048
-"""Letters are masked in the order of their stored size, in steps of this size, so that large ones delay no others."""
+"""With `smallest_first`, sizes are rounded down to this step, so letters of similar size keep their order."""
 SMALL_BYTES = 32_000
-"""The largest message that a page reads only to mask its error. See `select_size`."""
+"""The largest message that a page loads just to hide the message's secrets in its error. See `select_size`."""
 _LETTER_ERRORS = (
     errors.DataError,
     errors.OutOfMemory,
@@ -64,18 +67,21 @@ _LETTER_ERRORS = (
     errors.QueryCanceled,
     errors.StatementTooComplex,
 )
-"""The errors that the contents of one letter can cause while they are read."""
+"""The database errors that one letter's contents can cause. They must not keep other letters from being read."""
 _ERROR_HEADER = re.compile("error|exception|fault|fail|reason|stack|traceback", re.IGNORECASE)
 
 CONTENT_COLUMNS = ("envelope", "envelope_raw", "metadata", "failure_detail", "source_row")
 LETTER_PAYLOAD = Coalesce(KeyTransform("event_data", "envelope"), "envelope", output_field=JSONField())
-"""The jsonb payload of a letter or of an earlier version. Other SQL clients may store it as the whole envelope."""
+"""Selects the jsonb payload: `envelope["event_data"]`, or the whole `envelope` if another client stored it so."""
 PARAMETERS = Coalesce(Left(KT("metadata__parameters"), MAX_PARAMETERS_LENGTH), Value(""), output_field=TextField())
 """The names of a task's positional arguments, with which its payload must be masked. See `common.calls`."""
+# A worker that refuses a recovery reports its own parameter names, which can differ after a deploy. The lookup is made
+# only for the letters that match `_MAY_HAVE_LATER`.
 _LATER_PARAMETERS = Func("pk", function="deadletters_get_later_parameters", output_field=TextField())
 _MAY_HAVE_LATER = (
     Q(recoveries_total__gt=0) | Q(occurrence_count__gt=1) | Q(source_reason=SourceReason.UNREGISTERED_TASK.value)
 )
+# The arguments that the sender has hidden from its logs. They are masked too.
 _HIDDEN = Concat(Value(HIDDEN), Left(KT("metadata__hidden_arguments"), MAX_HIDDEN_LENGTH), output_field=TextField())
 LETTER_PARAMETERS = Concat(
     PARAMETERS,
@@ -83,7 +89,10 @@ LETTER_PARAMETERS = Concat(
     Case(When(_MAY_HAVE_LATER, then=_LATER_PARAMETERS)),
     output_field=TextField(),
 )
-"""`PARAMETERS`, the parameter names from workers that refused the letter, and `HIDDEN` and `UNREGISTERED`."""
+"""All that masking needs to know about a letter's arguments, as one text in the format of `common.calls`.
+
+It joins `PARAMETERS`, the hidden arguments, the names from later workers and the `UNREGISTERED` marker.
+"""
 
 
 @dataclass(frozen=True)
@@ -99,7 +108,10 @@ class MaskedLetter:
 
     @cached_property
     def secrets(self) -> Secrets:
-        """The masked values of the original payload and of the metadata, which are hidden in all the errors."""
+        """The values that are masked in the payload and metadata, for hiding them in errors that quote them.
+
+        For an edited letter, the original payload is used. Otherwise a user could test guesses at a secret by editing.
+        """
         letter = self._letter
         original = None
         if letter.edited_version:
@@ -129,7 +141,10 @@ class MaskedLetter:
 
     @property
     def was_unregistered(self) -> bool:
-        """True if a worker has reported the task as unregistered, which masks its unnamed positional strings."""
+        """True if a worker has reported that it does not know the task.
+
+        Positional string arguments are then masked unless their parameter names are known.
+        """
         return str(self._letter.parameters).endswith(UNREGISTERED)
 
     @cached_property
@@ -138,7 +153,10 @@ class MaskedLetter:
 
     @cached_property
     def metadata(self) -> MaskedJSON:
-        """The headers and properties. A consumer may have recorded its error in the headers."""
+        """The masked headers and properties.
+
+        A consumer may have recorded its error in a header, so the payload's secrets are also hidden in such headers.
+        """
         headers = self._metadata.get("headers")
         if not headers or not isinstance(headers.value, dict):
             return self._metadata
@@ -148,7 +166,7 @@ class MaskedLetter:
 
     @cached_property
     def detail(self) -> MaskedJSON:
-        """The structured failure. Its member "detail" is what the handler reported."""
+        """The masked `failure_detail` column. Its "detail" member holds the data that the handler reported."""
         return mask_detail(self._letter.detail_start, self.secrets)
 
     @cached_property
@@ -162,7 +180,10 @@ class MaskedLetter:
 
 
 def get_view_version() -> str:
-    """Return a short hash that changes whenever a letter's view could. It is the same in every process."""
+    """Return a short hash of everything that affects masking: code versions, masking rules and decoders.
+
+    Stored masked data, such as the search index, is outdated if it was built with another hash.
+    """
     return _hash_versions(get_rules_version(), describe_decoders())
 
 
@@ -172,10 +193,11 @@ def _hash_versions(rules: str, decoders: str) -> str:
 
 
 def with_contents(letters: QuerySet[DeadLetter], max_length: int = MAX_PAYLOAD_BYTES) -> QuerySet[DeadLetter]:
-    """Load what `mask_letter` needs instead of the columns of unlimited size. A row can still take several MB.
+    """Annotate `letters` with the contents that `mask_letter` needs, and defer the columns of unlimited size.
 
-    `source_table` and `message_type` must not be deferred. A caller that lowers `max_length` must skip the letters
-    whose `payload_start` or `worker_view` is longer than that.
+    The contents are cut off just after their limit, so that truncation can be detected. A row can still take
+    several MB. `source_table` and `message_type` must not be deferred. A caller that lowers `max_length` must skip the
+    letters whose `payload_start` or `worker_view` is longer than `max_length`.
     """
     json_length = min(max_length, MAX_JSON_LENGTH) + 1
     worker_view = Case(When(envelope_raw__isnull=False, then=Left(KT("envelope__decoded"), max_length + 1)))
@@ -191,9 +213,14 @@ def with_contents(letters: QuerySet[DeadLetter], max_length: int = MAX_PAYLOAD_B
 def read_letters(
     letter_ids: Sequence[UUID], *, smallest_first: bool = False, skip_large: bool = False
 ) -> Iterator[tuple[UUID, DeadLetter | Exception]]:
-    """Yield the letters that exist, for `mask_letter`, or the error that reading one has caused. Few are in memory.
+    """Yield `(id, letter)` for each letter that exists, loaded for `mask_letter` in batches that fit in memory.
 
-    With `skip_large`, letters over `SMALL_BYTES` are left out.
+    If a letter's contents cause a database error, that exception is yielded in place of the letter.
+
+    Args:
+        letter_ids: The letters to read.
+        smallest_first: Read small letters first, so that large letters do not use up a caller's time limit.
+        skip_large: Leave out the letters over `SMALL_BYTES`.
     """
     if not letter_ids:
         return
@@ -219,7 +246,11 @@ def read_letters(
 def read_batch(
     letter_ids: Sequence[UUID], *, skip_large: bool = False
 ) -> Iterator[tuple[UUID, DeadLetter | Exception]]:
-    """Like `read_letters`, with one query, for letters that are known to fit in memory together."""
+    """Load letters for `mask_letter` in one query, and yield `(id, letter)`. They must fit in memory together.
+
+    If a letter's contents make the query fail, each letter is read separately, and the exception is yielded in place of
+    the letter that caused it.
+    """
     fields = ("source_table", "message_type", "edited_version", "occurrence_count", "error_class", "error_code")
     rows = with_contents(_filter_letters(letter_ids, skip_large=skip_large).only(*fields, "cause", "failure_reason"))
     try:
@@ -251,14 +282,18 @@ def _filter_letters(letter_ids: Sequence[UUID], *, skip_large: bool) -> QuerySet
 
 
 def mask_letter(letter: DeadLetter, only: Set[str] | None = None) -> MaskedLetter:
-    """Return the masked view of a letter that was loaded through `with_contents`. For `only`, see `mask_json`."""
+    """Return the masked view of a letter that was loaded with `with_contents` or `read_letters`.
+
+    `only` lists the JSON keys that the caller will read. Other members may then be left out, which saves time.
+    """
     return getattr(letter, "masked_view", None) or MaskedLetter(letter, only)
 
 
 def select_size(payload_column: str, *other_columns: str) -> Any:
-    """Select the bytes in a row's payload and other columns, without reading them.
+    """Return an SQL expression for the size in bytes of a row's payload and `other_columns`, without reading them.
 
-    The result is too low for compressed values, unless their writer has set `envelope_bytes`.
+    PostgreSQL reports the compressed size, so the result can be too low. For the payload, `envelope_bytes` corrects
+    this if it was set when the row was written.
     """
     payload_size = Greatest("envelope_bytes", select_stored_size(payload_column), select_stored_size("envelope_raw"))
     sizes: list[Any] = [payload_size, *map(select_stored_size, other_columns)]
@@ -276,16 +311,17 @@ def select_json(column: Expression | F, length: int = MAX_JSON_LENGTH + 1) -> Fu
 
 
 def select_payload(column: Expression | F, length: int = MAX_PAYLOAD_BYTES + 1) -> Substr:
-    """Select the first `length` bytes of a payload, from the row's `envelope_raw` or else from a jsonb value.
+    """Return an SQL expression for the first `length` bytes of a row's payload.
 
-    Beside exact bytes, the jsonb value may be a placeholder that quotes them, so it is never read.
+    The payload is `envelope_raw` if that is set, or else the jsonb value in `column`. When `envelope_raw` is set, the
+    jsonb value may be only a placeholder that quotes the raw bytes, so it is ignored.
     """
     encoded = Func(select_json(column, length), Value("UTF8"), function="convert_to", output_field=BinaryField())
     return Substr(Coalesce("envelope_raw", encoded), 1, length, output_field=BinaryField())
 
 
 def mask_column(text: str | None, only: Set[str] | None = None) -> MaskedJSON:
-    """Mask the result of `select_json`."""
+    """Mask the JSON text that `select_json` has loaded, which may be truncated. For `only`, see `mask_letter`."""
     if text is None:
         return MaskedJSON(None)
     return mask_json(text, is_complete=0 < len(text) <= MAX_JSON_LENGTH, max_steps=MAX_JSON_STEPS, only=only)

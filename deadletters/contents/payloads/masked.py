@@ -24,14 +24,26 @@ def mask_payload(
     parameters: str = "",
     only: Set[str] | None = None,
 ) -> MaskedJSON:
-    """Mask a payload's first bytes. `parameters` and `only` are for `mask_json`, the rest for `decode_body`."""
+    """Return a payload as masked JSON. A payload that is not JSON is decoded first, or is hidden if that fails.
+
+    Args:
+        data: The stored bytes. More than `MAX_PAYLOAD_BYTES` means that the payload was truncated.
+        source: The message's source, which helps to select a decoder.
+        message_type: The message type or task name, which helps to select a decoder.
+        metadata: The metadata as JSON text. It declares the content type and the compression.
+        worker_view: The JSON form of the payload that the consuming worker has reported, if any.
+        parameters: The names of a task's positional arguments. See `common.calls`.
+        only: The JSON keys that the caller will read. Other members may be left out.
+    """
     data = bytes(data)
     is_complete = len(data) <= MAX_PAYLOAD_BYTES
     with suppress(UnicodeDecodeError):
+        # An incremental decoder accepts a truncated payload that ends in the middle of a character.
         text = codecs.getincrementaldecoder("utf-8")().decode(data, final=is_complete)
         document = mask_json(text, is_complete=is_complete, parameters=parameters, only=only)
         if not document.is_hidden:
             return document
+    # Truncated bytes cannot be decoded. With an empty body, `decode_body` can fall back to the worker's view.
     if worker_view and not is_complete:
         data = b""
     try:

@@ -1,8 +1,12 @@
-"""Hide the secrets in errors for a page that does not show their payloads, and so must not read large ones.
+"""Hide a message's secrets in its errors, for pages such as lists that cannot afford to read large payloads.
 
-The search index has the errors of a letter as `Secrets.hide` returns them. They are stored under a hash of the
-original, so an error that has changed since is simply not found. For such an error the payload is read if it is small.
-Otherwise the error is withheld, and only the page of its letter or message shows it.
+An error can quote a secret from its message's payload, so hiding it normally means reading that payload (see
+`payloads.secrets`). This module tries these options in order:
+
+1. Use the copy of the error in the search index, in which the secrets are already hidden. The copy is stored under a
+   hash of the original error, so an outdated copy is never found.
+2. Read the payload, if it is small.
+3. Replace the error with a notice that refers the user to the page of the letter or message.
 """
 
 from collections.abc import Collection
@@ -18,17 +22,21 @@ from deadletters.models import DeadLetter, LetterSearchEntry
 from queues.masking.quoted import UNKNOWN_SECRETS, Secrets
 
 MAX_ERROR_LENGTH = 70_000
-"""The characters of an error that are indexed and returned, which is more than a page shows."""
+"""How many characters of an error are indexed and returned. This is more than a page shows."""
 MAX_OCCURRENCES = 50
 ERROR_START = Left("error_text", MAX_ERROR_LENGTH)
-"""Select the error of a letter or an occurrence with this. A shorter part would not be found in the index."""
+"""The expression with which to select an error for this module. A shorter prefix would not match the indexed hash."""
 
 Error = tuple[UUID, str]
 """The ID of a letter or message, and one of its errors as it is stored."""
 
 
 def index_errors(letter: DeadLetter, letter_secrets: Secrets) -> dict[str, str | None]:
-    """Return `LetterSearchEntry.errors` for a letter from `read_letters`."""
+    """Return the value for `LetterSearchEntry.errors`: the letter's errors with their secrets hidden.
+
+    Each key is the hash of an original error. The value is None if that error quotes no secret. `letter` must come from
+    `read_letters`.
+    """
     if letter_secrets.is_empty or letter_secrets.has_decoder_error:
         return {}
     errors = {(letter.error_text or "")[:MAX_ERROR_LENGTH], letter.error_class, letter.error_code}
@@ -39,7 +47,10 @@ def index_errors(letter: DeadLetter, letter_secrets: Secrets) -> dict[str, str |
 
 
 def hide_in_letter_errors(errors: Collection[Error]) -> dict[Error, str]:
-    """Return each error without its letter's secrets, or a notice instead. It must still be masked like any text."""
+    """Map each `(letter id, error)` to the error with the letter's secrets hidden.
+
+    If the secrets could not be loaded, the value is a notice instead. The caller must still apply ordinary masking.
+    """
     hidden = _find_indexed(errors)
     remaining = [error for error in errors if error not in hidden]
     letter_ids = {letter_id for letter_id, _text in remaining}
@@ -48,14 +59,18 @@ def hide_in_letter_errors(errors: Collection[Error]) -> dict[Error, str]:
 
 
 def hide_in_letter_error(letter_id: UUID, error: str) -> str:
-    """Like `hide_in_letter_errors`, for one error."""
+    """Return one error with the letter's secrets hidden, or a notice if the secrets could not be loaded."""
     if indexed := _find_indexed([(letter_id, error)]):
         return indexed[letter_id, error]
     return _hide(error, secrets.load_secrets(letter_id, skip_large=True))
 
 
 def hide_in_message_errors(source: str, errors: Collection[Error]) -> dict[Error, str]:
-    """Like `hide_in_letter_errors`, for messages that are queued or dead-lettered. No other message has secrets."""
+    """Map each `(message id, error)` from the queue table `source` to the error with the message's secrets hidden.
+
+    If the secrets could not be loaded, the value is a notice instead. A message that is neither queued nor
+    dead-lettered has no known secrets.
+    """
     body_ids, letter_ids = secrets.find_payloads(source, {pk for pk, text in errors if text})
     by_body = secrets.load_body_secrets(source, body_ids.values(), secrets.PAGE_SECONDS, skip_large=True)
     by_letter = hide_in_letter_errors([(letter_ids[pk], text) for pk, text in errors if pk in letter_ids])
@@ -70,6 +85,7 @@ def hide_in_message_errors(source: str, errors: Collection[Error]) -> dict[Error
 
 
 def _find_indexed(errors: Collection[Error]) -> dict[Error, str]:
+    """Look up errors in the search index, and return them with their secrets hidden. Misses are left out."""
     letter_ids = {letter_id for letter_id, text in errors if text}
     current = LetterSearchEntry.objects.filter(rules_version=get_view_version())
     entries = current.only("has_secrets", "errors").in_bulk(letter_ids)

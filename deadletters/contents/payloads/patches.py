@@ -1,7 +1,7 @@
 """Apply a JSON Patch (RFC 6902) to a payload without exposing its secrets or changing the digits of its numbers.
 
-The patch only sees the masked payload, and the secrets are restored afterwards. No outcome can therefore depend on a
-masked value.
+The patch is applied to a draft in which numbered masks replace the secrets (see `editable_json`), and the secrets are
+restored afterwards. A user therefore cannot learn a secret from the outcome, for example with a `test` operation.
 
 In the payload of a task, a path can start with the name of an argument, as in /arguments/order_id.
 """
@@ -42,7 +42,12 @@ _REQUIRED_MEMBERS = {
 
 
 class PatchMismatch(Exception):
-    """The patch cannot be applied to a payload. `params` fill the label of `reason`, and contain no payload data."""
+    """A valid patch cannot be applied to a particular payload.
+
+    Attributes:
+        reason: An `ItemReason` value.
+        params: The values for the placeholders in the reason's label. They never contain payload data.
+    """
 
     def __init__(self, reason: str, **params: object) -> None:
         super().__init__(reason)
@@ -117,7 +122,15 @@ class Patch:
         return lines
 
     def apply(self, payload: bytes, parameters: str = "") -> PatchResult:
-        """Patch a JSON payload. Raises `PatchMismatch` unless every operation succeeds."""
+        """Apply the patch to a JSON payload.
+
+        Args:
+            payload: The unmasked payload, in UTF-8.
+            parameters: The names of a task's positional arguments. See `common.calls`.
+
+        Raises:
+            PatchMismatch: The payload is too large or not JSON, an operation fails, or a secret would be exposed.
+        """
         if len(payload) > MAX_PAYLOAD_BYTES or _is_too_large(payload.decode(errors="replace")):
             raise PatchMismatch(ItemReason.PATCH_TOO_LARGE)
         try:
@@ -142,10 +155,15 @@ class Patch:
 
 
 def set_arguments(text: str, parameters: str, values: Mapping[str, str]) -> str:
-    """Return the draft of a task's payload with new values, each a JSON text, for the arguments with these names.
+    """Set arguments by name in a task's payload, and return the payload as indented JSON.
+
+    Args:
+        text: The payload as the editor shows it, with numbered masks for its secrets.
+        parameters: The names of the task's positional arguments. See `common.calls`.
+        values: The new value of each argument, as JSON text, by argument name.
 
     Raises:
-        ValidationError: For the field "payload". The draft is not a task, or lacks an argument, or a value is invalid.
+        ValidationError: For the field "payload". The payload is not a task, lacks an argument, or a value is invalid.
     """
     try:
         document = _to_dicts(editable_json.parse(text))
@@ -191,7 +209,11 @@ def _validate_operation(number: int, operation: Any) -> None:
 
 
 def _locate_arguments(document: Any, number: int, operation: dict[str, Any], parameters: str) -> dict[str, Any]:
-    """Replace the paths that start with /arguments/NAME. An argument that the call lacks is a keyword argument."""
+    """Return `operation` with each /arguments/NAME path translated to the argument's real path in the payload.
+
+    A name that the task was not called with is treated as a keyword argument. `number` is the operation's position in
+    the patch, for error messages.
+    """
     arguments = read_arguments(document, parameters)
     if arguments is None or (isinstance(document, dict) and "arguments" in document):
         return operation
@@ -199,6 +221,7 @@ def _locate_arguments(document: Any, number: int, operation: dict[str, Any], par
     for member in {"from", "path"}.intersection(_REQUIRED_MEMBERS[operation["op"]]):
         match JsonPointer(operation[member]).parts:
             case ["arguments", name, *rest] if name and not name.startswith("*"):
+                # Keyword arguments are under "kwargs" in an object, or at index 1 in Celery's [args, kwargs, embed].
                 keyword = JsonPointer.from_parts(["kwargs" if isinstance(document, dict) else "1", name]).path
                 pointer = next((argument.pointer for argument in arguments if argument.name == name), keyword)
                 if pointer != keyword and not rest:
@@ -208,7 +231,11 @@ def _locate_arguments(document: Any, number: int, operation: dict[str, Any], par
 
 
 def _adapt_to_positional(name: str, member: str, number: int) -> str:
-    """Return the operation to use instead of `name`, whose `member` points to a whole positional argument."""
+    """Return the name of the operation to apply to a positional argument: "add" becomes "replace".
+
+    `name` is the requested operation, and `member` ("from" or "path") says which of its pointers selects the argument.
+    Raises `PatchMismatch` for an operation that would shift the other arguments.
+    """
     # Inserting or removing a positional argument would give the later ones other names.
     if name in ("remove", "move") or (name == "copy" and member == "path"):
         raise PatchMismatch(ItemReason.PATCH_PATH_MISSING, number=number)
@@ -216,6 +243,7 @@ def _adapt_to_positional(name: str, member: str, number: int) -> str:
 
 
 def _apply_operation(document: Any, number: int, operation: dict[str, Any]) -> Any:
+    """Apply one operation with the `jsonpatch` library, and return the document. Raises `PatchMismatch` on failure."""
     name = operation["op"]
     try:
         if name in ("copy", "test"):

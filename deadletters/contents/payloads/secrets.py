@@ -1,6 +1,10 @@
-"""Load the `Secrets` that must be hidden in the errors of stored letters and queued messages.
+"""Load a message's secrets, so that they can be hidden in its errors.
 
-This decodes payloads. A page that does not show them uses `payloads.page_errors` instead.
+An error can quote a secret from the payload, as when PostgreSQL prints a failing row. Masking the error alone would not
+recognize that value. A `Secrets` object holds the values that are masked in one message, and its `hide` method removes
+them from a text. `UNKNOWN_SECRETS` stands for a payload that was not read, and hides the whole text.
+
+Loading secrets reads and decodes payloads. A page that does not show payloads uses `payloads.page_errors` instead.
 """
 
 import math
@@ -20,12 +24,17 @@ from queues.masking.text import mask_text
 from queues.models.messages import MODELS
 
 PAGE_SECONDS = 2
+"""The time limit for loading the secrets of the messages on one page."""
 
 
 def load_letter_secrets(
     letter_ids: Collection[UUID], seconds: float = math.inf, *, skip_large: bool = False
 ) -> dict[UUID, Secrets]:
-    """Return the secrets of each letter. Those that were skipped or not read within `seconds` hide the whole error."""
+    """Return the `Secrets` of each letter, by letter id.
+
+    A letter gets `UNKNOWN_SECRETS`, which hides its whole error, if it cannot be read, is not reached within `seconds`,
+    or is over `letters.SMALL_BYTES` while `skip_large` is true.
+    """
     deadline = time.monotonic() + seconds
     secrets = dict.fromkeys(letter_ids, UNKNOWN_SECRETS)
     for letter_id, letter in read_letters(list(secrets), smallest_first=True, skip_large=skip_large):
@@ -37,18 +46,18 @@ def load_letter_secrets(
 
 
 def load_secrets(letter_id: UUID, *, skip_large: bool = False) -> Secrets:
-    """Like `load_letter_secrets`, for one letter and with one query."""
+    """Return the `Secrets` of one letter, or `UNKNOWN_SECRETS` if the letter was not read."""
     letter = dict(read_batch([letter_id], skip_large=skip_large)).get(letter_id)
     return mask_letter(letter).secrets if isinstance(letter, DeadLetter) else UNKNOWN_SECRETS
 
 
 def hide_secrets(letter_id: UUID, error: str) -> str:
-    """Hide the secrets of one letter in any of its errors."""
+    """Return `error` without the secrets from the letter's payload and metadata."""
     return error and load_secrets(letter_id).hide(error)
 
 
 def hide_in_warnings(letter: DeadLetter, texts: Sequence[str]) -> list[str]:
-    """Mask a letter's warnings, in which its sender can quote the letter's secrets."""
+    """Return a letter's warning `texts` with secrets masked, including any that they quote from its payload."""
     if not texts:
         return []
     view = getattr(letter, "masked_view", None)
@@ -57,12 +66,15 @@ def hide_in_warnings(letter: DeadLetter, texts: Sequence[str]) -> list[str]:
 
 
 def get_masked_warnings(letter: DeadLetter) -> list[str]:
-    """Return `DeadLetter.get_warnings` as it can be shown."""
+    """Return the letter's recovery warnings, masked for display and without duplicates."""
     return list(dict.fromkeys(hide_in_warnings(letter, letter.get_warnings())))
 
 
 class LazySecrets:
-    """Like `hide_secrets`, for a loop over letters that may not need their secrets. It reads ahead to save queries."""
+    """Hides secrets in the errors of a sequence of letters, and loads the secrets only when they are needed.
+
+    Each load also covers the next few letters in `letter_ids`, which saves queries if they are processed in order.
+    """
 
     def __init__(self, letter_ids: Sequence[UUID]) -> None:
         self._letter_ids = letter_ids
@@ -80,7 +92,11 @@ class LazySecrets:
 def load_message_secrets(
     source: str, message_ids: Collection[UUID], seconds: float | None = None
 ) -> defaultdict[UUID, Secrets]:
-    """Like `load_letter_secrets`, for messages that are queued or dead-lettered. Any other message has no secrets."""
+    """Return the `Secrets` of messages from the queue table `source`, by message id.
+
+    The payload is read from the queue, or from the message's dead letter. A message that is in neither place gets empty
+    `Secrets`. A message that is not reached within `seconds` (default `PAGE_SECONDS`) gets `UNKNOWN_SECRETS`.
+    """
     if seconds is None:
         seconds = PAGE_SECONDS
     deadline = time.monotonic() + seconds
@@ -93,7 +109,11 @@ def load_message_secrets(
 
 
 def find_payloads(source: str, message_ids: Collection[UUID]) -> tuple[dict[UUID, UUID], dict[UUID, UUID]]:
-    """Return where the original payloads are: the IDs of queued bodies and the IDs of letters, each by message ID."""
+    """Find where the original payload of each message is stored, and return two dictionaries.
+
+    The first is `{message id: body id}`, for payloads to read from the queue with `bodies.read_bodies`. The second is
+    `{message id: letter id}`, for payloads to read from a dead letter.
+    """
     if not message_ids or source not in MODELS:
         return {}, {}
     rows = MODELS[source].objects.filter(pk__in=message_ids)
@@ -101,7 +121,7 @@ def find_payloads(source: str, message_ids: Collection[UUID]) -> tuple[dict[UUID
     # With F(), because Django 5.2.0 drops a repeated field name.
     queued = rows.values_list("pk", F(body_column), "dead_letter_id")
     body_ids = {pk: body_id for pk, body_id, letter_id in queued if not letter_id}
-    # A recovered message may carry an edit, so its letter is read instead.
+    # A message that a recovery has queued may have an edited payload, so the original is read from its letter.
     letter_ids = {pk: letter_id for pk, _body_id, letter_id in queued if letter_id}
     if gone := set(message_ids) - body_ids.keys() - letter_ids.keys():
         letters = DeadLetter.objects.filter(Q(source_id__in=gone) | Q(original_id__in=gone), source_table=source)
@@ -113,7 +133,10 @@ def find_payloads(source: str, message_ids: Collection[UUID]) -> tuple[dict[UUID
 def load_body_secrets(
     source: str, body_ids: Collection[UUID], seconds: float, *, skip_large: bool = False
 ) -> dict[UUID, Secrets]:
-    """Like `load_letter_secrets`, for the bodies from `find_payloads`."""
+    """Return the `Secrets` of queued messages, by the body ids that `find_payloads` returns.
+
+    A body that is skipped as too large, or is not reached within `seconds`, gets `UNKNOWN_SECRETS`.
+    """
     if not body_ids:
         return {}
     deadline = time.monotonic() + seconds
@@ -124,5 +147,6 @@ def load_body_secrets(
         if time.monotonic() >= deadline:
             break
     else:
-        secrets = dict.fromkeys(readable, Secrets()) | secrets  # An event can be missing.
+        # Every existing body was read. The remaining ids have no row, such as a missing event, and so have no secrets.
+        secrets = dict.fromkeys(readable, Secrets()) | secrets
     return dict.fromkeys(body_ids, UNKNOWN_SECRETS) | secrets

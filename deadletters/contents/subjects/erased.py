@@ -1,6 +1,8 @@
-"""Remember erased subjects by a keyed hash, so that no archive, late report or subject rule brings them back.
+"""Recognize subjects that have been erased, so that their data does not come back.
 
-The key is in the settings and never in the database, so a copy of the database cannot confirm a guess at an ID.
+A restored archive, a late failure report or a new subject rule could otherwise bring back an erased subject. An
+`Erasure` row must not contain the subject's ID, so it stores a keyed hash (HMAC), called the digest. The key is in the
+settings and never in the database, so a copy of the database is not enough to confirm a guess at an ID.
 """
 
 import json
@@ -21,11 +23,12 @@ from queues.db import fetch_all
 
 
 def get_keys() -> Sequence[str | bytes]:
-    """Return the keys that an erasure may have used. New erasures use the first."""
+    """Return the secret keys with which an erased subject may have been hashed. New erasures use the first key."""
     return [*conf().erasure_keys, settings.SECRET_KEY, *settings.SECRET_KEY_FALLBACKS]
 
 
 def get_key_id(key: str | bytes) -> str:
+    """Return a hash that identifies a secret key without revealing it."""
     return salted_hmac("deadletters.erasure.key", "", secret=key, algorithm="sha256").hexdigest()[:16]
 
 
@@ -36,24 +39,31 @@ def get_digests(subject_type: str, subject_id: str) -> list[str]:
 
 
 def lock_erasures(*, is_shared: bool) -> None:
-    """Keep an erasure from starting while earlier failures get subjects, because neither would see the other."""
+    """Take the advisory lock that serializes the start of an erasure with the linking of letters to subjects.
+
+    An erasure takes the lock exclusively. Code that links earlier failures to subjects passes `is_shared=True`. Without
+    the lock, the erasure could miss the new links while that code misses the new erasure. The lock is held until the
+    transaction ends.
+    """
     function = "pg_advisory_xact_lock_shared" if is_shared else "pg_advisory_xact_lock"
     fetch_all(f"SELECT {function}(hashtext('deadletters_erasures'))", [])
 
 
 def select_unverifiable() -> QuerySet[Erasure]:
-    """Return the erasures whose key is no longer in the settings. Any subject could be theirs."""
+    """Return the erasures whose key is no longer in the settings, so that their subject cannot be recognized."""
     return Erasure.objects.exclude(key_id__in=map(get_key_id, get_keys()))
 
 
 def is_verifiable(erasure: Erasure) -> bool:
+    """Return True if the key with which the erasure hashed its subject is still in the settings."""
     return erasure.key_id in map(get_key_id, get_keys())
 
 
 def find_erasures(findings: Sequence[Finding]) -> dict[tuple[UUID, Subject], Erasure]:
-    """Map (letter id, subject) to an erasure of that subject which started after the letter last failed.
+    """Return the subjects in `findings` that were erased after their letter last failed.
 
-    An erasure that is not `is_verifiable` matches every subject.
+    The result maps `(letter id, subject)` to the erasure. An erasure whose key is no longer in the settings matches
+    every subject, because its real subject cannot be recognized.
     """
     findings = [finding for finding in findings if finding.subjects and finding.precedes_erasure]
     if not findings:
@@ -64,7 +74,8 @@ def find_erasures(findings: Sequence[Finding]) -> dict[tuple[UUID, Subject], Era
     matching = list(later.filter(digest__in=[digest for group in digests.values() for digest in group]))
     result: dict[tuple[UUID, Subject], Erasure] = {}
     for finding in findings:
-        # Some sources, such as RabbitMQ, round down to whole seconds. A later failure must not pass for an earlier one.
+        # Some sources, such as RabbitMQ, round times down to whole seconds. Use the end of such a second, so that a
+        # failure just after an erasure is not mistaken for a failure before it.
         failed_at = finding.failed_at.replace(microsecond=finding.failed_at.microsecond or 999_999)
         for subject in finding.subjects:
             subject_erasures = [erasure for erasure in matching if erasure.digest in digests[subject]]
@@ -77,9 +88,12 @@ def find_erasures(findings: Sequence[Finding]) -> dict[tuple[UUID, Subject], Era
 def find_erased_letters(
     letter_ids: Sequence[UUID], sent_at: Mapping[UUID, datetime] | None = None
 ) -> dict[UUID, Erasure]:
-    """Return the letters that an erasure would have deleted, had they been stored then. See `find_erasures`.
+    """Return the letters that failed before one of their subjects was erased, as `{letter id: erasure}`.
 
-    `sent_at` has the time that counts for a letter whose time of failure may only be that of its import.
+    Args:
+        letter_ids: Letters that were stored late, for example by an import, so that an erasure could have missed them.
+        sent_at: When the message was sent, by letter id, for letters whose failure time may only be the time of their
+            import. The earlier of the two times is used.
     """
     latest = Erasure.objects.order_by("pk").values_list("started_at", flat=True).last()
     if latest is None:
@@ -93,5 +107,6 @@ def find_erased_letters(
         findings[pk].precedes_erasure = True
     for link in DeadLetterSubject.objects.filter(dead_letter__in=findings):
         findings[link.dead_letter_id].subjects.append(Subject(link.type, link.id))
+    # Verifiable erasures sort last, so they overwrite the unverifiable erasures of the same letter.
     erasures = sorted(find_erasures(list(findings.values())).items(), key=lambda item: is_verifiable(item[1]))
-    return {letter_id: erasure for (letter_id, _subject), erasure in erasures}  # A verifiable erasure wins.
+    return {letter_id: erasure for (letter_id, _subject), erasure in erasures}

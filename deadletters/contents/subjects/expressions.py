@@ -1,6 +1,7 @@
-"""Find the subjects of a message with JMESPath expressions.
+"""Evaluate a subject rule's JMESPath expression, such as `arguments.order_id`, on a letter.
 
-Expressions see only the masked view, without its masked parts, so no function can derive a subject from a secret.
+`read_document` builds the dictionary that an expression searches, and `evaluate` turns the result into subjects. Masked
+values are removed from that dictionary, so an expression cannot derive a subject from a secret.
 """
 
 import re
@@ -27,6 +28,7 @@ MAX_JOINED_LENGTH = 10_000
 
 _DECIMALS = Context(prec=MAX_PREC, Emax=308)  # to_number() would take minutes to expand 1e9999999.
 _NAME = r'(?:\w++|"[\w.-]++")'
+# A plain path without functions or filters, such as `body.lines[].sku` or `body.id || body.ref`.
 _PATH = re.compile(rf"{_NAME}(?:(?:\.| *\|\| *){_NAME}|\[[\d*-]*\])*")
 _STRUCTURAL_KEYS = ("args", "kwargs", "task", "__type__", "__value__", "hex")
 """The keys that `read_document` itself needs."""
@@ -45,14 +47,21 @@ _OPTIONS = jmespath.Options(custom_functions=_Functions())
 
 @lru_cache
 def list_keys(*expressions: str) -> Set[str] | None:
-    """Return the keys that plain paths such as `body.lines[].sku` read, or None if any key could matter."""
+    """Return the JSON keys that the expressions can read, so that the rest of a letter need not be masked.
+
+    Return None, meaning all keys, unless every expression is a plain path such as `body.lines[].sku`.
+    """
     if not all(map(_PATH.fullmatch, expressions)):
         return None
     return {*_STRUCTURAL_KEYS, *(name.strip('"') for name in re.findall(_NAME, " ".join(expressions)))}
 
 
 def read_document(view: MaskedLetter, keys: Set[str] | None = None) -> dict[str, Any]:
-    """Return the document that expressions search. `keys` is the result of `list_keys`."""
+    """Return a masked letter as the dictionary that a rule's expression searches.
+
+    It has "body" (the payload) and "arguments" (a task's arguments by name). Depending on the letter, it also has
+    "args", "kwargs", "headers" and "properties". Pass the result of `list_keys` as `keys` to skip unused metadata.
+    """
     payload = _drop_masked(view.payload.value)
     document = {"arguments": _unwrap(name_arguments(payload, view.parameters))}
     match payload:
@@ -66,14 +75,15 @@ def read_document(view: MaskedLetter, keys: Set[str] | None = None) -> dict[str,
 
 
 def evaluate(rule: SubjectRule, document: Mapping[str, Any], limit: int = DEFAULT_LIMITS.subjects) -> list[Subject]:
-    """Return the first distinct subjects that a rule finds in the result of `read_document`."""
+    """Return up to `limit` distinct subjects that a rule finds in a `document` from `read_document`."""
     try:
         result = jmespath.search(rule.expression, document, _OPTIONS)
     except (TypeError, ValueError, ArithmeticError):  # Such as length() of a missing field. A retry would not help.
         return []
     values = result if isinstance(result, list) else [result]
     ids = dict.fromkeys(excerpt(str(value), DEFAULT_LIMITS.subject) for value in values if is_id(value))
-    # An expression can join harmless values into a secret, and a subject's type can name one.
+    # Drop IDs that would be masked. An expression can join harmless values into a secret, and a subject type such as
+    # "password" marks its ID as a secret.
     subjects = (
         Subject(rule.subject_type, subject_id)
         for subject_id in ids
@@ -83,12 +93,18 @@ def evaluate(rule: SubjectRule, document: Mapping[str, Any], limit: int = DEFAUL
 
 
 def is_id(value: object) -> bool:
-    """Return True if a value can be a subject's ID. "null" is what to_string() makes of a missing or masked value."""
+    """Return True if a value can be a subject's ID: a number or a non-empty string.
+
+    The string "null" is excluded, because JMESPath's `to_string()` returns it for a missing or masked value.
+    """
     return isinstance(value, str | int | float | Decimal) and not isinstance(value, bool) and value not in ("", "null")
 
 
 def _drop_masked(value: Any) -> Any:
-    """Replace each text that is masked in any part by None, leave out masked keys, and parse the numbers."""
+    """Return a copy of masked JSON for expressions to search.
+
+    A string that contains a mask becomes None, a masked key is left out, and numbers are parsed.
+    """
     match value:
         case str() if MASK in value:
             return None

@@ -1,4 +1,8 @@
-"""The fields from which a subject rule can be made, and what a rule would find in recent letters."""
+"""Help a user to write a subject rule: list a letter's fields, suggest likely IDs, and preview a rule's results.
+
+A field is identified by its JMESPath expression, such as `body.lines[].sku`. A *document* is a letter's masked
+contents, as returned by `expressions.read_document`.
+"""
 
 import json
 import re
@@ -25,14 +29,19 @@ RECENT_LETTERS = 5_000
 MAX_FIELDS = 100
 MAX_EXAMPLES = 8
 
+# Captures "order" in `order_id` or `order.id` (group 1), or in `orderId` (group 2).
 _ID_NAME = re.compile(
     r"(?<!\w)(?:(\w+?)[_.]|(\w*?[a-z])(?=[A-Z]))(?i:ids?|uuid|pk|number|ref|reference|slug)(?:\[\])?$"
 )
+# These names are not subject types: `body.id` does not identify a "body".
 _CONTAINERS = ("arguments", "body", "data", "payload")
 
 
 def list_fields(document: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the first ID of each field, by its expression. The payload's fields come first, then the headers."""
+    """Return `{expression: example value}` for the fields of a document whose values could be a subject's ID.
+
+    The payload's fields come first, then the headers and properties.
+    """
     fields: dict[str, Any] = {}
     roots = {"arguments": document["arguments"]}
     args, kwargs = document.get("args"), document.get("kwargs")
@@ -41,6 +50,7 @@ def list_fields(document: Mapping[str, Any]) -> dict[str, Any]:
     elif document["arguments"].keys() <= kwargs.keys():  # The names of the positional arguments are unknown.
         roots |= {f"args[{index}]": value for index, value in enumerate(args[:MAX_FIELDS])}
     roots |= {name: document.get(name) for name in ("headers", "properties")}
+    # For a task, leave out the headers that Celery itself adds.
     if "body" not in roots and isinstance(headers := roots["headers"], dict):
         roots["headers"] = {name: value for name, value in headers.items() if name not in PROTOCOL_HEADERS}
     for name, root in roots.items():
@@ -75,7 +85,16 @@ def suggest_fields() -> list[dict[str, Any]]:
 
 
 def preview_rule(rule: SubjectRule) -> dict[str, Any]:
-    """Return what a rule, which need not be saved, finds in the newest letters to which it applies."""
+    """Try a rule on the newest letters that it applies to. The rule need not be saved, and nothing is stored.
+
+    Returns a dictionary with these keys:
+
+    - "checked": The number of letters that were tried.
+    - "matched": The number of letters in which the rule found a subject.
+    - "examples": The most common subjects, each with its count.
+    - "has_lost_key": True if the hash key of some erasure is no longer in the settings. Rules then give no subjects to
+      letters that failed before that erasure.
+    """
     letters = DeadLetter.objects.filter(source_table=rule.source) if rule.source else DeadLetter.objects.all()
     newest = letters.order_by("-dead_lettered_at").values_list("pk", "source_table", "message_type")[:RECENT_LETTERS]
     sample = islice((pk for pk, source, message_type in newest if rule.matches(source, message_type)), SAMPLE_SIZE)
@@ -104,6 +123,7 @@ def _read_documents(letter_ids: list[UUID]) -> Iterator[tuple[DeadLetter, dict[s
 
 
 def _walk(value: Any, expression: str) -> Iterator[tuple[str, Any]]:
+    """Yield `(expression, value)` for each value nested in `value` that could be an ID."""
     if len(expression) > MAX_EXPRESSION_LENGTH:
         return
     if isinstance(value, dict):

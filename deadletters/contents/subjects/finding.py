@@ -1,4 +1,8 @@
-"""Run subject rules on stored letters. Nothing here writes, and no rule or letter can make it raise."""
+"""Run the subject rules on stored letters, and return the subjects that they find.
+
+This module only reads; `subjects.scan` stores the results. An error that a rule or a letter causes is not raised, but
+recorded in `Finding.problem`.
+"""
 
 import math
 import time
@@ -22,9 +26,12 @@ from queues.logs import get_logger
 log = get_logger(__name__)
 
 MAX_COST = 16 * 1024 * 1024
-"""A rule cannot be interrupted, so it is not started if its `estimate_growth` times the letter's bytes exceeds this."""
+"""Limits a rule's estimated work: the letter's size times the `estimate_growth` of the rule's expression.
+
+A running rule cannot be interrupted, so a rule that would exceed this limit is skipped.
+"""
 SMALL_LENGTH = 16 * 1024
-"""Contents below this length are read together with the list of letters."""
+"""Payloads and metadata below this length are read by the first query. Larger letters need further queries."""
 
 
 @dataclass
@@ -33,9 +40,9 @@ class Finding:
 
     Attributes:
         precedes_erasure: Some subject has been erased since the letter last failed.
-        reset_at: When the letter's search entry was last reset. A finding is not saved after another reset.
+        reset_at: When the letter's contents last changed. The finding is not saved if they have changed again since.
         rules: The rules that match the letter's source and type.
-        was_unregistered: See `MaskedLetter.was_unregistered`.
+        was_unregistered: A worker did not know the task, so its positional string arguments may be masked.
         problem: Why subjects may be missing, or "".
     """
 
@@ -56,7 +63,11 @@ class Finding:
 def find_subjects(
     letter_ids: Sequence[UUID], rules: Sequence[SubjectRule], *, seconds: float = math.inf, max_cost: int = MAX_COST
 ) -> list[Finding]:
-    """Return a finding for each letter that exists. Stop after `seconds`, but not before the first letter."""
+    """Run `rules` on the letters, and return a `Finding` for each letter that was processed.
+
+    Letters that do not exist are left out, and so are letters that were not reached within `seconds`. The time limit is
+    checked after each letter, so every call makes progress. For `max_cost`, see `MAX_COST`.
+    """
 
     @cache
     def match_rules(source: str, message_type: str) -> list[SubjectRule]:
@@ -84,6 +95,7 @@ def find_subjects(
         findings.append(finding)
         contents = (row.payload_start, row.metadata_start, row.worker_view or "")
         if finding.rules and row.payload_start and max(map(len, contents)) < SMALL_LENGTH:
+            # A substitute for the `DeadLetter`, with the attributes that masking reads.
             small[finding.letter_id] = SimpleNamespace(
                 pk=finding.letter_id,
                 edited_version=finding.edited_version,
@@ -118,7 +130,10 @@ def _examine_letter(finding: Finding, letter: Any, max_cost: int) -> None:
 
 
 def _iter_versions(letter: Any, finding: Finding) -> Iterator[Any]:
-    """Yield the letter once for each version of its payload, so that an edit removes no subjects."""
+    """Yield `letter` once for each version of its payload, with `payload_start` set to that version.
+
+    The rules run on every version, so that editing a payload does not remove any of the letter's subjects.
+    """
     yield letter
     for number in range(1, finding.edited_version or 1):
         versions = DeadLetterPayload.objects.filter(dead_letter=finding.letter_id, version=number)
@@ -128,6 +143,7 @@ def _iter_versions(letter: Any, finding: Finding) -> Iterator[Any]:
 
 
 def _run_rules(finding: Finding, letter: Any, max_cost: int) -> None:
+    """Run the rules on one version of a letter's payload, and add the subjects and any problem to `finding`."""
     size = len(letter.worker_view or letter.payload_start) + len(letter.metadata_start)
     keys = expressions.list_keys(*(rule.expression for rule in finding.rules))
     view = mask_letter(letter, keys)
@@ -146,5 +162,6 @@ def _run_rules(finding: Finding, letter: Any, max_cost: int) -> None:
                 finding.problem = "too many subjects"
             if view.payload.has_decoder_error or (view.payload.hidden_reason and not view.payload.is_hidden):
                 finding.problem = "payload not fully read"
-        except Exception as error:  # Its message could quote the letter.
+        # Record only the class, because the exception's message could quote the letter's contents.
+        except Exception as error:
             finding.problem = type(error).__name__

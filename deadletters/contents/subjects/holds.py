@@ -1,4 +1,8 @@
-"""Delete letters, except those that a legal hold covers or may cover. `purge.sql` decides which those are."""
+"""Delete letters without violating a legal hold, which protects a letter, a group or a subject from deletion.
+
+A letter is *legally held* if a hold covers it. It is *possibly held* if a hold may turn out to cover it, because its
+subjects or its final group are not known yet. The SQL function `deadletters_purge` skips both kinds.
+"""
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
@@ -16,24 +20,32 @@ from queues.db import fetch_all
 from queues.models import InboxMessage
 
 RULE_SECONDS = 3
-"""How long a purge applies the subject rules. It skips the letters that they have still not seen."""
+"""How long a purge spends on applying subject rules. Letters that remain possibly held after that are skipped."""
 
-# OFFSET forces a lookup by key. As a join, the view may be read in full for each letter.
+# OFFSET 0 forces PostgreSQL to look up each letter by key. With a join, it may read the whole view for each letter.
 _IS_IN_VIEW = "EXISTS (SELECT FROM %(view)s h WHERE h.dead_letter_id = %(expressions)s OFFSET 0)"
 _is_in = partial(Func, "dead_letter_id", template=_IS_IN_VIEW, output_field=BooleanField())
 
-# Conditions on the letter in a row's `dead_letter_id`.
+# Query conditions for any model that has a `dead_letter_id` column.
 IS_LEGALLY_HELD = _is_in(view="deadletters_legally_held")
 IS_POSSIBLY_HELD = _is_in(view="deadletters_possibly_held")
 IS_PROTECTED = Q(IS_LEGALLY_HELD) | Q(IS_POSSIBLY_HELD)
 
 
 def purge_unless_held(letter_ids: Sequence[UUID], *, unblock_streams: bool = False) -> dict[UUID, str]:
-    """Delete locked letters, and return the outcomes of `deadletters_purge`. The caller authorizes and audits."""
+    """Delete letters, except those that must be kept, for example because of a legal hold.
+
+    The caller must lock the letters, check permissions and write the audit entries.
+
+    Returns:
+        The outcome for each letter id: "purged", or the reason for skipping the letter, which is "recovering",
+        "legal_hold", "rules_pending", "blocks_stream" or "gone".
+    """
     record_settings()
     rules, version = load_rules()
     if LegalHold.objects.filter(lifted_at=None, subject_type__in=[rule.subject_type for rule in rules]).exists():
-        # Also for letters that the rules have seen: a decoder may have failed then, or an erasure withheld a subject.
+        # Run the rules even on letters that they have processed before. That run may have missed a held subject,
+        # because a decoder failed or because the subject had been erased.
         scan.save_findings(find_subjects(letter_ids, rules, seconds=RULE_SECONDS), version)
     return dict(fetch_all("SELECT * FROM deadletters_purge(%s, %s)", [letter_ids, unblock_streams]))
 
@@ -41,7 +53,8 @@ def purge_unless_held(letter_ids: Sequence[UUID], *, unblock_streams: bool = Fal
 def purge_erased(letter_ids: Sequence[UUID], sent_at: Mapping[UUID, datetime] | None = None) -> None:
     """Delete the newly imported letters that failed, or were sent, before one of their subjects was erased.
 
-    The caller has called `lock_erasures`. A letter stays if it is held, or if the key of the erasure is missing.
+    A letter is kept if it is under a legal hold, or if the erasure's hash key is no longer in the settings. The caller
+    must have called `erased.lock_erasures`. For `sent_at`, see `erased.find_erased_letters`.
     """
     matches = erased.find_erased_letters(letter_ids, sent_at)
     erasures = {pk: erasure for pk, erasure in matches.items() if erased.is_verifiable(erasure)}
@@ -51,7 +64,7 @@ def purge_erased(letter_ids: Sequence[UUID], sent_at: Mapping[UUID, datetime] | 
     hook_id = Func("dead_letter_id", "number", function="deadletters_hook_id", output_field=UUIDField())
     hooks = list(occurrences.values_list("dead_letter_id", hook_id))
     purged = [pk for pk, outcome in purge_unless_held(list(erasures)).items() if outcome == "purged"]
-    # Hook messages quote the failures.
+    # Each failure may have queued a "dead_letter:…" message for the application's handlers, which quotes the failure.
     InboxMessage.objects.filter(pk__in=[message_id for pk, message_id in hooks if pk in purged]).delete()
     entries = ({"dead_letter_id": pk, "after": {"erasure": erasures[pk].pk}} for pk in purged)
     log.record_many(entries, actor=log.Actor(name="erasure"), action="purge")

@@ -1,6 +1,8 @@
-"""List subjects: the entities, such as orders or customers, to which failures are attributed.
+"""List and search subjects: the entities, such as orders or customers, that failures affect.
 
-Lists are sorted by rolled-up values. The counts in each row are exact.
+A search has two parts. `find_exact` looks up the whole ID, and `_fetch_page` matches ID prefixes, with keyset
+pagination. The order comes from `SubjectCount`, which a periodic job updates, so it can lag slightly. The counts that
+are shown in each row are exact.
 """
 
 import re
@@ -22,9 +24,10 @@ from queues.masking.text import mask_subject, mask_text
 SCAN_LIMIT = 20_000
 """The number of subjects searched for an ID prefix, in the order of the list."""
 TYPE_PREFIX = 100
-"""Characters of a subject type that are indexed."""
+"""How many leading characters of a subject's type are indexed. Queries compare this prefix to use the index."""
 MAX_TYPES = 50
 
+# Matches "order", "order 1042", "order:1042" and "order #1042".
 _TYPE_AND_ID = re.compile(r"(?P<type>[^\s:#]+)(?:[\s:#]+(?P<id>.*))?", re.DOTALL)
 
 _SUBJECTS = """
@@ -37,7 +40,9 @@ _PREFIX_MATCHES = f"""
 SELECT * FROM ({_SUBJECTS} ORDER BY sort_value DESC LIMIT %(scan_limit)s) scanned
  WHERE rules_version = %(version)s AND starts_with(masked_id, %(term)s) AND masked_id <> %(term)s
 """  # noqa: S608 - built from constants
-# The inner limit saves hashing the subjects of later pages.
+# One page after the cursor (`after`, `after_key`). Ties are ordered by a salted hash, because the cursor is visible,
+# and the plain subject key would confirm a guess at a masked ID. The inner limit avoids hashing the rows of later
+# pages.
 _PAGE_SQL = """
 SELECT *, md5(%(salt)s || subject_key)::uuid AS sort_key
   FROM (SELECT subject_key, type, id, sort_value FROM ({subjects}) subjects
@@ -51,9 +56,13 @@ SELECT *, md5(%(salt)s || subject_key)::uuid AS sort_key
 
 @dataclass(frozen=True, kw_only=True)
 class SubjectRow:
-    """A subject and its non-zero letter counts by recovery status. `latest` is the letter that failed last.
+    """One subject in a list, with its letter counts.
 
-    `is_exact` says that it was searched by its whole ID. Only then does `is_queued` say that a queued message names it.
+    Attributes:
+        by_status: The non-zero letter counts, by recovery status.
+        latest: The subject's letter that failed last, if the caller has loaded it.
+        is_exact: The search term was the subject's whole ID.
+        is_queued: A queued message is about the subject. This is checked only if `is_exact` is true.
     """
 
     key: UUID
@@ -87,6 +96,7 @@ def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
     A subject whose whole ID matches comes first, even if it has only notes or queued messages. Without a type filter,
     the search term may start with a type, as in "order 1042" or "order:1042".
     """
+    # A match would confirm that the user has guessed a masked value.
     if filters.names_secret:
         return CursorPage(rows=[])
     exact = find_exact(filters)
@@ -120,6 +130,7 @@ def _fetch_page(filters: SubjectFilter) -> tuple[Sequence[Row], CountCursor | Cu
         "version": get_view_version(),
         "prefix": TYPE_PREFIX,
         "scan_limit": SCAN_LIMIT,
+        # The extra row shows whether there is a next page.
         "limit": filters.size + 1,
     }
     if after := filters.after:
@@ -138,7 +149,7 @@ def _fetch_page(filters: SubjectFilter) -> tuple[Sequence[Row], CountCursor | Cu
 
 
 def list_filter_types() -> list[str]:
-    """Return up to `MAX_TYPES` types that a filter can name, because they are neither truncated nor masked."""
+    """Return up to `MAX_TYPES` subject types to filter by. Types that would be truncated or masked are left out."""
     return [name for name in _list_types() if 0 < len(name) < TYPE_PREFIX and mask_text(name) == name]
 
 
@@ -147,6 +158,7 @@ def _list_types() -> list[str]:
 
 
 def _has_outdated_masked_ids() -> bool:
+    """Return True if some `masked_id` was not built with the current masking rules, so that a search skips it."""
     versions = SubjectCount.objects.aggregate(Min("rules_version"), Max("rules_version"))
     return any(version not in (None, get_view_version()) for version in versions.values())
 
@@ -165,14 +177,19 @@ def _split_search(filters: SubjectFilter) -> SubjectFilter:
 
 
 def find_exact(filters: SubjectFilter) -> list[SubjectRow]:
-    """Return the subjects whose whole ID is the search term, or its part after a type. Secret IDs never match."""
+    """Return the subjects whose whole ID is the search term, as in "1042", "#1042" or "order 1042".
+
+    A subject is returned only if it has letters, notes or queued messages. An ID that pages would mask never matches.
+    The result is empty for every page after the first.
+    """
     if not filters.q or filters.after:
         return []
     known_types = {filters.type} if filters.type else {name for name in _list_types() if len(name) < TYPE_PREFIX}
     interpretations = _list_interpretations(filters)
-    # The first letters of a new type are not rolled up yet.
+    # A new subject type appears only in `SubjectDelta`, until the periodic job has updated `SubjectCount`.
     deltas = SubjectDelta.objects.filter(subject_id__in=[subject_id for _word, subject_id in interpretations])
     known_types.update(deltas.values_list("subject_type", flat=True).distinct()[:MAX_TYPES])
+    # Maps each possible (type, ID) to whether a queued message is about that subject.
     candidates: dict[tuple[str, str], bool] = {}
     for word, subject_id in interpretations:
         queued_types = list_queued_types(subject_id)
@@ -193,7 +210,7 @@ def find_exact(filters: SubjectFilter) -> list[SubjectRow]:
 
 
 def _list_interpretations(filters: SubjectFilter) -> list[tuple[str, str]]:
-    """Return the types and IDs that a search term can mean. An empty type stands for any."""
+    """Return each `(type, ID)` that the search term could mean. The type "" stands for any type."""
     interpretations = [("", filters.q)]
     if filters.q.startswith("#"):
         interpretations.append(("", filters.q[1:]))

@@ -1,4 +1,11 @@
-"""Look up a subject's key, letters, queued messages and counts."""
+"""Look up a subject's letters, queued messages and letter counts.
+
+A letter is linked to a subject by the subject's key, a hash of its type and ID. A queued message that has failed lists
+its subjects in `failure_detail["subjects"]`.
+
+An exact letter count is the sum of two tables: the totals in `deadletters_subject_counts`, and the changes in
+`deadletters_subject_deltas` that a periodic job has not added to the totals yet.
+"""
 
 import json
 from collections import defaultdict
@@ -13,8 +20,9 @@ from queues.core.sources import SOURCES
 from queues.db import fetch_all, fetch_value
 
 MAX_NAMING_MESSAGES = 1_000
-"""Of the messages in a queue that name an ID, this many are read to learn the subject's type."""
+"""How many messages with a given subject ID are read from each queue to find the types of that subject."""
 
+# The distinct (source, type, id) of the subjects with one ID, from at most `limit` unprocessed messages per queue.
 _QUEUED_SUBJECTS_SQL = " UNION ".join(
     f"""
     SELECT '{source}' AS source, s.type, s.id
@@ -27,6 +35,7 @@ _QUEUED_SUBJECTS_SQL = " UNION ".join(
     for source in SOURCES
 )
 
+# One row for each retrying message of the subject `s`, which `_UNFINISHED_SQL` defines.
 _RETRYING_SQL = " UNION ALL ".join(
     f"""
     SELECT FROM {source}
@@ -35,6 +44,8 @@ _RETRYING_SQL = " UNION ALL ".join(
     """
     for source in SOURCES
 )
+# For each subject, one row per recovery status with its letters, and a row with a NULL status for its retrying
+# messages.
 _UNFINISHED_SQL = f"""
 WITH s AS (SELECT DISTINCT id, deadletters_subject_key(%(type)s, id) AS subject_key FROM unnest(%(ids)s::text[]) AS id)
 SELECT s.id, c.recovery_status AS status, sum(c.n)::bigint AS n
@@ -51,7 +62,7 @@ SELECT s.id, NULL, (SELECT count(*) FROM ({_RETRYING_SQL}) m) FROM s
 
 @dataclass
 class Unfinished:
-    """A subject's unfinished letters by recovery status, and its retrying messages."""
+    """Counts of a subject's unfinished work: unresolved letters by recovery status, and retrying messages."""
 
     letters: dict[RecoveryStatus, int] = field(default_factory=dict)
     retrying: int = 0
@@ -68,26 +79,26 @@ def select_subject_letters(key: UUID) -> QuerySet[DeadLetter]:
 
 
 def names_subject(subject_type: str, subject_id: str) -> Q:
-    """Match the queued messages whose attempts have named a subject."""
+    """Return a condition for the queued messages that list this subject in their `failure_detail`."""
     return Q(
         failure_detail__subjects__contains=[{"type": subject_type, "id": subject_id}], failure_detail__isnull=False
     )
 
 
 def list_subject_queues(subject_type: str, subject_id: str) -> list[str]:
-    """Return the sources that have a queued message of a subject."""
+    """Return the names of the queue tables that contain an unprocessed message about this subject."""
     params = {"subjects": json.dumps([{"type": subject_type, "id": subject_id}]), "id": subject_id, "limit": 1}
     return sorted({row.source for row in fetch_all(_QUEUED_SUBJECTS_SQL, params)})
 
 
 def list_queued_types(subject_id: str) -> list[str]:
-    """Return the types under which queued messages name an ID."""
+    """Return the subject types under which queued messages use this ID, such as ["customer", "order"] for "42"."""
     params = {"subjects": json.dumps([{"id": subject_id}]), "id": subject_id, "limit": MAX_NAMING_MESSAGES}
     return sorted({row.type for row in fetch_all(_QUEUED_SUBJECTS_SQL, params)})
 
 
 def count_unfinished(subject_type: str, subject_ids: Iterable[str]) -> Mapping[str, Unfinished]:
-    """Return the unfinished work of each subject by ID, from one query."""
+    """Count the unresolved letters and retrying messages of each subject, in one query. The keys are subject IDs."""
     counts = {subject_id: Unfinished() for subject_id in subject_ids}
     params = {"type": subject_type, "ids": list(counts), "statuses": [status.value for status in UNRESOLVED]}
     for row in fetch_all(_UNFINISHED_SQL, params):

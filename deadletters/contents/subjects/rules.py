@@ -1,4 +1,8 @@
-"""The list of subject rules: those of the SUBJECT_RULES setting, and those that users have created."""
+"""Load and create subject rules, which extract a subject's ID from a message with a JMESPath expression.
+
+Rules come from the SUBJECT_RULES setting and from the `SubjectRule` table. Together they have a version, a hash that
+each letter records once the rules have run on it. When the version changes, `subjects.scan` runs the rules again.
+"""
 
 import json
 from functools import lru_cache
@@ -15,7 +19,7 @@ from deadletters.contents.payloads.letters import get_view_version
 from deadletters.models import SubjectRule, SubjectSettings
 from queues.db import fetch_all
 
-# One statement, so that the version is that of these rules.
+# Read the version and the rules in one statement, so that a concurrent change cannot make them disagree.
 _LOAD = """
 SELECT deadletters_rules_version(%(digest)s, %(subject_types)s), coalesce(json_agg(r ORDER BY r.id), '[]')::text
   FROM deadletters_subject_rules r
@@ -23,18 +27,19 @@ SELECT deadletters_rules_version(%(digest)s, %(subject_types)s), coalesce(json_a
 
 
 class RuleList(NamedTuple):
-    """All rules, and a version that changes whenever their results could."""
+    """All subject rules, with a version hash that changes whenever the rules could give different results."""
 
     rules: list[SubjectRule]
     version: str
 
 
 def load_rules() -> RuleList:
+    """Return the rules from the setting and from the database, with their version."""
     ((version, rows),) = fetch_all(_LOAD, describe_settings())
     return _build_list(version, rows)
 
 
-@lru_cache(maxsize=1)  # The version covers the setting too.
+@lru_cache(maxsize=1)  # `version` also changes with the SUBJECT_RULES setting, so the cache cannot go stale.
 def _build_list(version: str, rows: str) -> RuleList:
     return RuleList([*list_configured_rules(), *(SubjectRule(**row) for row in json.loads(rows))], version)
 
@@ -46,14 +51,18 @@ def list_configured_rules() -> list[SubjectRule]:
 
 
 def describe_settings() -> dict[str, Any]:
-    """Return the fields of `SubjectSettings` for this process."""
+    """Return the field values for `SubjectSettings`: a hash of the relevant settings, and the configured types."""
     rules = conf().subject_rules
     text = json.dumps([get_view_version(), [sorted(rule.items()) for rule in rules]])
     return {"digest": sha256(text.encode()).hexdigest(), "subject_types": [rule["subject"] for rule in rules]}
 
 
 def record_settings() -> None:
-    """Store this process's settings, by which `deadletters_purge` tells whether the rules have seen a letter."""
+    """Save a summary of this process's subject rule settings in the database, if it has changed.
+
+    SQL functions cannot read Django settings. `deadletters_purge` needs the summary to compute the current version of
+    the rules, and so to tell whether they have run on a letter.
+    """
     values = describe_settings()
     if not SubjectSettings.objects.filter(**values).exists():
         SubjectSettings.objects.update_or_create(pk=1, defaults=values)
@@ -61,14 +70,15 @@ def record_settings() -> None:
 
 @transaction.atomic
 def create_rule(rule: SubjectRule, *, user: Any) -> None:
-    """Save a new rule. The scan applies it to the existing letters.
+    """Save a new rule. The background scan then applies it to the existing letters.
 
     Raises:
         PermissionDenied: The user may not add rules for the rule's source.
         ValidationError: The rule is invalid or exists already.
     """
     actor = audit_log.authorize(user, permissions.ADD_SUBJECT_RULE, sources=rule.sources)
-    with connection.cursor() as cursor:  # A second click must find the first one's rule.
+    # Serialize concurrent requests, such as a double click, so that `full_clean` detects the duplicate rule.
+    with connection.cursor() as cursor:
         cursor.execute("LOCK TABLE deadletters_subject_rules IN SHARE ROW EXCLUSIVE MODE")
     rule.full_clean()
     rule.save()

@@ -1,7 +1,11 @@
-"""Give letters the subjects that the rules find: on arrival, and in a scan of the letters that they have not seen.
+"""Apply the subject rules to letters, and store the subjects that they find.
 
-Each letter records the version of the rules that saw it (see `subjects.sql`), so the scan has no state of its own.
-It covers changed rules, letters that SQL has moved, and letters on which the rules were slow or failed on arrival.
+`apply_on_arrival` does this when a letter is stored, within a small time limit. `continue_scan` runs in the background
+and handles the rest: letters that SQL functions created, letters on which the rules were slow or failed on arrival, and
+all letters after a rule has changed.
+
+`LetterSearchEntry.subjects_version` records which version of the rules last ran on a letter (see `subjects.sql`). A
+letter with any other version is *unseen*. The scan looks for unseen letters, so it needs no stored position.
 """
 
 import json
@@ -28,11 +32,15 @@ log = get_logger(__name__)
 BATCH_SIZE = 200
 ARRIVAL_SECONDS = 1
 ARRIVAL_COST = 1024 * 1024
-"""See `finding.MAX_COST`."""
+"""A stricter limit than `finding.MAX_COST` on a rule's work, which applies while a letter is being stored."""
 FAILED = "!"
-"""Appended to the version if the rules have failed on a letter. It sorts before any character of a version."""
+"""Appended to a letter's `subjects_version` if the rules failed on it, so that the scan does not try them again.
 
-# Reads only the two ends of an index.
+"!" sorts before every character of a version, so no other version lies between `version` and `version + FAILED`.
+"""
+
+# True if the stored settings differ from this process's, or if some letter is unseen. Comparing the minimum and the
+# maximum version reads only the two ends of an index.
 _IS_NEEDED = """
 NOT EXISTS (
     SELECT FROM deadletters_subject_settings s, deadletters_rules_version(s.digest, s.subject_types) AS version,
@@ -42,7 +50,10 @@ NOT EXISTS (
 
 
 def apply_on_arrival(letter_ids: Sequence[UUID]) -> None:
-    """Add subjects to letters that this transaction has created or changed. The scan redoes slow or failed work."""
+    """Find and store the subjects of letters that the current transaction has created or changed.
+
+    Letters on which the rules are too slow, or fail, are left for the background scan.
+    """
     rules, version = load_rules()
     if not rules:
         return
@@ -57,14 +68,15 @@ def apply_on_arrival(letter_ids: Sequence[UUID]) -> None:
 
 
 def continue_scan(seconds: float = 60) -> bool:
-    """Apply the rules to unseen letters for about `seconds`. Return True if the time ran out first."""
+    """Apply the current rules to the letters that still need them. Return True if `seconds` ran out first."""
     deadline = time.monotonic() + seconds
     record_settings()
     while True:
         rules, version = load_rules()
         letter_ids = list_unseen(version, BATCH_SIZE)
         findings = find_subjects(letter_ids, rules, seconds=deadline - time.monotonic())
-        if not findings:  # Any unseen entries were left behind by a TRUNCATE of the letters.
+        # The scan is done. Any remaining search entries have no letter, because the letters' table was truncated.
+        if not findings:
             existing = DeadLetter.objects.filter(pk__in=letter_ids).values("pk")
             LetterSearchEntry.objects.filter(pk__in=letter_ids).exclude(pk__in=existing).delete()
             return False
@@ -78,20 +90,24 @@ def continue_scan(seconds: float = 60) -> bool:
 
 
 def list_unseen(version: str, limit: int) -> list[UUID]:
-    """Return letters on which this version of the rules has not been tried."""
-    # Two ordered ranges use the index, whatever the statistics say.
+    """Return the ids of up to `limit` letters on which this `version` of the subject rules has not been tried."""
+    # Query the versions below and above separately. Ordered ranges use the index regardless of planner statistics.
     entries = LetterSearchEntry.objects.order_by("subjects_version").values_list("pk", flat=True)
     letter_ids = list(entries.filter(subjects_version__lt=version)[:limit])
     return letter_ids + list(entries.filter(subjects_version__gt=version + FAILED)[: limit - len(letter_ids)])
 
 
 def is_needed() -> Q:
-    """Return the condition that the settings have changed, or that there are unseen letters."""
+    """Return an SQL condition that is true if the scan has work: the settings have changed, or letters are unseen."""
     return Q(RawSQL(_IS_NEEDED, [describe_settings()["digest"], FAILED], BooleanField()))  # noqa: S611 - a constant
 
 
 def save_findings(findings: Sequence[Finding], version: str, *, is_arrival: bool = False) -> int:
-    """Store findings, except for letters that are locked or have changed. Return the number stored."""
+    """Store the subjects in `findings`, record the rules' `version`, and return the number of letters updated.
+
+    Letters that are locked, or have changed since they were read, are skipped. If the rules had a problem with a letter
+    and `is_arrival` is true, the letter is left for the scan to try again.
+    """
     erasures = erased.find_erasures(findings)
     failed_version = OUTDATED if is_arrival else version + FAILED
     letters = {
@@ -111,11 +127,14 @@ def save_findings(findings: Sequence[Finding], version: str, *, is_arrival: bool
 
 
 def _list_kept_types(finding: Finding, *, is_arrival: bool) -> list[str]:
-    """Return the types of subjects that stay although the rules have not found them again.
+    """Return the subject types whose existing links to a letter are kept, even if the rules did not find them again.
 
-    Subjects stay if a rule has failed, or if the letter has just failed again. A new failure can replace the headers
-    and properties, so the subjects that came from those also stay in later scans. So do those of an unregistered task,
-    which may have been found before its arguments were masked.
+    A rule's type is kept when the rule may have missed a subject that it found earlier:
+
+    - The rules had a problem with the letter.
+    - A worker reported the task as unregistered, after which its positional arguments may be masked.
+    - The letter has failed more than once, and either the new failure is just being stored, or the rule reads the
+      headers or properties, which a new failure can replace.
     """
     return [
         rule.subject_type
