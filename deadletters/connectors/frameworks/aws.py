@@ -18,10 +18,10 @@ def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:  # no
     error = _read_function_error(response)
     failure = error or Failure(message=f"{get_text(context, 'condition')}: Lambda gave up.")
     # The record is not stored, so whatever the error does not show must be in its detail.
-    fields = {name: value for name, value in response.items() if not (error and _is_in_error(name, value))}
-    unread = fields if response else record.get("responsePayload")
+    extra_fields = {name: value for name, value in response.items() if not (error and _is_in_error(name, value))}
+    extra_response = extra_fields if response else record.get("responsePayload")
     return Report(
-        failure=replace(failure, detail={"responsePayload": unread} if unread else {}),
+        failure=replace(failure, detail={"responsePayload": extra_response} if extra_response else {}),
         failed_at=parse_time(record.get("timestamp", "").strip('"')),
         attempts=get_count(context, "approximateInvokeCount") or 0,
     )

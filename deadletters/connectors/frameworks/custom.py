@@ -80,7 +80,8 @@ class Reading:
         if not (self.is_custom or self.is_unread):
             return message
         warnings = list(message.warnings)
-        if not any(isinstance(each, LetterWarning) and each.code == WarningCode.MAY_NOT_RETURN for each in warnings):
+        codes = (warning.code for warning in warnings if isinstance(warning, LetterWarning))
+        if WarningCode.MAY_NOT_RETURN not in codes:
             warnings.append(MAY_NOT_RETURN_WARNING)
         if self.is_unread:
             return replace(message, failure=self.failure, warnings=[UNREAD_WARNING, *warnings])
@@ -91,15 +92,15 @@ class Reading:
             failure = replace(failure, detail={**failure.detail, **self.detail})
         if secrets := {name: value for name, value in self.detail.items() if _has_secret(name, value)}:
             properties["detail"] = secrets  # An error hides the secrets of the metadata, but not those of the detail.
-        values = sorted(ascii(item) for item in compared.items() if not str(item[0]).startswith(_OWN_PREFIX))
-        facts = ascii([message.imported_from, self.consumer_group, self.key, values])
+        compared_values = sorted(ascii(item) for item in compared.items() if not str(item[0]).startswith(_OWN_PREFIX))
+        digest_input = ascii([message.imported_from, self.consumer_group, self.key, compared_values])
         return replace(
             message,
             failure=failure,
             attempts=self.attempts or message.attempts,
             properties=properties,
             warnings=warnings,
-            likeness=Likeness(sha256(facts.encode() + self.body).hexdigest(), self.origin),
+            likeness=Likeness(sha256(digest_input.encode() + self.body).hexdigest(), self.origin),
         )
 
 
@@ -129,7 +130,9 @@ class CustomFormat:
         if not (envelope_reader is None or (isinstance(envelope_reader, str) and "." in envelope_reader)):
             raise ValueError('envelope_reader must be the dotted path of a function, such as "shop.envelopes.read".')
         self.names, self.patterns = _parse_header_names({} if header_names is None else header_names)
-        self.reader_path, self.keep, self.needs_text = envelope_reader, keep, needs_text
+        self.reader_path = envelope_reader
+        self.keep = keep
+        self.needs_text = needs_text
 
     def load_reader(self) -> Callable[[RawRecord], object] | None:
         """Return the envelope reader, if there is one. Raises `ConnectorError` if it cannot be imported or called."""
@@ -183,21 +186,24 @@ class CustomFormat:
 
     def _read_headers(self, reading: Reading) -> Reading:
         """Move the named headers into the fields that the envelope has left empty, and the others into the detail."""
-        found = {name: value for name, value in reading.headers if self._is_named(name)}
-        if not found:
+        failure_headers = {name: value for name, value in reading.headers if self._is_named(name)}
+        if not failure_headers:
             return reading
-        texts = {name: get_text(found, self.names.get(name, "")) for name in _TEXT_FIELDS}
-        numbers = {name: get_number(found, self.names.get(name, "")) for name in _NUMBER_FIELDS}
-        origin: dict[str, Any] = {name: texts[name] for name in _NAME_FIELDS} | numbers
-        others = {str(name): value for name, value in found.items() if name not in self.names.values()}
+        texts = {name: get_text(failure_headers, self.names.get(name, "")) for name in _TEXT_FIELDS}
+        numbers = {name: get_number(failure_headers, self.names.get(name, "")) for name in _NUMBER_FIELDS}
+        field_values: dict[str, Any] = {name: texts[name] for name in _NAME_FIELDS} | numbers
+        detail_headers = {
+            str(name): value for name, value in failure_headers.items() if name not in self.names.values()
+        }
+        failure = reading.failure or _build_failure(texts["error_type"], texts["error_message"], texts["stack_trace"])
+        missing_fields = {name: value for name, value in field_values.items() if getattr(reading, name) in ("", None)}
         return replace(
             reading,
-            headers=[(name, value) for name, value in reading.headers if name not in found],
-            failure=reading.failure
-            or _build_failure(texts["error_type"], texts["error_message"], texts["stack_trace"]),
-            detail={**reading.detail, **others},
+            headers=[(name, value) for name, value in reading.headers if name not in failure_headers],
+            failure=failure,
+            detail={**reading.detail, **detail_headers},
             is_custom=True,
-            **{name: value for name, value in origin.items() if getattr(reading, name) in ("", None)},
+            **missing_fields,
         )
 
     def _unwrap(self, record: Reading, original: object) -> Reading:
@@ -215,20 +221,28 @@ class CustomFormat:
             (key or b"").decode()
 
         # The record's other headers belong to the envelope, unless the reader has returned them.
-        kept, inner = self.keep(outer), dict(headers)
-        added = {
-            name for name in outer if name not in kept or self._is_named(name) or str(name).startswith(_OWN_PREFIX)
+        application_headers = self.keep(outer)
+        inner = dict(headers)
+        added_names = {
+            name
+            for name in outer
+            if name not in application_headers or self._is_named(name) or str(name).startswith(_OWN_PREFIX)
         }
-        dropped = {name: value for name, value in outer.items() if name not in added and name not in inner}
-        detail = {**(original.detail or {}), **({"envelope_headers": dropped} if dropped else {})}
+        envelope_headers = {
+            name: value for name, value in outer.items() if name not in added_names and name not in inner
+        }
+        detail = {**(original.detail or {})}
+        if envelope_headers:
+            detail["envelope_headers"] = envelope_headers
         limit = SizeLimit(
             characters=DEFAULT_LIMITS.detail, items=DEFAULT_LIMITS.detail_items, depth=DEFAULT_LIMITS.detail_depth
         )
+        original_headers = [(name, value) for name, value in headers if name not in added_names]
+        added_headers = [(name, value) for name, value in record.headers if name in added_names]
         return Reading(
             body=body,
             key=key,
-            headers=[pair for pair in headers if pair[0] not in added]
-            + [pair for pair in record.headers if pair[0] in added],
+            headers=original_headers + added_headers,
             failure=_build_failure(original.error_type or "", original.error_message or "", original.stack_trace or ""),
             origin=original.origin or "",
             consumer_group=original.consumer_group or "",
@@ -277,7 +291,7 @@ def _check_fields(original: OriginalMessage) -> None:
         if value is None and name != "body":
             continue
         if isinstance(value, bool) or not isinstance(value, allowed):
-            expected = " or ".join(each.__name__ for each in allowed)
+            expected = " or ".join(allowed_type.__name__ for allowed_type in allowed)
             raise TypeError(f"OriginalMessage.{name} must be {expected}, not {class_name(value)}.")
         if name in _NUMBER_FIELDS and parse_number(str(value)) is None:
             raise ValueError(f"OriginalMessage.{name} must be an integer of up to 19 digits.")

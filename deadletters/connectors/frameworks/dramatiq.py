@@ -66,10 +66,10 @@ def parse_message(body: bytes) -> Message | None:
     match load_object(body):
         case {"actor_name": str(actor), "queue_name": str(), "args": list(), "options": dict(options)} as fields:
             members = split_object(body.decode())
-            texts = split_object(members.get("options", ""))
-            if members and texts.keys() == options.keys():  # Otherwise it is nested too deeply.
-                lasting = {name: text for name, text in texts.items() if name not in _ATTEMPT_OPTIONS}
-                return Message(get_text(fields, "message_id"), actor, options, members, lasting)
+            option_texts = split_object(members.get("options", ""))
+            if members and option_texts.keys() == options.keys():  # Otherwise it is nested too deeply.
+                kept_options = {name: text for name, text in option_texts.items() if name not in _ATTEMPT_OPTIONS}
+                return Message(get_text(fields, "message_id"), actor, options, members, kept_options)
     return None
 
 
@@ -122,7 +122,8 @@ def _reject_duplicates(pairs: list[tuple[str, Any]]) -> None:
 def _get_fixed_parts(fields: dict[str, Any]) -> str:
     """Return a comparable text of all that must not change."""
     rest = {name: value for name, value in fields.items() if name not in ("args", "kwargs")}
-    return json.dumps([rest, dict(_find_messages([fields.get("args"), fields.get("kwargs")]))], sort_keys=True)
+    nested_messages = dict(_find_messages([fields.get("args"), fields.get("kwargs")]))
+    return json.dumps([rest, nested_messages], sort_keys=True)
 
 
 def _find_messages(value: Any, pointer: str = "") -> Iterator[tuple[str, Any]]:

@@ -39,14 +39,20 @@ class Report:
 
     def find_queue(self, dead_letter_queue: str) -> str:
         """Return the queue where the message failed, or an empty string."""
-        suffixes = filter(dead_letter_queue.endswith, self.queue_suffixes)
-        return self.queue or next(map(dead_letter_queue.removesuffix, suffixes), "")
+        if self.queue:
+            return self.queue
+        for suffix in self.queue_suffixes:
+            if dead_letter_queue.endswith(suffix):
+                return dead_letter_queue.removesuffix(suffix)
+        return ""
 
 
 def get_message_type(headers: Mapping[str, Any]) -> str:
     """Return the type that a framework recorded, without any .NET assembly name, or an empty string."""
     names = (get_text(headers, name) for name in _TYPE_HEADERS)
-    return next(filter(None, names), "").partition(";")[0].partition(", ")[0]
+    type_names = next(filter(None, names), "")
+    first_type = type_names.partition(";")[0]
+    return first_type.partition(", ")[0]
 
 
 def get_text(fields: object, name: str) -> str:

@@ -123,7 +123,9 @@ class KafkaConnector(BrokerConnector):
             raise ValueError('servers must be text such as "kafka1:9092,kafka2:9092".')
         if not isinstance(client, Mapping | None):
             raise ValueError("client must map the names of librdkafka properties to their values.")  # noqa: TRY004
-        self.servers, self.client, self.consumers = servers, client or {}, parse_topics(topics)
+        self.servers = servers
+        self.client = client or {}
+        self.consumers = parse_topics(topics)
         self.replay_groups = {
             consumer.destination: consumer.group
             for consumers in self.consumers.values()
@@ -154,34 +156,43 @@ class KafkaConnector(BrokerConnector):
         return reader
 
     def _convert(self, record: "Message", pairs: Pairs | None, reader: Reader) -> ImportedMessage:
-        topic, warnings = str(record.topic()), [MAY_NOT_RETURN_WARNING]
+        topic = str(record.topic())
+        warnings = [MAY_NOT_RETURN_WARNING]
         if pairs is None:
-            pairs, warnings = [], [*warnings, UNREADABLE_HEADERS_WARNING]
+            pairs = []
+            warnings.append(UNREADABLE_HEADERS_WARNING)
         reading = self._unwrap(record, pairs)
-        key, value, pairs = record.key(), record.value(), _encode_headers(reading)
+        key, value = record.key(), record.value()
+        pairs = _encode_headers(reading)
         if reader.may_have_imported(record):
             warnings.append(READ_AGAIN_WARNING)
-        names, headers = [name for name, _value in pairs], to_mapping(pairs)
-        latest = get_latest(headers)
-        diagnosis, recovery = diagnose(names, latest, value).add(reading), _read_recovery(latest)
-        headers = {name: each for name, each in headers.items() if name not in _OWN_HEADERS}
+
+        names = [name for name, _value in pairs]
+        headers = to_mapping(pairs)
+        latest_headers = get_latest(headers)
+        diagnosis = diagnose(names, latest_headers, value).add(reading)
+        recovery = _read_recovery(latest_headers)
+        headers = {name: header for name, header in headers.items() if name not in _OWN_HEADERS}
         is_replayed = reading.is_custom and diagnosis.topic in self.replay_groups  # Its consumer may drop our headers.
         properties = _build_properties(record, diagnosis, is_recovery=is_replayed or recovery is not None)
         if properties.get("may_be_deletion"):
             warnings.append(DELETION_WARNING)
-        kept = get_application_headers(headers)
-        properties |= _describe_order(names, kept)
+        application_headers = get_application_headers(headers)
+        properties |= _describe_order(names, application_headers)
 
         position = f"{topic}/{record.partition()}/{record.offset()}"
         # A recreated topic repeats the offsets of the old one.
         occurrence = f"{reader.topics[topic]['id']} {position} {record.timestamp()[1]}"
         consumer = self._find_consumer(properties)
-        identity, variant = _identify_original(record, diagnosis, kept, consumer) or (position, occurrence)
-        consumer_queue = consumer.topic if consumer and is_replayed else diagnosis.topic or topic
+        original = _identify_original(record, diagnosis, application_headers, consumer)
+        identity, variant = original or (position, occurrence)
+        consumer_queue = diagnosis.topic or topic
+        if consumer and is_replayed:
+            consumer_queue = consumer.topic
         route = self.update_route(Route(), topic, headers, properties)
         message = ImportedMessage(
             body=value or b"",
-            type=diagnosis.type or get_message_type(latest) or consumer_queue,
+            type=diagnosis.type or get_message_type(latest_headers) or consumer_queue,
             destination=route.destination,
             route=route,
             consumer_queue=consumer_queue,
@@ -199,9 +210,9 @@ class KafkaConnector(BrokerConnector):
             imported_from=topic,
             warnings=[*route.warnings, *warnings],
         )
-        message = _drop_usual_origin(reading, consumer).complete(message, kept)
+        message = _drop_usual_origin(reading, consumer).complete(message, application_headers)
         if recovery:
-            message = self._link_to_letter(message, recovery, diagnosis, latest)
+            message = self._link_to_letter(message, recovery, diagnosis, latest_headers)
         if diagnosis.is_reference:
             reason = "Its share group did not copy the record's key and value to the dead-letter topic."
             return replace(message, destination=None, route=None, unrecoverable_reason=reason, warnings=())
@@ -209,7 +220,8 @@ class KafkaConnector(BrokerConnector):
 
     def _unwrap(self, record: "Message", pairs: Pairs) -> Reading:
         """Read a record in the team's own format. If it is an envelope, give it the original key and value."""
-        readable, value = [(name, to_readable(each)) for name, each in pairs], record.value()
+        readable = [(name, to_readable(header)) for name, header in pairs]
+        value = record.value()
         reading = self.custom_format.read(value or b"", record.key(), readable, may_be_envelope=value is not None)
         if reading.is_unwrapped:
             record.set_key(reading.key)
@@ -227,7 +239,8 @@ class KafkaConnector(BrokerConnector):
         if recovery.key_digest != _digest_key(to_bytes(message.properties.get("key"))):
             return message
         consumer = self._find_consumer(message.properties)
-        if message.likeness and consumer and diagnosis.topic == consumer.topic != consumer.destination:
+        is_custom_format = message.likeness is not None
+        if is_custom_format and consumer and not consumer.uses_original_topic and diagnosis.topic == consumer.topic:
             diagnosis = replace(diagnosis, topic="")  # A team's own code may name this topic for the replay topic too.
         # Frameworks copy headers to the records that a consumer writes.
         if diagnosis.topic not in ("", recovery.topic):
@@ -287,13 +300,15 @@ class KafkaConnector(BrokerConnector):
 
     def redeliver(self, message: Redelivery) -> None:
         message = self._read_letter(message)
-        properties, topic = message.properties, message.destination
+        properties = message.properties
+        topic = message.destination
         if (group := self._get_group(topic, properties)) is None:
             raise Terminal(f'The option "topics" does not list "{topic}" for the consumer group of this letter.')
         key = to_bytes(properties.get("key"))
         recovery = _Recovery(message.identity or "", message.type, topic, _digest_key(key))
-        own = {TOKEN_HEADER: message.token, GROUP_HEADER: group, LETTER_HEADER: json.dumps(recovery)}
-        headers = to_pairs(get_application_headers(message.headers) | own, properties.get("header_order", ()))
+        recovery_headers = {TOKEN_HEADER: message.token, GROUP_HEADER: group, LETTER_HEADER: json.dumps(recovery)}
+        application_headers = get_application_headers(message.headers)
+        headers = to_pairs(application_headers | recovery_headers, properties.get("header_order", ()))
         value = None if properties.get("is_tombstone") and not message.body else message.body
         try:
             kafka.get_producer(self.servers, self.client).send(topic, key=key, value=value, headers=headers)
@@ -370,12 +385,16 @@ def _build_properties(record: "Message", diagnosis: Diagnosis, *, is_recovery: b
 
 def _choose_failure_time(record: "Message", diagnosis: Diagnosis, reader: Reader) -> datetime:
     """Return a time after that of the partition's previous record, because runs order a key's letters by it."""
-    now, milliseconds, partition = time.time(), record.timestamp()[1], str(record.partition())
+    now = time.time()
+    _timestamp_type, milliseconds = record.timestamp()
+    partition = str(record.partition())
     # A record that is read again must not seem to have failed after the erasure of its subject.
     uses_timestamp = diagnosis.has_failure_time or reader.may_have_imported(record)
     seconds = min(milliseconds / 1000, now) if uses_timestamp and milliseconds > 0 else now
     cursor = reader.topics[str(record.topic())]
-    seconds = cursor["failed_at"][partition] = max(seconds, cursor["failed_at"].get(partition, 0) + 0.000_002)
+    previous_seconds = cursor["failed_at"].get(partition, 0)
+    seconds = max(seconds, previous_seconds + 0.000_002)  # A datetime is rounded to whole microseconds.
+    cursor["failed_at"][partition] = seconds
     return datetime.fromtimestamp(seconds, UTC)
 
 
@@ -393,8 +412,8 @@ def _drop_usual_origin(reading: Reading, consumer: ListedConsumer | None) -> Rea
     return replace(reading, origin="") if consumer and reading.origin == consumer.topic else reading
 
 
-def _describe_order(names: Sequence[str], kept: Mapping[str, Any]) -> dict[str, list[str]]:
-    order = [name for name in names if name in kept]
+def _describe_order(names: Sequence[str], application_headers: Mapping[str, Any]) -> dict[str, list[str]]:
+    order = [name for name in names if name in application_headers]
     return {"header_order": order} if len(order) > 1 else {}
 
 

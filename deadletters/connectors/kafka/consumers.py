@@ -30,14 +30,13 @@ def parse_topics(topics: object) -> dict[str, list[ListedConsumer]]:
     parsed = {name: list(dict.fromkeys(map(_parse_consumer, entries))) for name, entries in topics.items()}
 
     consumers = [consumer for entries in parsed.values() for consumer in entries]
+    original_topics = {consumer.topic for consumer in consumers}
     for consumer in consumers:
         if consumer.destination in parsed:
             raise ValueError(f'Letters cannot be sent to "{consumer.destination}", which is a dead-letter topic.')
-        if not consumer.uses_original_topic and any(
-            consumer.destination == other.topic
-            or (consumer.destination == other.destination and consumer.group != other.group)
-            for other in consumers
-        ):
+        reader_groups = {listed.group for listed in consumers if listed.destination == consumer.destination}
+        is_exclusive = len(reader_groups) == 1 and consumer.destination not in original_topics
+        if not consumer.uses_original_topic and not is_exclusive:
             raise ValueError(
                 f'The replay topic "{consumer.destination}" must have one group, and must not be an original topic.'
             )
@@ -46,16 +45,16 @@ def parse_topics(topics: object) -> dict[str, list[ListedConsumer]]:
 
 def _parse_consumer(entry: object) -> ListedConsumer:
     match entry:
-        case {"group": str(group), "topic": str(topic), **others} if group and is_topic_name(topic):
-            replay_topic = others.get("replay_topic")
-            if others == {"use_original_topic": True}:
+        case {"group": str(group), "topic": str(topic), **routing} if group and is_topic_name(topic):
+            replay_topic = routing.get("replay_topic")
+            if routing == {"use_original_topic": True}:
                 return ListedConsumer(group, topic, topic)
             if replay_topic == topic:
                 raise ValueError(
                     f'The replay topic of "{topic}" must be another topic. To send letters to every consumer group '
                     f'of "{topic}", set use_original_topic instead.'
                 )
-            if len(others) == 1 and is_topic_name(replay_topic):
+            if len(routing) == 1 and is_topic_name(replay_topic):
                 return ListedConsumer(group, topic, str(replay_topic))
     raise ValueError("A consumer in topics needs a group, a topic, and either a replay_topic or use_original_topic.")
 

@@ -116,7 +116,7 @@ def to_pairs(headers: Mapping[str, Any], order: Iterable[str]) -> list[tuple[str
     """Reverse `to_mapping`, given the names in their original order. Any others follow."""
     values = {name: list(value) if isinstance(value, list) else [value] for name, value in headers.items()}
     pairs = [(name, values[name].pop(0)) for name in order if values.get(name)]
-    pairs += [(name, value) for name, others in values.items() for value in others]
+    pairs += [(name, value) for name, remaining in values.items() for value in remaining]
     return [(name, to_bytes(value)) for name, value in pairs]
 
 
@@ -155,7 +155,8 @@ def diagnose(names: Sequence[str], latest: Mapping[str, Any], value: bytes | Non
     if prefix == _CONNECT:
         connector = get_text(latest, f"{prefix}connector.name")
         failure = _read_exception(latest, f"{prefix}exception.", "class.name")
-        return Diagnosis(failure=failure, group=connector and f"connect-{connector}", **origin)
+        group = f"connect-{connector}" if connector else ""
+        return Diagnosis(failure=failure, group=group, **origin)
     if prefix == _STREAMS:
         return Diagnosis(failure=_read_exception(latest, prefix, "exception"), **origin)
     if prefix == _SHARE_GROUP:

@@ -101,7 +101,9 @@ class Reader:
         saved = deepcopy(cursor or {})
         self.topics: dict[str, TopicCursor] = saved.get("topics", {})
         self.losses: dict[str, float] = {
-            text: at for text, at in saved.get("losses", {}).items() if at > time.time() - WARNING_SECONDS
+            text: noticed_at
+            for text, noticed_at in saved.get("losses", {}).items()
+            if noticed_at > time.time() - WARNING_SECONDS
         }
         self.ends: dict[Partition, int] = {}
         self.errors: list[str] = []
@@ -132,7 +134,8 @@ class Reader:
         Raises:
             ConnectorError: librdkafka rejects a property.
         """
-        admin, timeout = _create_client(AdminClient, self._config), conf().transport_timeout_seconds
+        admin = _create_client(AdminClient, self._config)
+        timeout = conf().transport_timeout_seconds
         descriptions = {}
         futures = admin.describe_topics(TopicCollection([*topics, *destinations]), request_timeout=timeout)
         for topic in sorted(destinations):
@@ -145,7 +148,9 @@ class Reader:
                 admin.poll(0)
                 self._add_error(topic, error.args[0])
         self._warn_of_compaction(admin, descriptions)
-        partitions = [(topic, each.id) for topic, found in descriptions.items() for each in found.partitions]
+        partitions = [
+            (topic, info.id) for topic, description in descriptions.items() for info in description.partitions
+        ]
         starts = self._list_offsets(admin, partitions, OffsetSpec.earliest(), IsolationLevel.READ_UNCOMMITTED)
         written = self._list_offsets(admin, starts, OffsetSpec.latest(), IsolationLevel.READ_UNCOMMITTED)
         committed = self._list_offsets(admin, written, OffsetSpec.latest(), IsolationLevel.READ_COMMITTED)
@@ -174,11 +179,13 @@ class Reader:
 
     def _plan_partition(self, partition: Partition, end: int) -> None:
         """Add a partition to this pass if it has new records or a new leader. Its last record is then verified."""
-        cursor, number = self.topics[partition[0]], str(partition[1])
-        last = RecordPosition(*saved) if (saved := cursor["last_records"].get(number)) else None
+        topic, number = partition
+        cursor = self.topics[topic]
+        saved = cursor["last_records"].get(str(number))
+        last = RecordPosition(*saved) if saved else None
         if last and last.offset >= self._starts[partition]:  # Otherwise, retention has deleted it.
             self._unverified[partition] = last
-        has_new_leader = cursor["leader_epochs"].get(number) != self._leader_epochs[partition]
+        has_new_leader = cursor["leader_epochs"].get(str(number)) != self._leader_epochs[partition]
         if self._get_offset(partition) < end or (partition in self._unverified and has_new_leader):
             self.ends[partition] = end
 
@@ -212,7 +219,8 @@ class Reader:
 
     def _check_offset(self, partition: Partition, end: int) -> None:
         """Move a saved offset that is outside of its partition to the start."""
-        (topic, number), start = partition, self._starts[partition]
+        topic, number = partition
+        start = self._starts[partition]
         offset = self.topics[topic]["offsets"].setdefault(str(number), start)
         if offset < start:
             self._add_loss(
@@ -229,11 +237,12 @@ class Reader:
         self._rewind(partition)
 
     def _rewind(self, partition: Partition) -> None:
-        cursor, number = self.topics[partition[0]], str(partition[1])
-        cursor["offsets"][number] = self._starts[partition]
-        cursor["failed_at"].pop(number, None)
-        if last := cursor["last_records"].pop(number, None):
-            cursor["rewound_from"][number] = last
+        topic, number = partition
+        cursor = self.topics[topic]
+        cursor["offsets"][str(number)] = self._starts[partition]
+        cursor["failed_at"].pop(str(number), None)
+        if last := cursor["last_records"].pop(str(number), None):
+            cursor["rewound_from"][str(number)] = last
 
     def read(self, batch_size: int) -> Generator[list[Record], None, None]:
         """Yield the pending records in batches. At each yield, `cursor` is that after the batch."""
@@ -249,16 +258,20 @@ class Reader:
 
     def may_have_imported(self, record: Message) -> bool:
         """Return True if a record is older than the position from which its partition was rewound."""
-        if not (saved := self.topics[str(record.topic())]["rewound_from"].get(str(record.partition()))):
+        cursor = self.topics[str(record.topic())]
+        saved = cursor["rewound_from"].get(str(record.partition()))
+        if not saved:
             return False
         last = RecordPosition(*saved)
         return (record.offset() or 0) <= last.offset and (record.leader_epoch() or 0) <= (last.leader_epoch or 0)
 
     def _read_batch(self, consumer: Consumer, batch_size: int) -> list[Record]:
         records: list[Record] = []
-        size, deadline = 0, time.monotonic() + SILENCE_SECONDS
+        size = 0
+        deadline = time.monotonic() + SILENCE_SECONDS
         while self.ends and len(records) < batch_size and size < BATCH_BYTES:
-            if (event := consumer.poll(POLL_SECONDS)) is not None and self._advance(consumer, event):
+            event = consumer.poll(POLL_SECONDS)
+            if event is not None and self._advance(consumer, event):
                 headers = _read_headers(event)
                 records.append((event, headers))
                 size += _measure(event, headers)
@@ -279,8 +292,11 @@ class Reader:
             self._add_error(topic, error or KafkaError(KafkaError._BAD_MSG))
             del self.ends[topic, number]
             return False
-        partition, cursor = (topic, number), self.topics[topic]
-        position = RecordPosition(offset, self._leader_epochs[partition] if error else event.leader_epoch())
+        is_record = not error  # Otherwise the event marks the end of the partition.
+        partition = (topic, number)
+        cursor = self.topics[topic]
+        leader_epoch = event.leader_epoch() if is_record else self._leader_epochs[partition]
+        position = RecordPosition(offset, leader_epoch)
         last = self._unverified.pop(partition, None)
         # Compaction can also remove the last imported record, but only another leader can have replaced it.
         if last and position.leader_epoch != last.leader_epoch:
@@ -291,15 +307,16 @@ class Reader:
             self._rewind(partition)
             consumer.seek(TopicPartition(topic, number, self._starts[partition]))
             return False
-        if position == last and not error:
+        if is_record and position == last:  # This record was read again only to verify it.
             return False
-        if not error:
+        if is_record:
             cursor["last_records"][str(number)] = position
-        next_offset = cursor["offsets"][str(number)] = offset if error else offset + 1
+        next_offset = offset + 1 if is_record else offset
+        cursor["offsets"][str(number)] = next_offset
         if next_offset >= self.ends[partition]:
             cursor["leader_epochs"][str(number)] = self._leader_epochs[partition]
             del self.ends[partition]
-        return not error
+        return is_record
 
     def _get_offset(self, partition: Partition) -> int:
         topic, number = partition
@@ -315,7 +332,8 @@ class Reader:
 
     def _add_loss(self, text: str) -> None:
         self.losses[text] = time.time()
-        self.losses = dict(sorted(self.losses.items(), key=lambda item: item[1])[-MAX_WARNINGS:])
+        oldest_first = sorted(self.losses.items(), key=lambda item: item[1])
+        self.losses = dict(oldest_first[-MAX_WARNINGS:])
 
 
 def _read_headers(record: Message) -> Pairs | None:

@@ -162,7 +162,8 @@ class _Session:
         if is_too_long or queue.replace("\n", "").replace("\r", "").startswith("amq.rabbitmq.reply-to"):
             return 0
         if time.monotonic() > self._cached_at + QUEUE_CACHE_SECONDS:
-            self._consumers, self._cached_at = {}, time.monotonic()
+            self._consumers = {}
+            self._cached_at = time.monotonic()
         if queue not in self._consumers:
             try:
                 self._consumers[queue] = self.inspect(queue).consumer_count
@@ -185,11 +186,14 @@ class _Session:
         message = self.channel.basic_get(queue)
         if message is None:
             return None
-        info, encoded, body = message.delivery_info, message.properties["encoded"], bytes(message.body or b"")
+        info = message.delivery_info
+        encoded = message.properties["encoded"]
+        body = bytes(message.body or b"")
         headers, properties = wire.decode_properties(encoded)
         count = headers.get("x-delivery-count")
         if headers.get(wire.UNREADABLE_HEADER) == encoded:  # So is its count. A copy has readable properties.
-            count, properties = RISKY_DELIVERY_COUNTS.start, {"delivery_mode": 2}
+            count = RISKY_DELIVERY_COUNTS.start
+            properties = {"delivery_mode": 2}  # Persistent
         match headers.pop(REQUEUED_HEADER, None):
             case [str(exchange), str(routing_key)]:
                 is_repeat = True
@@ -274,7 +278,8 @@ class RabbitMQConnector(BrokerConnector):
             raise ValueError("url must start with amqp:// or amqps://.")
         if ssl and urlsplit(url).scheme != "amqps":
             raise ValueError("url must start with amqps:// if ssl is set.")
-        self.url, self.ssl = url, ssl or {}
+        self.url = url
+        self.ssl = ssl or {}
         # Keyed by process id, because a forked child must not use its parent's sockets.
         self._idle_sessions: defaultdict[int, deque[_Session]] = defaultdict(deque)
         self._refused_users: set[object] = set()
@@ -325,9 +330,11 @@ class RabbitMQConnector(BrokerConnector):
         for queue in self.queues:
             with closing(self._connect()) as session:
                 try:
-                    deliveries = list(islice(iter(partial(session.take, queue), None), count))
+                    until_empty = iter(partial(session.take, queue), None)
+                    deliveries = list(islice(until_empty, count))
                     messages = [self._convert(session, delivery, may_be_stored=False) for delivery in deliveries]
-                    moved = sum(self._move_to_end(session, each) for each in deliveries if each.delivery_count)
+                    counted = [delivery for delivery in deliveries if delivery.delivery_count]
+                    moved = [self._move_to_end(session, delivery) for delivery in counted].count(True)
                 except (OSError, AMQPError) as error:
                     raise ConnectorError(self._describe_queue_error(queue, error)) from error
             warning = f'{moved} messages are now at the end of "{queue}", so that they do not reach its delivery limit.'
@@ -337,7 +344,8 @@ class RabbitMQConnector(BrokerConnector):
         if backlog.remaining is None:
             backlog.measure(session)
         deliveries = self._take_batch(session, backlog)
-        unstored, checksums = list(deliveries), Counter(delivery.checksum for delivery in deliveries)
+        unstored = list(deliveries)
+        checksums = Counter(delivery.checksum for delivery in deliveries)
 
         def acknowledge() -> None:
             unstored.clear()
@@ -361,7 +369,7 @@ class RabbitMQConnector(BrokerConnector):
         try:
             for delivery in deliveries:
                 may_be_stored = delivery.is_repeat and unsettled[delivery.checksum] > 0
-                unsettled[delivery.checksum] -= may_be_stored
+                unsettled[delivery.checksum] -= int(may_be_stored)
                 messages.append(self._convert(session, delivery, may_be_stored=may_be_stored))
             unsettled.update(checksums)
             yield Batch(
@@ -436,13 +444,17 @@ class RabbitMQConnector(BrokerConnector):
     def _build_message(
         self, session: _Session, delivery: _Delivery, reading: Reading, *, may_be_stored: bool
     ) -> ImportedMessage:
-        queue, headers, properties = delivery.queue, delivery.headers, dict(delivery.properties)
+        queue, headers = delivery.queue, delivery.headers
+        properties = dict(delivery.properties)
         diagnosis = diagnose(headers, queue, session.count_consumers, self.queues, delivery.body)
         diagnosis = self._add_reading(diagnosis, reading)
-        route = self.apply_rules(_build_route(diagnosis, headers, properties, [delivery.routing_key]), queue, headers)
-        destination, reason = route.destination or "", ""
+        route = _build_route(diagnosis, headers, properties, [delivery.routing_key])
+        route = self.apply_rules(route, queue, headers)
+        destination = route.destination or ""
+        reason = ""
         if wire.UNREADABLE_HEADER in headers:
-            destination, reason = "", "Its AMQP properties could not be decoded."
+            destination = ""
+            reason = "Its AMQP properties could not be decoded."
         if types := remove_failure_headers(properties.pop("header_types", {})):
             properties["header_types"] = types
         routing, warnings = _plan_route(session, delivery, diagnosis, destination)
@@ -453,6 +465,7 @@ class RabbitMQConnector(BrokerConnector):
             warnings.append(UNPAIRED_TASK_WARNING)
         if may_be_stored:
             warnings.append(REPEAT_WARNING)
+        may_be_duplicate = delivery.is_repeat if diagnosis.failed_at else may_be_stored
         return ImportedMessage(
             body=contents.body,
             type=route.type or destination or queue,
@@ -464,7 +477,7 @@ class RabbitMQConnector(BrokerConnector):
             # A task must match its worker's report.
             variant="" if contents.is_task else _describe_variant(delivery, diagnosis),
             failure_id=f"{diagnosis.failed_at} {diagnosis.attempts}" if diagnosis.failed_at else None,
-            is_first_fetch=not (delivery.is_repeat if diagnosis.failed_at else may_be_stored),
+            is_first_fetch=not may_be_duplicate,
             headers=contents.headers,
             properties=properties,
             failure=diagnosis.failure,
@@ -482,7 +495,7 @@ class RabbitMQConnector(BrokerConnector):
         headers.pop("CC", None)
         properties = dict(message.properties)
         # Read the original route. The destination counts as consumed, so that it is not taken for a delay queue.
-        diagnosis = diagnose(message.headers, "", lambda queue: int(queue == message.destination))
+        diagnosis = diagnose(message.headers, "", count_consumers=lambda queue: int(queue == message.destination))
         keys = properties.get("routing_keys", ())
         is_planned = "routing_keys" in properties and not message.is_rerouted
         if message.is_rerouted:
@@ -490,10 +503,12 @@ class RabbitMQConnector(BrokerConnector):
             headers.pop(ROUTING_HEADER, None)
         diagnosis = diagnosis if diagnosis.queue == message.destination else Diagnosis()
         if "routing_keys" not in properties:  # The letter has no planned route, as when it comes from a file.
-            keys, properties["expiration"] = keys or diagnosis.routing_keys, diagnosis.expiration
+            keys = keys or diagnosis.routing_keys
+            properties["expiration"] = diagnosis.expiration
         if task_id := get_task_id(headers, message.body, properties):
             # These headers also override the fields in the body of a protocol 1 task.
-            headers, properties["expiration"] = restart_task(headers) | {RECOVERED_TASK_HEADER: task_id}, None
+            headers = restart_task(headers) | {RECOVERED_TASK_HEADER: task_id}
+            properties["expiration"] = None
             # Celery sends a retry to the queue that the routing key names, unless the worker restores the exchange.
             keys = [message.destination, *keys]
             if diagnosis.routing_keys and diagnosis.exchange and not diagnosis.exchange.startswith("celery_delayed_"):
@@ -509,7 +524,8 @@ class RabbitMQConnector(BrokerConnector):
     def _read_letter(self, message: Redelivery) -> Redelivery:
         """Return a letter as the present options read it. Raises `Terminal`."""
         properties = dict(message.properties)
-        key = next((str(key).encode(errors="replace") for key in properties.get("routing_keys") or ()), None)
+        routing_keys = properties.get("routing_keys") or ()
+        key = next((str(routing_key).encode(errors="replace") for routing_key in routing_keys), None)
         reading = self.custom_format.read_letter(message, key, [*message.headers.items()], self.queues)
         if reading.is_unwrapped and reading.key:
             properties["routing_keys"] = [reading.key.decode(errors="replace")]
@@ -545,7 +561,8 @@ class RabbitMQConnector(BrokerConnector):
                 )
             routing_key, *other_keys = dict.fromkeys([*usable_keys, queue])
             headers = {name: value for name, value in headers.items() if name != "BCC"}
-            encoded = _encode(session, headers | ({"BCC": other_keys} if other_keys else {}), properties, queue)
+            bcc_header = {"BCC": other_keys} if other_keys else {}
+            encoded = _encode(session, headers | bcc_header, properties, queue)
             timeout = conf().transport_timeout_seconds
             session.channel.basic_publish(
                 Message(body, encoded=encoded), exchange="", routing_key=routing_key, mandatory=True, timeout=timeout
@@ -645,10 +662,10 @@ def _plan_route(
             "queues whose bindings match that key get a copy."
         )
         warnings.append(LetterWarning(WarningCode.OTHER, text))
-    counters = [name for name in remove_failure_headers(delivery.headers) if _RETRY_HEADER.search(str(name))]
-    if counters and usable_keys and usable_keys[0] != destination and not is_celery_task:
+    retry_headers = [name for name in remove_failure_headers(delivery.headers) if _RETRY_HEADER.search(str(name))]
+    if retry_headers and usable_keys and usable_keys[0] != destination and not is_celery_task:
         text = (
-            f'The header "{counters[0]}" suggests that its consumer publishes retries. Recovery uses the default '
+            f'The header "{retry_headers[0]}" suggests that its consumer publishes retries. Recovery uses the default '
             "exchange, so a retry is lost if it is published to the exchange and routing key of the delivery."
         )
         warnings.append(LetterWarning(WarningCode.MAY_NOT_RETURN, text))
@@ -699,7 +716,8 @@ def _read_contents(delivery: _Delivery, properties: Mapping[str, Any], queue: st
     identity = f"{queue}/{message_id}" if message_id else None
     token = get_own_token(headers, task_id or headers.get("id"))
     if not task_id and (actor_message := dramatiq.parse_message(body)):
-        body, token = actor_message.without_attempts(), actor_message.token or token
+        body = actor_message.without_attempts()
+        token = actor_message.token or token
         identity = actor_message.id or identity
     return _Contents(body, headers, identity, token, is_task=bool(task_id))
 
@@ -707,7 +725,8 @@ def _read_contents(delivery: _Delivery, properties: Mapping[str, Any], queue: st
 def _describe_variant(delivery: _Delivery, diagnosis: Diagnosis) -> str:
     """Return the routing keys, headers and properties, except those that a failure or an import changes."""
     fields = [*remove_failure_headers(delivery.headers).items(), *delivery.properties.items()]
-    kept = sorted(ascii(field) for field in fields if field[0] not in (TOKEN_HEADER, "CC", "header_types", "user_id"))
+    ignored = (TOKEN_HEADER, "CC", "header_types", "user_id")
+    kept = sorted(ascii((name, value)) for name, value in fields if name not in ignored)
     return ascii([diagnosis.routing_keys or delivery.routing_key, kept])
 
 

@@ -60,7 +60,7 @@ def diagnose(
     headers: Mapping[str, Any],
     dead_letter_queue: str,
     count_consumers: CountConsumers,
-    others: Collection[str] = (),
+    other_dead_letter_queues: Collection[str] = (),
     body: bytes = b"",
 ) -> Diagnosis:
     """Describe a failure, whatever the headers contain.
@@ -71,14 +71,14 @@ def diagnose(
         headers: The headers of the message.
         dead_letter_queue: Where the message was found.
         count_consumers: Tells a queue that is worked on from one that only delays messages.
-        others: Other dead-letter queues. A message can pass through them, but does not fail there.
+        other_dead_letter_queues: A message can pass through these queues, but does not fail there.
         body: Some frameworks record the type or the error there. It never affects the route.
     """
     report = read_report(headers, body) or Report()
     if report.is_moved_by_framework:
         diagnosis = Diagnosis(queue=report.find_queue(dead_letter_queue), is_moved_by_framework=True, has_way_back=True)
     else:
-        diagnosis = _read_route(headers, (dead_letter_queue, *others), count_consumers)
+        diagnosis = _read_route(headers, (dead_letter_queue, *other_dead_letter_queues), count_consumers)
     return replace(
         diagnosis,
         failure=report.failure or diagnosis.failure,
@@ -106,8 +106,8 @@ def has_retry_loop(headers: Mapping[str, Any], queue: str) -> bool:
     """Return True if RabbitMQ has dead-lettered the message from this queue, and from another one after a delay."""
     entries = headers.get("x-death")
     deaths = [entry for entry in (entries if isinstance(entries, list) else []) if isinstance(entry, Mapping)]
-    delays = {get_text(entry, "queue") for entry in deaths if entry.get("reason") == "expired"} - {queue}
-    has_delay = any(not name.startswith("celery_delayed_") for name in delays)
+    delay_queues = {get_text(entry, "queue") for entry in deaths if entry.get("reason") == "expired"} - {queue}
+    has_delay = any(not name.startswith("celery_delayed_") for name in delay_queues)
     return has_delay and any(entry.get("queue") == queue for entry in deaths)
 
 

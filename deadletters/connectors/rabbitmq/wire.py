@@ -77,7 +77,8 @@ def decode_properties(encoded: bytes) -> tuple[dict[str, Any], dict[str, Any]]:
 def encode_properties(headers: Mapping[str, Any], properties: Mapping[str, Any]) -> bytes:
     """Reverse `decode_properties`. Raises one of `ENCODING_ERRORS` for a value that AMQP cannot hold."""
     values = {**properties, "headers": headers}
-    flags, encoded = 0, b""
+    flags = 0
+    encoded = b""
     for position, (name, kind) in enumerate(_PROPERTIES.items()):
         if (value := values.get(name)) is None:
             continue
@@ -103,10 +104,12 @@ def create_frame_handler(connection: Any, callback: Callable[..., object]) -> Ca
     def handle_frame(frame: tuple[int, int, bytes]) -> Any:
         kind, channel, payload = frame
         if kind == _HEADER_FRAME:  # 12 fixed bytes, then the flags and the properties.
-            payload, encoded[channel] = payload[:12] + b"\0\0", payload[12:]
+            encoded[channel] = payload[12:]
+            payload = payload[:12] + b"\0\0"  # Without flags, py-amqp decodes no properties.
         elif kind == _METHOD_FRAME and payload.startswith(_GET_OK):
             # py-amqp fails on a routing key that is not UTF-8. The key follows the exchange and precedes a count.
-            start = 15 + payload[13]
+            exchange_length = payload[13]
+            start = 15 + exchange_length
             routing_key = payload[start:-4].decode(errors="surrogateescape").encode(errors="replace")
             payload = payload[:start] + routing_key + payload[-4:]
         return handle((kind, channel, payload))
@@ -124,7 +127,8 @@ def create_frame_writer(connection: Any, transport: Any) -> Callable[..., None]:
 
         write_method(kind, channel, method, arguments, None)
         if message is not None:
-            body, size = message.body, connection.frame_max - 8
+            body = message.body
+            size = connection.frame_max - 8  # A frame has 7 bytes before its payload, and 1 after it.
             write(_HEADER_FRAME, pack(">HHQ", method[0], 0, len(body)) + message.properties["encoded"])
             for start in range(0, len(body), size):
                 write(_BODY_FRAME, body[start : start + size])
@@ -149,7 +153,8 @@ def _read_field(stream: BytesIO, kind: str, depth: int) -> tuple[Any, Any]:
             value = _EPOCH + timedelta(seconds=value)
     elif kind != "V":
         value = _read_number(stream, _NUMBERS[kind])
-    return value, None if kind == _get_default_type(value) else kind
+    recorded_type = None if kind == _get_default_type(value) else kind
+    return value, recorded_type
 
 
 def _read_container(stream: BytesIO, kind: str, depth: int) -> tuple[Any, dict[str, Any]]:
@@ -157,14 +162,16 @@ def _read_container(stream: BytesIO, kind: str, depth: int) -> tuple[Any, dict[s
     if not depth:
         raise ValueError("The headers are nested too deeply.")
     content = _read_bytes(stream, "I")
-    stream, types = BytesIO(content), {}
+    stream = BytesIO(content)
+    types: dict[str, Any] = {}
     items: dict[Any, Any] = {}
     while stream.tell() < len(content):
         key = _as_text(_read_bytes(stream, "B")) if kind == "F" else len(items)
         items[key], item_type = _read_field(stream, stream.read(1).decode(), depth - 1)
         if item_type:
             types[str(key)] = item_type
-    return items if kind == "F" else list(items.values()), types
+    container = items if kind == "F" else list(items.values())
+    return container, types
 
 
 def _write_field(value: Any, recorded_type: Any) -> bytes:

@@ -35,18 +35,19 @@ def limit_imports(source: str) -> AbstractContextManager[None]:
 
 @contextmanager
 def _limit(source: str, activity: str, limit: int, wait_seconds: float = 0) -> Iterator[None]:
-    starts = _starts.setdefault((source, activity), [])
+    start_times = _starts.setdefault((source, activity), [])
 
     def has_room() -> bool:
-        return sum(start > time.monotonic() - STALLED_SECONDS for start in starts) < limit
+        return sum(start > time.monotonic() - STALLED_SECONDS for start in start_times) < limit
 
     with _ended:
         if not _ended.wait_for(has_room, wait_seconds):
             raise SourceBusy
-        starts.append(started := time.monotonic())
+        started = time.monotonic()
+        start_times.append(started)
     try:
         yield
     finally:
         with _ended:
-            starts.remove(started)
+            start_times.remove(started)
             _ended.notify_all()

@@ -94,9 +94,12 @@ def store_batch(source: str, texts: list[str], url: str, *, was_queued: bool, ga
     Raises:
         SourceBusy: Only the acknowledgements and running records are certain to have been committed.
     """
-    results, records, acknowledgements, running = [], [], [], []
+    results: list[dict[str, Any]] = []
+    records: list[ParsedRecord] = []
+    acknowledgements: list[claims.Acknowledgement] = []
+    running: list[RunningTask] = []
     for text in texts:
-        result = {"record_id": None, "outcome": "stored", "detail": ""}
+        result: dict[str, Any] = {"record_id": None, "outcome": "stored", "detail": ""}
         results.append(result)
         try:
             record = _load(text)
@@ -132,7 +135,8 @@ def _commit_running(source: str, running: list[RunningTask], url: str, results: 
 
 def _commit_in_turn(source: str, records: list[ParsedRecord], *, was_queued: bool, gather: bool) -> None:
     """Commit records, together with those of other requests if they need the source's lock."""
-    store = partial(_commit_records, source, lock_seconds=LOCK_SECONDS if was_queued else WSGI_LOCK_SECONDS)
+    lock_seconds = LOCK_SECONDS if was_queued else WSGI_LOCK_SECONDS
+    store = partial(_commit_records, source, lock_seconds=lock_seconds)
     committer = _committers.setdefault(source, GroupCommitter())
     if not any(isinstance(record, ImportedMessage | Success) for record in records):
         store(records)
@@ -145,7 +149,8 @@ def _commit_in_turn(source: str, records: list[ParsedRecord], *, was_queued: boo
 
 def _commit_records(source: str, records: list[ParsedRecord], *, lock_seconds: float) -> None:
     """Store records and end the claims that they overtake. Raises `SourceBusy` if the source's lock stays taken."""
-    connector, batch = RemoteConnector(source), build_batch(records)
+    connector = RemoteConnector(source)
+    batch = build_batch(records)
     with statement_timeout(TIMEOUT_SECONDS):
         if (batch.messages or batch.successes) and not try_lock_source(connector):
             try:
@@ -156,9 +161,8 @@ def _commit_records(source: str, records: list[ParsedRecord], *, lock_seconds: f
                     raise SourceBusy from error
                 raise
         store_records(connector, batch)
-        claims.end_overtaken(
-            source, [each.token for each in records if isinstance(each, ImportedMessage | Receipt | Refusal | Retry)]
-        )
+        tokens = [record.token for record in records if isinstance(record, ImportedMessage | Receipt | Refusal | Retry)]
+        claims.end_overtaken(source, tokens)
 
 
 def _load(text: str) -> dict[str, Any]:
@@ -169,13 +173,15 @@ def _load(text: str) -> dict[str, Any]:
         raise ValueError("a record must be an object")  # noqa: TRY004 - the data is invalid
     if record.get("payload") is not None:  # Its exact text is kept.
         limits = replace(conf().payload_limits(), max_depth=_MAX_RECORD_DEPTH)
-        record["payload"] = RawJSON(parse_members(text.encode(), limits=limits)["payload"][1].decode())
+        _value, payload_bytes = parse_members(text.encode(), limits=limits)["payload"]
+        record["payload"] = RawJSON(payload_bytes.decode())
     return record
 
 
 def _find_id(text: str) -> str | None:
     """Return the id of a record that has a value which cannot be parsed."""
     with suppress(ValueError, TypeError, KeyError):
-        record_id = json.loads(fold_nested(text, depth=1)[0], parse_int=float)["record_id"]
+        outline, _parts = fold_nested(text, depth=1)
+        record_id = json.loads(outline, parse_int=float)["record_id"]
         return record_id if isinstance(record_id, str) else None
     return None

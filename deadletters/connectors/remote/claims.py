@@ -74,22 +74,22 @@ def claim(
     """
     expired_by_id: dict[UUID, bool] = {}
     if _begin_claim(source, worker_id, claim_id, destinations, brokers):
-        held = _get_rows(source).filter(lease_token=claim_id, instance_id=worker_id)
-        expired_by_id = dict.fromkeys(_lock(held), False)
+        leased_rows = _get_rows(source).filter(lease_token=claim_id, instance_id=worker_id)
+        expired_by_id = dict.fromkeys(_lock(leased_rows), False)
     if not expired_by_id:
-        names = [list(filter(is_storable_text, values)) for values in (destinations, brokers)]
+        destinations_and_brokers = [list(filter(is_storable_text, values)) for values in (destinations, brokers)]
         waits = [conf().lease, pace.get_max_silence(), pace.PATIENCE]
         expired_by_id = dict(
             fetch_all(
                 "SELECT * FROM deadletters_lock_claimable(%s, %s, %s::text[], %s::text[], %s, %s, %s, %s, %s)",
-                [source, worker_id, *names, min(limit, MAX_CLAIM_SIZE), MAX_CLAIM_BYTES, *waits],
+                [source, worker_id, *destinations_and_brokers, min(limit, MAX_CLAIM_SIZE), MAX_CLAIM_BYTES, *waits],
             )
         )
     if not expired_by_id:
         return []
 
     deliveries = _lease(expired_by_id, claim_id, worker_id)
-    secrets = find_token_secrets([(each.row.dead_letter_id, each.row.cycle) for each in deliveries])
+    secrets = find_token_secrets([(delivery.row.dead_letter_id, delivery.row.cycle) for delivery in deliveries])
     letters = load_letters(list(secrets.values()))
     recoveries, results = [], []
     for delivery in deliveries:
@@ -129,7 +129,9 @@ def _begin_claim(
     source: str, worker_id: UUID, claim_id: UUID, destinations: Sequence[str], brokers: Sequence[str]
 ) -> bool:
     """Wait for the worker's other claims, and record what no heartbeat has. Return True if the claim has recoveries."""
-    status: dict[str, Any] = {"destinations": destinations, **({"brokers": brokers} if brokers else {})}
+    status: dict[str, Any] = {"destinations": destinations}
+    if brokers:
+        status["brokers"] = brokers
     cleaned = clean_status(status)
     (state,) = fetch_all(
         "SELECT * FROM deadletters_begin_claim(%s, %s, %s, %s::text[], %s::text[], %s)",
@@ -147,17 +149,20 @@ def acknowledge(source: str, acknowledgements: Sequence[Acknowledgement]) -> Non
 
     "published" counts even if its claim has lost the recovery, which is then not handed out again.
     """
-    rows = _get_rows(source).filter(pk__in=[each.recovery_id for each in acknowledgements])
+    rows = _get_rows(source).filter(pk__in=[acknowledgement.recovery_id for acknowledgement in acknowledgements])
     if not acknowledgements or not _lock(rows):
         return
     states = {row.pk: row for row in rows.values_list("pk", "lease_token", "created_at", named=True)}
-    released = [each.recovery_id for each in acknowledgements if each.outcome == "released"]
+    released = [
+        acknowledgement.recovery_id for acknowledgement in acknowledgements if acknowledgement.outcome == "released"
+    ]
     overtaken = set(rows.filter(~_is_awaited(), pk__in=released).values_list("pk", flat=True))
     accepted: dict[UUID, Acknowledgement] = {}
-    for each in sorted(acknowledgements, key=lambda each: each.outcome != "published"):
-        state = states.get(each.recovery_id)
-        if state and (each.outcome == "published" or each.claim_id == state.lease_token):
-            accepted.setdefault(each.recovery_id, each)
+    published_first = sorted(acknowledgements, key=lambda acknowledgement: acknowledgement.outcome != "published")
+    for acknowledgement in published_first:
+        state = states.get(acknowledgement.recovery_id)
+        if state and (acknowledgement.outcome == "published" or acknowledgement.claim_id == state.lease_token):
+            accepted.setdefault(acknowledgement.recovery_id, acknowledgement)
     if not accepted:
         return
 

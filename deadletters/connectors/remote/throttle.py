@@ -37,12 +37,14 @@ def charge(source: str, worker: UUID | str, endpoint: str) -> None:
     """Count a request, or raise TooFrequent. Each endpoint has a bucket, so that claims cannot silence heartbeats."""
     key = (source, worker, endpoint)
     with _lock:
-        now, upload_count = time.monotonic(), _upload_counts[source]
+        now = time.monotonic()
+        upload_count = _upload_counts[source]
         bucket = _buckets.pop(key, _Bucket(BURST, now, upload_count))
         earned = (now - bucket.updated_at) * REQUESTS_PER_SECOND
         earned += (upload_count - bucket.upload_count) * REQUESTS_PER_UPLOAD
         balance = min(bucket.balance + earned, BURST)
-        _buckets[key] = _Bucket(balance - 1 if balance >= 1 else balance, now, upload_count)
+        remaining = balance - 1 if balance >= 1 else balance
+        _buckets[key] = _Bucket(remaining, now, upload_count)
         if len(_buckets) > MAX_BUCKETS:
             _buckets.popitem(last=False)
     if balance < 1:

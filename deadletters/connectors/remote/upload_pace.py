@@ -16,12 +16,14 @@ _rates: dict[str, tuple[float, float]] = {}
 
 def get_upload_seconds(source: str) -> float:
     """Return the least time between two uploads of failures by one of the source's workers."""
-    return round(min(max(_get_rate(source) - FREE_RATE, 0) / FREE_RATE, MAX_UPLOAD_SECONDS), 2)
+    excess_rate = max(_get_rate(source) - FREE_RATE, 0)
+    return round(min(excess_rate / FREE_RATE, MAX_UPLOAD_SECONDS), 2)
 
 
 def count_upload(source: str) -> None:
     with _lock:
-        _rates[source] = _get_rate(source) + 1 / WINDOW_SECONDS, time.monotonic()
+        rate = _get_rate(source) + 1 / WINDOW_SECONDS
+        _rates[source] = (rate, time.monotonic())
 
 
 def _get_rate(source: str) -> float:

@@ -99,7 +99,8 @@ class SQSConnector(BrokerConnector):
         if not isinstance(visibility_timeout, int) or not 1 <= visibility_timeout <= 43_200:
             raise ValueError("visibility_timeout must be a number of seconds from 1 to 43,200.")
         self.client_options = dict(client or {})
-        self.account_id, self.visibility_timeout = account_id, visibility_timeout
+        self.account_id = account_id
+        self.visibility_timeout = visibility_timeout
         self._clients: dict[tuple[int, int], Any] = {}
         self._urls: dict[str, str] = {}
         self._lock = threading.Lock()
@@ -141,9 +142,10 @@ class SQSConnector(BrokerConnector):
                 state = self._get_client().get_queue_attributes(QueueUrl=self._get_url(queue), AttributeNames=["All"])
                 if state["Attributes"].get("RedrivePolicy"):
                     raise ConnectorError(f'"{queue}" has a redrive policy, so a dry run could move its messages away.')
-                received = {each["MessageId"]: each for each in self._take(queue, min(count, MAX_RECEIVE), 0)}
+                received = {message["MessageId"]: message for message in self._take(queue, min(count, MAX_RECEIVE), 0)}
                 messages = [
-                    self._read(each, queue, self._list_sources, self._get_size_limit) for each in received.values()
+                    self._read(message, queue, self._list_sources, self._get_size_limit)
+                    for message in received.values()
                 ]
             yield Batch(messages=messages)
 
@@ -186,7 +188,8 @@ class SQSConnector(BrokerConnector):
         list_sources: Callable[[str], list[str]],
         get_size_limit: Callable[[str | None], int],
     ) -> ImportedMessage:
-        key, attributes = _get_group(message["Attributes"]), _read_attributes(message)
+        key = _get_group(message["Attributes"])
+        attributes = _read_attributes(message)
         reading = self.custom_format.read(message["Body"].encode(), key, [*attributes.items()])
         if reading.is_custom:
             message = _replace_contents(message, reading)
@@ -205,23 +208,27 @@ class SQSConnector(BrokerConnector):
         list_sources: Callable[[str], list[str]],
     ) -> tuple[Route, list[LetterWarning]]:
         """Return the route of a message, and any warnings about it."""
-        reported = _get_source_queue(message["Attributes"]) or _find_framework_queue(contents.report, queue)
-        sources = [reported] if reported else list_sources(queue)
+        reported_queue = _get_source_queue(message["Attributes"]) or _find_framework_queue(contents.report, queue)
+        sources = [reported_queue] if reported_queue else list_sources(queue)
         task = open_envelope(message["Body"])
         headers = task[1] if task else contents.headers
-        route = _build_route(headers, reported, sources)
-        if not _get_source_queue(message["Attributes"]) and not self._is_expected(reported, queue, list_sources):
-            doubt = f'Only the message itself says that it failed in "{reported}", which is not in known_queues.'
-            route = route._replace(failed_in="", guess=reported, doubt=doubt)
+        route = _build_route(headers, reported_queue, sources)
+        if not _get_source_queue(message["Attributes"]) and not self._is_expected(reported_queue, queue, list_sources):
+            doubt = f'Only the message itself says that it failed in "{reported_queue}", which is not in known_queues.'
+            route = route._replace(failed_in="", guess=reported_queue, doubt=doubt)
         route = self.apply_rules(route._replace(type=contents.report.type or route.type), queue, headers)
-        destination, warnings = route.destination, route.warnings
+        destination = route.destination
+        warnings = route.warnings
         is_parked = not self._was_moved(message["Attributes"], contents.report)
         if destination is None:
             return route, [PARKED_WARNING] if is_parked or not sources else []
         if len(sources) > 1 and len(self.rules[queue]) == 1:
             text = f'Several queues use "{queue}", so it may not have failed in its destination.'
             warnings.append(LetterWarning(WarningCode.ROUTE, text))
-        if destination not in sources and not any(destination in list_sources(other) for other in self.queues):
+        leads_to_imported_queue = destination in sources or any(
+            destination in list_sources(imported_queue) for imported_queue in self.queues
+        )
+        if not leads_to_imported_queue:
             text = (
                 f'"{destination}" has no known redrive policy that leads to an imported queue. If this message fails '
                 "again, it may not return."
@@ -241,8 +248,8 @@ class SQSConnector(BrokerConnector):
 
     def _is_expected(self, name: str, queue: str, list_sources: Callable[[str], list[str]]) -> bool:
         """Return False if only a message's attributes, which any sender can write, link a queue to this one."""
-        has_its_name = queue.removesuffix(".fifo").rpartition("_")[0] == name.removesuffix(".fifo")
-        return not name or has_its_name or name in self.list_queues() or name in list_sources(queue)
+        has_matching_name = queue.removesuffix(".fifo").rpartition("_")[0] == name.removesuffix(".fifo")
+        return not name or has_matching_name or name in self.list_queues() or name in list_sources(queue)
 
     def _list_sources(self, queue: str) -> list[str]:
         """Return the queues whose redrive policy names a queue, or none if that may not be asked."""
@@ -272,7 +279,8 @@ class SQSConnector(BrokerConnector):
 
     def redeliver(self, message: Redelivery) -> None:
         client = self._get_client(attempts=1)  # The outbox counts and limits the retries.
-        message, is_sending = self._read_letter(message), False
+        message = self._read_letter(message)
+        is_sending = False
         try:
             request = {**_build_request(message), "QueueUrl": self._get_url(message.destination)}
             is_sending = True
@@ -297,7 +305,8 @@ class SQSConnector(BrokerConnector):
         properties = dict(message.properties)
         if "envelope" in properties or envelopes.WRAPPER in properties:  # A framework's own envelope
             properties[UNWRAPPED] = True
-        letter, key = replace(message, properties=properties), _get_group(properties)
+        letter = replace(message, properties=properties)
+        key = _get_group(properties)
         reading = self.custom_format.read_letter(letter, key, [*message.headers.items()], self.queues)
         if reading.is_unwrapped:
             properties |= {"MessageAttributeTypes": {}, **_describe_group(reading.key)}
@@ -305,7 +314,8 @@ class SQSConnector(BrokerConnector):
 
     def close(self) -> None:
         while self._clients:
-            self._clients.popitem()[1].close()
+            _key, client = self._clients.popitem()
+            client.close()
 
     def _get_client(self, attempts: int = 3) -> Any:
         """Return a client for this process. Clients are thread-safe, but do not survive a fork."""
@@ -348,7 +358,9 @@ def _find_framework_queue(report: Report, dead_letter_queue: str) -> str:
     """Return the queue from which a framework has moved a message, or an empty string."""
     name = dead_letter_queue.removesuffix(".fifo")
     queue = report.find_queue(name)
-    return queue + dead_letter_queue.removeprefix(name) if queue and not report.queue else queue
+    fifo_suffix = dead_letter_queue.removeprefix(name)
+    is_derived_from_name = queue and not report.queue
+    return queue + fifo_suffix if is_derived_from_name else queue
 
 
 def _read_attributes(message: Mapping[str, Any]) -> dict[str, Any]:
@@ -366,7 +378,8 @@ def _describe_group(key: bytes | None) -> dict[str, str]:
 
 def _replace_contents(message: Mapping[str, Any], reading: Reading) -> dict[str, Any]:
     """Return a received message as it was before its consumer added its error or wrapped it."""
-    typed, values = message.get("MessageAttributes", {}), _read_attributes(message)
+    typed = message.get("MessageAttributes", {})
+    values = _read_attributes(message)
     attributes = {
         name: typed[name] if name in values and values[name] == value else _build_attribute(value)
         for name, value in reading.headers
@@ -395,8 +408,10 @@ def _convert(
     warnings: list[LetterWarning],
     size_limit: int,
 ) -> ImportedMessage:
-    system, attributes = message["Attributes"], message.get("MessageAttributes", {})
-    headers, report, destination = contents.headers, contents.report, route.destination
+    system = message["Attributes"]
+    attributes = message.get("MessageAttributes", {})
+    headers, report = contents.headers, contents.report
+    destination = route.destination
     attempts = int(system.get("ApproximateReceiveCount", 1)) - 1
     failure, reason = _describe_failure(contents, queue, destination, attempts)
     types = {name: item["DataType"] for name, item in attributes.items()}

@@ -108,7 +108,8 @@ def _unpack_nservicebus(body: bytes, attributes: Mapping[str, Any]) -> Contents 
 
 def pack(message: Redelivery) -> tuple[bytes, dict[str, Any]]:
     """Return the body and attributes of a recovery, without the record of earlier failures. Raises `Terminal`."""
-    body, headers, wrapper = message.body, message.headers, message.properties.get(WRAPPER)
+    body, headers = message.body, message.headers
+    wrapper = message.properties.get(WRAPPER)
     if not isinstance(wrapper, Mapping):
         contents = unpack(body, headers, message.properties)
         if contents.unrecoverable_reason:
@@ -138,10 +139,10 @@ def _pack_nservicebus(
         if get_text(envelope, _S3_KEY) or get_text(headers, _S3_KEY):
             raise Terminal("NServiceBus reads this message's body from S3, so it would ignore the edit.")
         headers[nservicebus.ID_HEADER] = str(message.id)
-    own_headers = {name: headers[name] for name in wrapper["headers"] if name in headers}
-    own_headers[TOKEN_HEADER] = message.token
+    nservicebus_headers = {name: headers[name] for name in wrapper["headers"] if name in headers}
+    nservicebus_headers[TOKEN_HEADER] = message.token
     attributes = {name: headers[name] for name in wrapper["attributes"] if name in headers}
     if envelope is None:
-        return body, attributes | {_HEADERS_ATTRIBUTE: json.dumps(own_headers)}
+        return body, attributes | {_HEADERS_ATTRIBUTE: json.dumps(nservicebus_headers)}
     encoded = {"Body": b64encode(body).decode()} if body else {}
-    return json.dumps({"Headers": own_headers, **envelope, **encoded}).encode(), attributes
+    return json.dumps({"Headers": nservicebus_headers, **envelope, **encoded}).encode(), attributes

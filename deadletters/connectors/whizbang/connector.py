@@ -67,7 +67,9 @@ class WhizbangConnector(Connector):
             raise ValueError("url must be a PostgreSQL URL or connection string.") from None
         if not isinstance(schema, str) or not isinstance(release_held, bool):
             raise ValueError("schema must be a string, and release_held must be true or false.")  # noqa: TRY004
-        self.url, self.schema, self.release_held = url, schema, release_held
+        self.url = url
+        self.schema = schema
+        self.release_held = release_held
 
     def count_pending(self, cursor: Any) -> int:
         with self._describe_errors(), self._connect() as connection:
@@ -98,7 +100,8 @@ class WhizbangConnector(Connector):
             raise ConnectorError(f'The schema "{self.schema}" belongs to Deadletters, not to Whizbang.')
         position = {"xmin": None, "after": str(UUID(int=0)), "next_xmin": row["xmin"], **(cursor or {})}
         # After a restore or a very long pause, the saved ids mean nothing. Reading everything again is safe.
-        if any(xid and not 0 <= row["xmin"] - xid < _XID_RANGE for xid in (position["xmin"], position["next_xmin"])):
+        saved_xids = (position["xmin"], position["next_xmin"])
+        if any(xid and not 0 <= row["xmin"] - xid < _XID_RANGE for xid in saved_xids):
             return self._start_pass(connection, None)
         return position
 
@@ -185,7 +188,8 @@ class WhizbangConnector(Connector):
 
 def _read_batch(connection: psycopg.Connection[Any], position: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Return the next rows. A server-side cursor leaves those beyond `BATCH_BYTES` in the database."""
-    rows, size = [], 0
+    rows: list[dict[str, Any]] = []
+    size = 0
     with connection.cursor("dead_letters") as cursor:
         cursor.itersize = FETCH_ROWS
         for row in cursor.execute(_BATCH_SQL, position):
