@@ -1,4 +1,11 @@
-"""The errors that Lambda, EventBridge and SNS record, and the records of Lambda's on-failure destinations."""
+"""Read the errors that AWS Lambda, EventBridge and SNS record when they cannot deliver an event.
+
+AWS uses two formats:
+
+- An event in a dead-letter queue has its error in the message attributes. See `read_attributes`.
+- Lambda sends an *on-failure record* to a function's on-failure destination. This JSON object wraps the event
+  (`requestPayload`), the function's error (`responsePayload`) and facts about the call (`requestContext`).
+"""
 
 from collections.abc import Mapping
 from dataclasses import replace
@@ -11,13 +18,14 @@ from deadletters.connectors.frameworks.reports import Report, get_count, get_tex
 
 
 def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:  # noqa: ARG001 - as in every reader
+    """Return the failure in a Lambda on-failure record, or None if the body is not such a record."""
     if not (record := find_record(body)):
         return None
     context = load_object(record.get("requestContext", ""))
     response = load_object(record.get("responsePayload", ""))
     error = _read_function_error(response)
     failure = error or Failure(message=f"{get_text(context, 'condition')}: Lambda gave up.")
-    # The record is not stored, so whatever the error does not show must be in its detail.
+    # The letter stores the event instead of the record, so the rest of the response is kept in the failure's detail.
     extra_fields = {name: value for name, value in response.items() if not (error and _is_in_error(name, value))}
     extra_response = extra_fields if response else record.get("responsePayload")
     return Report(
@@ -28,29 +36,35 @@ def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:  # no
 
 
 def _is_in_error(name: str, value: object) -> bool:
+    """Return True if `_read_function_error` includes this field of the function's response in its `Failure`."""
     if name in ("stackTrace", "trace"):
         return isinstance(value, list) and all(isinstance(line, str) for line in value)
     return name in ("errorType", "errorMessage") and isinstance(value, str)
 
 
 def find_record(body: bytes) -> dict[str, str]:
-    """Return the JSON text of each member of an on-failure record. Any other body has none.
+    """Return the fields of a Lambda on-failure record, each as JSON text, or {} if the body is not such a record.
 
-    The member `requestPayload` is the event. The record of a batch from a stream has only its position instead.
+    The field `requestPayload` is the original event. It is missing if the function failed on a batch from a stream,
+    because Lambda then records only the position of the batch.
     """
     return _split_record(body.decode(errors="replace")) if b"requestContext" in body else {}
 
 
 def get_event(text: str) -> str:
-    """Return the event of an on-failure record, however its keys are escaped, or any other text unchanged."""
+    """Return the JSON text of the event inside a Lambda on-failure record. Return any other text unchanged.
+
+    Unlike `find_record`, this always parses the text, so it also recognises a record whose keys contain JSON escapes.
+    """
     return _split_record(text).get("requestPayload", text)
 
 
 def _split_record(text: str) -> dict[str, str]:
+    """Return the JSON text of each field of an on-failure record, or {} for any other text."""
     fields = load_object(text)
-    if fields.get("Type") == "Notification":  # The destination is a topic.
+    if fields.get("Type") == "Notification":  # SNS has wrapped the record in a notification.
         text = get_text(fields, "Message")
-    elif fields.get("source") == "lambda" and "detail" in fields:  # It is an event bus.
+    elif fields.get("source") == "lambda" and "detail" in fields:  # EventBridge has wrapped it in an event.
         text = split_object(text).get("detail", "")
     context = load_object(text).get("requestContext")
     is_lambda = ":lambda:" in get_text(context, "functionArn")
@@ -58,25 +72,26 @@ def _split_record(text: str) -> dict[str, str]:
 
 
 def read_attributes(attributes: Mapping[str, Any]) -> Failure | None:
-    """Return the error that a service adds to the attributes of an event that it sends to its dead-letter queue."""
-    # Lambda and SNS use the first names. EventBridge rules and EventBridge Scheduler use the second.
+    """Return the error that AWS has recorded in the attributes of a dead-lettered event, or None if there is none."""
+    # Lambda and SNS use the CamelCase names. EventBridge rules and EventBridge Scheduler use the upper-case names.
     message = get_text(attributes, "ErrorMessage") or get_text(attributes, "ERROR_MESSAGE")
     code = get_text(attributes, "ErrorCode") or get_text(attributes, "ERROR_CODE")
     if not message:
         return None
-    # A number is the HTTP status of an invocation, which is 200 if the function raised an error.
+    # Omit a numeric code. It is the HTTP status of the invocation, which is 200 even if the function raised an error.
     text = f"{code}: {message}" if code and not code.isdigit() else message
     return _read_function_error(load_object(message)) or Failure.from_stored(text, None)
 
 
 def _read_function_error(error: Mapping[str, Any]) -> Failure | None:
+    """Convert the JSON error response of a Lambda function to a `Failure`. Return None if it has no type or message."""
     summary = ": ".join(filter(None, [get_text(error, "errorType"), get_text(error, "errorMessage")]))
     if not summary:
         return None
     stack = error.get("stackTrace") or error.get("trace")
     lines = [line.rstrip() for line in stack if isinstance(line, str)] if isinstance(stack, list) else []
-    if lines and lines[0].startswith('  File "'):
+    if lines and lines[0].startswith('  File "'):  # Python sends only the frames, so complete the traceback.
         lines = [HEADER, *lines, summary]
-    elif lines and lines[0] == summary:  # Node.js
+    elif lines and lines[0] == summary:  # Node.js repeats the summary in the first line of the stack.
         del lines[0]
     return Failure(message=summary, trace="\n".join(lines))

@@ -1,4 +1,14 @@
-"""A team's own format, which the options `header_names` and `envelope_reader` describe for any broker."""
+"""Read dead letters in a format that a team has invented itself, on any broker.
+
+Some consumers catch an error and publish the failed message to a dead-letter queue with their own code. Two connector
+options describe the result:
+
+- `header_names` names the headers in which the consumer put the error and the original queue.
+- `envelope_reader` is the team's function that unwraps an *envelope*: a body that contains the original message.
+
+In this module, a *record* is a message as it was found in the dead-letter queue. A connector passes each record to
+`CustomFormat.read`, builds an `ImportedMessage` from the resulting `Reading`, and passes that to `Reading.complete`.
+"""
 
 import json
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -23,9 +33,9 @@ from queues.masking.documents import mask_json
 Pairs = Sequence[tuple[str, Any]]
 
 UNWRAPPED = "is_unwrapped"
-"""The property of a letter that holds the original message. Any other letter may still hold an envelope."""
+"""This property is True if a letter's body has been unwrapped. Without it, the body may still be an envelope."""
 MAX_GROWTH_BYTES = 8 * 1024 * 1024
-"""How much larger than its envelope an original message can be."""
+"""The number of bytes by which an unwrapped message may exceed the size of its envelope."""
 MAX_NAME_LENGTH = 255
 
 UNREAD_WARNING = LetterWarning(
@@ -42,18 +52,22 @@ _NAME_FIELDS = ("origin", "consumer_group")
 _TEXT_FIELDS = ("error_message", "error_type", "stack_trace", *_NAME_FIELDS)
 _NUMBER_FIELDS = ("partition", "offset", "attempts")
 _OWN_PREFIX = "deadletters-"
+"""The prefix of the headers that Deadletters adds, such as the recovery token."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Reading:
-    """A record as the two options read it. An empty string or None means unknown.
+    """The result of applying the options `header_names` and `envelope_reader` to a dead-lettered record.
+
+    An empty string or None means that a value is unknown.
 
     Attributes:
-        body, key: Those of the message that failed.
-        headers: Its headers in order, and those that a broker, a framework or a recovery has added to the record.
-        is_custom: The record is in the team's own format.
-        is_unwrapped: The record was an envelope.
-        is_unread: The envelope reader has failed, and `failure` is its error.
+        body, key: The body and key of the message that failed.
+        headers: That message's headers in order, plus any that a broker, a framework or a recovery added to the record.
+        origin: The queue or topic in which the message failed.
+        is_custom: At least one of the two options matched the record.
+        is_unwrapped: The record was an envelope, and `body` is the message from inside it.
+        is_unread: The envelope reader failed. `failure` is the reader's error, and `body` is the raw record.
     """
 
     body: bytes
@@ -71,11 +85,14 @@ class Reading:
     is_unread: bool = False
 
     def complete(self, message: ImportedMessage, compared: Mapping[str, Any]) -> ImportedMessage:
-        """Add the error and the rest of the reading to the message that a connector has built from it.
+        """Return a copy of `message` with this reading's error, attempts, detail and warnings added.
+
+        A consumer with a custom format may drop the recovery token when a recovered message fails again. The copy
+        therefore gets a hash of its contents (`likeness`), by which the import can find the existing letter.
 
         Args:
-            message: The connector's result.
-            compared: The headers and properties that tell this message from others with the same key and body.
+            message: The message that the connector has built from this reading.
+            compared: The headers and properties to include in the hash, in addition to the key and the body.
         """
         if not (self.is_custom or self.is_unread):
             return message
@@ -91,7 +108,9 @@ class Reading:
             failure = failure or Failure(message="")
             failure = replace(failure, detail={**failure.detail, **self.detail})
         if secrets := {name: value for name, value in self.detail.items() if _has_secret(name, value)}:
-            properties["detail"] = secrets  # An error hides the secrets of the metadata, but not those of the detail.
+            # The error text may quote these secrets. Masking hides a quoted secret if it finds the value in the
+            # letter's properties, but it does not search the failure's detail.
+            properties["detail"] = secrets
         compared_values = sorted(ascii(item) for item in compared.items() if not str(item[0]).startswith(_OWN_PREFIX))
         digest_input = ascii([message.imported_from, self.consumer_group, self.key, compared_values])
         return replace(
@@ -105,15 +124,17 @@ class Reading:
 
 
 class CustomFormat:
-    """Reads records by the two options. Without them, it changes nothing.
+    """Applies a connector's `header_names` and `envelope_reader` options to dead-lettered records.
+
+    If neither option is set, records are returned unchanged.
 
     Args:
-        header_names: Maps fields of `OriginalMessage` to the headers that have them, and "other" to a list of patterns
-            for further headers that describe the failure.
+        header_names: Maps field names of `OriginalMessage` to header names, as in `{"error_message": "x-error"}`. The
+            key "other" takes a list of patterns, such as `["dlq.*"]`, for further headers that describe the failure.
         envelope_reader: The dotted path of a function that takes a `RawRecord`, and returns an `OriginalMessage` or
             None. It is imported when it is first needed, because its module may need Django's models.
-        keep: Returns the headers without those that the connector itself reads and removes.
-        needs_text: The broker carries only bodies in UTF-8.
+        keep: A function that takes headers, and returns them without the failure headers of brokers and frameworks.
+        needs_text: Whether the broker requires bodies and keys to be valid UTF-8.
 
     Raises:
         ValueError: An option is invalid.
@@ -135,19 +156,30 @@ class CustomFormat:
         self.needs_text = needs_text
 
     def load_reader(self) -> Callable[[RawRecord], object] | None:
-        """Return the envelope reader, if there is one. Raises `ConnectorError` if it cannot be imported or called."""
+        """Import and return the `envelope_reader` function, or return None if the option is not set.
+
+        Raises:
+            ConnectorError: The function cannot be imported, or does not accept one argument.
+        """
         if self.reader_path is None:
             return None
         try:
             reader: Callable[[RawRecord], object] = import_string(self.reader_path)
             signature(reader).bind(None)
-        except Exception as error:  # Importing runs the team's module.
+        except Exception as error:  # Importing runs the team's own code, which can raise anything.
             text = f"envelope_reader must be the dotted path of a function with one argument: {error}"
             raise ConnectorError(text) from error
         return reader
 
     def read(self, body: bytes, key: bytes | None, headers: Pairs, *, may_be_envelope: bool = True) -> Reading:
-        """Read a record, whatever it contains and whatever the envelope reader does. See `load_reader` for errors."""
+        """Unwrap a record if it is an envelope, and extract the failure from the headers that `header_names` lists.
+
+        If the envelope reader fails, its error is returned in a `Reading` with `is_unread` set, instead of being
+        raised.
+
+        Raises:
+            ConnectorError: The envelope reader cannot be loaded.
+        """
         reading = Reading(body=body, key=key, headers=headers)
         if may_be_envelope and (reader := self.load_reader()):
             record = RawRecord(body=body, key=key, headers=dict(headers))
@@ -159,20 +191,24 @@ class CustomFormat:
         return self._read_headers(reading) if self.names or self.patterns else reading
 
     def read_letter(self, letter: Redelivery, key: bytes | None, headers: Pairs, origins: Collection[str]) -> Reading:
-        """Read a letter before it is sent, because it may be older than the options or than a fix of the reader.
+        """Apply the current options to a stored letter, just before the letter is sent again.
+
+        The letter may have been imported before the options were set, or before a bug in the envelope reader was fixed.
 
         Args:
-            letter: The letter.
-            key, headers: Those of its record.
-            origins: Where else than in its destination it may have failed.
+            letter: The letter that is being recovered.
+            key, headers: The letter's key and headers, in the form that `read` takes.
+            origins: The queues or topics, besides the letter's destination, that are acceptable as its origin.
 
         Raises:
-            Terminal: The reader has failed, or the letter has got its destination without knowing its origin.
+            Terminal: The envelope reader failed, or the message names an unexpected origin and the letter has not been
+                rerouted.
         """
         may_be_envelope = not (letter.properties.get(UNWRAPPED) or letter.properties.get("is_tombstone"))
         reading = self.read(letter.body, key, headers, may_be_envelope=may_be_envelope)
         if reading.is_unread and reading.failure:
-            # The error's text may quote the payload, whose secrets are hidden only in the letter's own error.
+            # Report only the exception's class. Its text may quote secrets from the payload, which are masked only in
+            # the letter's own error.
             name = reading.failure.message.partition(":")[0]
             raise Terminal(f"The envelope reader {self.reader_path} failed with {name}. Fix it, and recover again.")
         if reading.origin not in ("", letter.destination, *origins) and not letter.is_rerouted:
@@ -180,12 +216,17 @@ class CustomFormat:
         return reading
 
     def _is_named(self, header: object) -> bool:
+        """Return True if `header_names` lists a header, by name or pattern. Deadletters' own headers never match."""
         name = str(header)
         is_listed = name in self.names.values() or any(fnmatchcase(name, pattern) for pattern in self.patterns)
         return is_listed and not name.startswith(_OWN_PREFIX)
 
     def _read_headers(self, reading: Reading) -> Reading:
-        """Move the named headers into the fields that the envelope has left empty, and the others into the detail."""
+        """Return the reading with the headers that `header_names` lists moved into its fields.
+
+        A value from the envelope takes precedence over a header. Headers that only match an "other" pattern go into
+        `detail`.
+        """
         failure_headers = {name: value for name, value in reading.headers if self._is_named(name)}
         if not failure_headers:
             return reading
@@ -207,7 +248,10 @@ class CustomFormat:
         )
 
     def _unwrap(self, record: Reading, original: object) -> Reading:
-        """Return the reading of an envelope. Raises an exception if the reader's result is not valid."""
+        """Validate `original`, the envelope reader's result for `record`, and convert it to a `Reading`.
+
+        Raises an exception, usually `TypeError` or `ValueError`, if the result is invalid.
+        """
         if not isinstance(original, OriginalMessage):
             raise TypeError(f"The envelope reader returned {class_name(original)}, not an OriginalMessage or None.")
         _check_fields(original)
@@ -216,11 +260,12 @@ class CustomFormat:
         key = record.key if original.key is None else _encode(original.key)
         headers = _list_headers(original.headers or ())
         _check_size(original, headers, record)
-        if self.needs_text:
+        if self.needs_text:  # Decode only to raise an error for invalid UTF-8.
             body.decode()
             (key or b"").decode()
 
-        # The record's other headers belong to the envelope, unless the reader has returned them.
+        # Keep the outer headers that describe the failure or a recovery (`added_names`). The other outer headers belong
+        # to the envelope, so they become detail unless the reader has returned them.
         application_headers = self.keep(outer)
         inner = dict(headers)
         added_names = {
@@ -260,7 +305,11 @@ def _has_secret(name: str, value: object) -> bool:
 
 
 def _parse_header_names(option: object) -> tuple[dict[str, str], list[str]]:
-    """Return the name of each field's header, and the patterns for other headers. Raises ValueError."""
+    """Validate the `header_names` option. Return `{field: header name}` and the list of "other" patterns.
+
+    Raises:
+        ValueError: The option is invalid.
+    """
     fields = (*_TEXT_FIELDS, *_NUMBER_FIELDS)
     if not isinstance(option, Mapping):
         raise ValueError('header_names must map fields to headers, as in {"error_message": "error"}.')  # noqa: TRY004
@@ -277,7 +326,10 @@ def _parse_header_names(option: object) -> tuple[dict[str, str], list[str]]:
 
 
 def _check_fields(original: OriginalMessage) -> None:
-    """Raise an exception for an invalid value. No error quotes a value, which may be a secret."""
+    """Raise `TypeError` or `ValueError` if a field of the envelope reader's result is invalid.
+
+    The error messages never quote the value, because it may be a secret.
+    """
     types: dict[str, tuple[type, ...]] = {
         "body": (bytes, str),
         "key": (bytes, str),
@@ -300,6 +352,7 @@ def _check_fields(original: OriginalMessage) -> None:
 
 
 def _list_headers(headers: Mapping[str, Any] | Pairs) -> Pairs:
+    """Return headers as a list of (name, value) pairs. Raises `ValueError` for an invalid pair or name."""
     pairs = []
     for pair in headers.items() if isinstance(headers, Mapping) else headers:
         match pair:
@@ -311,6 +364,10 @@ def _list_headers(headers: Mapping[str, Any] | Pairs) -> Pairs:
 
 
 def _check_size(original: OriginalMessage, headers: Pairs, record: Reading) -> None:
+    """Raise `ValueError` if the unwrapped message is more than `MAX_GROWTH_BYTES` larger than the record's body.
+
+    Headers that the reader has copied from the record do not count.
+    """
     outer = dict(record.headers)
     size = sum(len(getattr(original, name) or "") for name in ("body", "key", *_TEXT_FIELDS))
     size += sum(len(name) + _measure(value) for name, value in headers if value is not outer.get(name))
@@ -319,7 +376,7 @@ def _check_size(original: OriginalMessage, headers: Pairs, record: Reading) -> N
 
 
 def _measure(header: object) -> int:
-    """Return the size of a header's value. Raises an exception unless it is bytes or a JSON value in valid Unicode."""
+    """Return the size of a header's value in bytes. Raises an exception if the value cannot be encoded as JSON."""
     return len(header if isinstance(header, bytes) else json.dumps(header, ensure_ascii=False).encode())
 
 
@@ -332,6 +389,7 @@ def _is_name(value: object) -> bool:
 
 
 def _build_failure(error_type: str, message: str, trace: str) -> Failure | None:
+    """Combine an exception's type, message and stack trace into a `Failure`. Return None if all three are empty."""
     from_trace = read_traceback(trace.rstrip())
     if from_trace and error_type in from_trace.message and message in from_trace.message:
         return from_trace

@@ -1,7 +1,13 @@
-"""Dramatiq, which keeps a message's actor, retry count and traceback in its JSON body.
+"""Read the failure in a Dramatiq message, prepare the message for a recovery, and check edits of its payload.
 
-A worker publishes each retry as a new message, without the headers of the last one. Only `options` survives, so a
-recovery puts its token there. The worker rejects the last attempt unchanged, so the traceback is from the one before.
+Dramatiq is a Python task queue. A message's JSON body names the *actor* (the task function) and its arguments. The
+body's `options` field holds the retry count and the traceback.
+
+A Dramatiq worker publishes each retry as a new message and drops the broker's headers. Only the body's `options` field
+survives, so a recovery puts its token there.
+
+After the last attempt, the worker rejects the message without updating it. The stored traceback is therefore from the
+second-to-last attempt.
 """
 
 import json
@@ -16,15 +22,17 @@ from deadletters.connectors.frameworks.json_objects import join_object, load_obj
 from deadletters.connectors.frameworks.reports import Report, get_count, get_text, read_traceback
 
 _ATTEMPT_OPTIONS = ("retries", "traceback", "requeue_timestamp", TOKEN_HEADER)
+"""The options that describe earlier attempts. They are removed before a message is stored or recovered."""
 _MESSAGE_KEYS = {"queue_name", "actor_name", "args"}
 
 
 class Message(NamedTuple):
-    """A Dramatiq message.
+    """A parsed Dramatiq message.
 
     Attributes:
-        members: The JSON text of each field, so that the arguments are never encoded again.
-        kept_options: The JSON text of each option, except those that describe earlier attempts.
+        options: The decoded `options` field.
+        members: The original JSON text of each top-level field, so that the arguments are never re-encoded.
+        kept_options: The original JSON text of each option, except those that describe earlier attempts.
     """
 
     id: str
@@ -42,13 +50,21 @@ class Message(NamedTuple):
         return get_text(self.options, TOKEN_HEADER) or None
 
     def without_attempts(self) -> bytes:
-        """Return the body to store. Its traceback becomes the letter's error, in which quoted secrets are masked."""
+        """Return the body to store in the letter, without the retry count, traceback and token of earlier attempts.
+
+        The traceback is stored as the letter's error instead, where any secrets that it quotes are masked.
+        """
         return join_object(self.members | {"options": join_object(self.kept_options)}).encode()
 
     def restart(self, token: str, queue: str = "") -> bytes:
-        """Return the body of a recovery, which has all its retries again and is new enough for any `max_age`.
+        """Return the body to send for a recovery, with the retry count reset and `token` added to the options.
 
-        A worker acknowledges and retries a message in the queue that its body names, which `queue` replaces.
+        The timestamp is set to the current time, so that the actor's `max_age` does not discard the message.
+
+        Args:
+            token: The recovery token.
+            queue: A new `queue_name`, or "" to keep it. A worker acknowledges and retries a message in the queue that
+                its body names, so this must change if the message is sent to another queue.
         """
         changes = {
             "options": join_object(self.kept_options | {TOKEN_HEADER: json.dumps(token)}),
@@ -60,20 +76,22 @@ class Message(NamedTuple):
 
 
 def parse_message(body: bytes) -> Message | None:
-    """Return None for any other body, including one from a custom encoder."""
+    """Parse a Dramatiq message in JSON. Return None for any other body, including one from a custom encoder."""
     if b'"actor_name"' not in body:
         return None
     match load_object(body):
         case {"actor_name": str(actor), "queue_name": str(), "args": list(), "options": dict(options)} as fields:
             members = split_object(body.decode())
             option_texts = split_object(members.get("options", ""))
-            if members and option_texts.keys() == options.keys():  # Otherwise it is nested too deeply.
+            # `split_object` returns {} for JSON that is nested too deeply.
+            if members and option_texts.keys() == options.keys():
                 kept_options = {name: text for name, text in option_texts.items() if name not in _ATTEMPT_OPTIONS}
                 return Message(get_text(fields, "message_id"), actor, options, members, kept_options)
     return None
 
 
 def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:  # noqa: ARG001 - as in every reader
+    """Return the traceback, actor and attempt count in a Dramatiq message, or None for any other body."""
     if not (message := parse_message(body)):
         return None
     return Report(
@@ -84,9 +102,10 @@ def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:  # no
 
 
 def is_allowed_edit(before: str, after: str) -> bool:
-    """Return True unless the body is or becomes a Dramatiq message, and more than its arguments change.
+    """Return whether an operator may change a payload from `before` to `after`, as far as Dramatiq is concerned.
 
-    The other fields name the actor, its callbacks and the rest of its pipeline, so they could run any actor.
+    If either text is a Dramatiq message, only `args` and `kwargs` may change. The other fields name the actor, its
+    callbacks and its pipeline, so editing them could run any actor. A Base64-encoded message cannot be edited at all.
     """
     if is_encoded_message(before) or is_encoded_message(after):
         return False
@@ -103,7 +122,10 @@ def is_allowed_edit(before: str, after: str) -> bool:
 
 
 def is_encoded_message(body: str | bytes) -> bool:
-    """Return True if dramatiq-sqs would read a message. It skips what is not Base64, such as the quotes of JSON."""
+    """Return True if the body is a Base64-encoded Dramatiq message, which is the format of the dramatiq-sqs broker.
+
+    Like that broker, the decoder skips characters that are not Base64. An encoded message in JSON quotes matches too.
+    """
     try:
         return _is_message(load_object(b64decode(body)))
     except ValueError:
@@ -120,14 +142,20 @@ def _reject_duplicates(pairs: list[tuple[str, Any]]) -> None:
 
 
 def _get_fixed_parts(fields: dict[str, Any]) -> str:
-    """Return a comparable text of all that must not change."""
+    """Return the parts of a message that an edit must not change, as JSON text for comparison.
+
+    These are all fields except `args` and `kwargs`, plus any Dramatiq messages that are nested in the arguments.
+    """
     rest = {name: value for name, value in fields.items() if name not in ("args", "kwargs")}
     nested_messages = dict(_find_messages([fields.get("args"), fields.get("kwargs")]))
     return json.dumps([rest, nested_messages], sort_keys=True)
 
 
 def _find_messages(value: Any, pointer: str = "") -> Iterator[tuple[str, Any]]:
-    """Yield the pointer and value of arguments that are messages. A callback gets one, and may enqueue it."""
+    """Yield (JSON pointer, message) for each Dramatiq message that is nested in `value`.
+
+    Dramatiq passes a whole message as an argument to a callback actor, which may enqueue it.
+    """
     if _is_message(value):
         yield pointer, value
     elif isinstance(value, dict | list):

@@ -1,4 +1,7 @@
-"""Take a JSON object apart and put it together, so that the members that are not changed keep their exact text."""
+"""Split a JSON object into its fields and join them again, keeping the exact text of every unchanged value.
+
+Decoding and re-encoding the whole object could alter values, for example by rounding a long decimal number.
+"""
 
 import json
 from collections.abc import Mapping
@@ -10,7 +13,7 @@ _DECODER = json.JSONDecoder()
 
 
 def load_object(text: str | bytes) -> dict[str, Any]:
-    """Return the members of a JSON object in UTF-8. Any other text has none."""
+    """Parse a JSON object. Return {} if the text is invalid JSON or is not an object. Bytes must be UTF-8."""
     try:
         value = json.loads(text.decode() if isinstance(text, bytes) else text)
     except (ValueError, RecursionError):
@@ -19,7 +22,7 @@ def load_object(text: str | bytes) -> dict[str, Any]:
 
 
 def split_object(text: str) -> dict[str, str]:
-    """Like `load_object`, with the JSON text of each value."""
+    """Return a JSON object as `{key: original JSON text of the value}`, or {} if the text is not a valid object."""
     if not load_object(text):
         return {}
     try:
@@ -29,5 +32,5 @@ def split_object(text: str) -> dict[str, str]:
 
 
 def join_object(members: Mapping[str, str]) -> str:
-    """Reverse `split_object`."""
+    """Build the text of a JSON object from `{key: JSON text of the value}`. This reverses `split_object`."""
     return "{" + ",".join(f"{json.dumps(name)}:{text}" for name, text in members.items()) + "}"

@@ -1,6 +1,7 @@
-"""MassTransit, which moves a message to the queue NAME_error, or to NAME_skipped if no consumer takes it.
+"""Read the failure headers of MassTransit, a .NET messaging framework.
 
-SQS allows few attributes, so there it records only the reason and the exception's message.
+MassTransit moves a failed message from the queue NAME to NAME_error, or to NAME_skipped if no consumer handles it. SQS
+allows few attributes per message, so on SQS MassTransit records only the reason and the exception's message.
 """
 
 from collections.abc import Mapping
@@ -23,10 +24,11 @@ _TYPE_PREFIX = "urn:message:"
 
 
 def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:
+    """Return the failure in MassTransit's headers, or None if the message has no such headers."""
     if "MT-Reason" not in headers and "MT-Fault-ExceptionType" not in headers:
         return None
     queue = ""
-    with suppress(ValueError):
+    with suppress(ValueError):  # The queue is the last part of a URL such as "rabbitmq://host/vhost/orders".
         queue = unquote(urlsplit(get_text(headers, "MT-Fault-InputAddress")).path.rpartition("/")[2])
     failure = build_dotnet_failure(
         exception_type=get_text(headers, "MT-Fault-ExceptionType"),
@@ -46,7 +48,10 @@ def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:
 
 
 def _read_type(body: bytes) -> str:
-    """Return the first type in MassTransit's envelope, where "urn:message:Shop:Charge" stands for Shop.Charge."""
+    """Return the first message type that MassTransit lists in a JSON body, or "" if there is none.
+
+    For example, "urn:message:Shop:Charge" becomes "Shop.Charge".
+    """
     match load_object(body).get("messageType"):
         case [str(urn), *_] if urn.startswith(_TYPE_PREFIX):
             return urn.removeprefix(_TYPE_PREFIX).replace(":", ".")

@@ -1,4 +1,8 @@
-"""NServiceBus, whose endpoints share an error queue. On SQS, `sqs.envelopes` first unpacks its headers."""
+"""Read the failure headers of NServiceBus, a .NET messaging framework.
+
+NServiceBus moves the failed messages of all its consumers to one error queue, and names the original queue in a header.
+On SQS, the headers are packed into JSON, which `sqs.envelopes` unpacks first.
+"""
 
 from collections.abc import Mapping
 from contextlib import suppress
@@ -11,6 +15,7 @@ ID_HEADER = "NServiceBus.MessageId"
 
 
 def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:  # noqa: ARG001 - as in every reader
+    """Return the failure in NServiceBus's headers, or None if the message has no such headers."""
     if "NServiceBus.FailedQ" not in headers:
         return None
     failed_at = None

@@ -1,4 +1,7 @@
-"""The result of a framework's reader, and functions that read values of any type without raising."""
+"""Define `Report`, the failure details that a framework has recorded, and helpers for reading header values.
+
+Any producer can write a header, so the helpers return an empty value for unexpected input instead of raising.
+"""
 
 import re
 from collections.abc import Mapping
@@ -12,20 +15,20 @@ from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.tracebacks import HEADER
 
 _TYPE_HEADERS = (
-    *("MT-Fault-MessageType", "NServiceBus.EnclosedMessageTypes", "__TypeId__"),
-    *("ce-type", "ce_type", "task", "type"),
+    *("MT-Fault-MessageType", "NServiceBus.EnclosedMessageTypes", "__TypeId__"),  # MassTransit, NServiceBus, Spring
+    *("ce-type", "ce_type", "task", "type"),  # CloudEvents in two spellings, Celery, and a generic name
 )
 _MAX_COUNT_DIGITS = 9
 
 
 @dataclass(frozen=True, kw_only=True)
 class Report:
-    """What a framework has recorded about a failed message. An empty value means unknown.
+    """The details that a messaging framework has recorded about a failed message. An empty value means unknown.
 
     Attributes:
         failed_at: An aware datetime.
         queue: The queue where the message failed.
-        queue_suffixes: The endings that the framework adds to that queue's name to name its dead-letter queues.
+        queue_suffixes: The suffixes, such as "_error", with which the framework names a queue's dead-letter queues.
         is_moved_by_framework: The framework itself moves a failed message to a fixed queue, without the broker's help.
     """
 
@@ -38,7 +41,10 @@ class Report:
     is_moved_by_framework: bool = False
 
     def find_queue(self, dead_letter_queue: str) -> str:
-        """Return the queue where the message failed, or an empty string."""
+        """Return the queue where the message failed, or "" if it is unknown.
+
+        If the framework did not record the queue, derive it from the dead-letter queue: "orders_error" gives "orders".
+        """
         if self.queue:
             return self.queue
         for suffix in self.queue_suffixes:
@@ -48,7 +54,10 @@ class Report:
 
 
 def get_message_type(headers: Mapping[str, Any]) -> str:
-    """Return the type that a framework recorded, without any .NET assembly name, or an empty string."""
+    """Return the message type from the first known type header, or "" if there is none.
+
+    .NET frameworks can list several types with their assemblies: "Shop.Charge, Shop;Shop.IEvent" gives "Shop.Charge".
+    """
     names = (get_text(headers, name) for name in _TYPE_HEADERS)
     type_names = next(filter(None, names), "")
     first_type = type_names.partition(";")[0]
@@ -56,6 +65,10 @@ def get_message_type(headers: Mapping[str, Any]) -> str:
 
 
 def get_text(fields: object, name: str) -> str:
+    """Return `fields[name]` as text, decoding bytes.
+
+    Return "" if the value is missing or has another type, or if `fields` is not a mapping.
+    """
     value = fields.get(name) if isinstance(fields, Mapping) else None
     if isinstance(value, bytes):
         return value.decode(errors="replace")
@@ -63,7 +76,7 @@ def get_text(fields: object, name: str) -> str:
 
 
 def get_count(fields: object, name: str) -> int | None:
-    """Return an integer, which is text on a broker whose headers have no types."""
+    """Return `fields[name]` as an integer, or None. Digits are accepted too, because some brokers only carry text."""
     value = fields.get(name) if isinstance(fields, Mapping) else None
     if isinstance(value, int):
         return value
@@ -76,9 +89,11 @@ def get_number(fields: Mapping[str, Any], name: str) -> int | None:
 
 
 def parse_number(value: object) -> int | None:
-    """Return an integer that is given in digits, or in binary as Java writes it.
+    """Convert a header value to an integer, or return None if it is not a number.
 
-    Digits come first. No real partition, offset or time is so large that all of its bytes are ASCII digits.
+    The value can be an int, decimal digits, or up to 8 bytes of big-endian binary, which Java clients write. Bytes that
+    consist of ASCII digits are read as decimal text. That is safe, because a binary partition, offset or timestamp
+    would have to be unrealistically large to look like digits.
     """
     text = value.decode("latin-1") if isinstance(value, bytes) else value
     if isinstance(text, str) and re.fullmatch(r"-?[0-9]{1,19}", text):
@@ -89,6 +104,7 @@ def parse_number(value: object) -> int | None:
 
 
 def parse_time(value: object) -> datetime | None:
+    """Convert a datetime or ISO 8601 text to an aware datetime, assuming UTC by default. Otherwise return None."""
     if isinstance(value, str):
         with suppress(ValueError):
             value = datetime.fromisoformat(value)
@@ -98,6 +114,10 @@ def parse_time(value: object) -> datetime | None:
 
 
 def read_traceback(text: str) -> Failure | None:
+    """Convert a stack trace to a `Failure`, or return None if the text is empty.
+
+    For a Python traceback, the failure's message is the text after the indented frames of the last chained exception.
+    """
     if not text:
         return None
     last_lines = f"\n{text}".rpartition(f"\n{HEADER}\n")[2].splitlines()
@@ -108,7 +128,7 @@ def read_traceback(text: str) -> Failure | None:
 
 
 def parse_epoch(value: object) -> datetime | None:
-    """Read seconds or milliseconds since 1970. Return None for anything but a time between 2001 and 2286."""
+    """Convert a Unix time in seconds or milliseconds to a datetime. Return None unless it is between 2001 and 2286."""
     if isinstance(value, int):
         for seconds in (value, value / 1000):
             if 10**9 <= seconds < 10**10:
@@ -117,9 +137,10 @@ def parse_epoch(value: object) -> datetime | None:
 
 
 def build_dotnet_failure(*, exception_type: str, message: str, trace: str) -> Failure | None:
+    """Combine the parts of a .NET exception into a `Failure`. Return None if all three are empty."""
     if exception_type and trace.startswith(exception_type):  # The trace is the complete Exception.ToString().
         return Failure.from_stored(trace, None)
     summary = ": ".join(filter(None, [exception_type, message]))
-    if trace.startswith("at "):  # MassTransit trims the indentation by which frames are recognised.
+    if trace.startswith("at "):  # Frames are recognised by their indentation, which MassTransit strips here.
         trace = f"   {trace}"
     return Failure(message=summary, trace=trace) if summary or trace else None

@@ -1,4 +1,13 @@
-"""Import Kafka's dead-letter topics, and redeliver their records to the consumer groups in which they failed."""
+"""Import Kafka's dead-letter topics, and redeliver their records to the consumer groups in which they failed.
+
+A recovery normally goes to a *replay topic*, which only the failed consumer group reads. The `topics` option lists each
+group with its original topic and its replay topic (see `consumers`).
+
+A recovered record that fails again arrives at a new offset, so it looks like a new failure. Each recovery therefore
+carries the three `_OWN_HEADERS`, with which `_link_to_letter` matches the new failure to the existing letter.
+
+A *custom format* is a team's own dead-letter format, which `frameworks.custom` parses into a `Reading`.
+"""
 
 import json
 import time
@@ -45,7 +54,7 @@ BATCH_SIZE = 500
 GROUP_HEADER = "deadletters-consumer-group"
 """The consumer group for which a recovery is meant."""
 LETTER_HEADER = "deadletters-letter"
-"""A `_Recovery` as a JSON array."""
+"""Identifies the letter that a record recovers. The value is a `_Recovery`, encoded as a JSON array."""
 _OWN_HEADERS = (TOKEN_HEADER, GROUP_HEADER, LETTER_HEADER)
 
 MAY_NOT_RETURN_WARNING = LetterWarning(
@@ -78,12 +87,14 @@ DELETION_WARNING = LetterWarning(
 
 
 class _Recovery(NamedTuple):
-    """Links a redelivered record to its letter. A second failure has a new offset, and may have other bytes.
+    """The header value that links a redelivered record to its letter, in case the record fails again.
+
+    The link is needed because the second dead-letter record has a new offset, and may have different bytes.
 
     Attributes:
-        identity, type: Those of the letter.
-        topic: Where the record was sent.
-        key_digest: See `_digest_key`.
+        identity, type: The letter's identity and message type.
+        topic: The topic to which the record was sent.
+        key_digest: A short hash of the record's key, or "" if it has no key.
     """
 
     identity: str
@@ -126,6 +137,7 @@ class KafkaConnector(BrokerConnector):
         self.servers = servers
         self.client = client or {}
         self.consumers = parse_topics(topics)
+        # Maps each replay topic to the one consumer group that reads it.
         self.replay_groups = {
             consumer.destination: consumer.group
             for consumers in self.consumers.values()
@@ -146,7 +158,7 @@ class KafkaConnector(BrokerConnector):
                 messages = [self._convert(record, pairs, reader) for record, pairs in records]
                 yield Batch(messages=_warn_of_copies(messages), cursor=reader.cursor, warnings=reader.warnings)
         yield Batch(cursor=reader.cursor, warnings=reader.warnings, is_incomplete=reader.has_open_transaction)
-        if reader.errors:  # They did not stop the import of the other topics.
+        if reader.errors:  # Raise only now, so that an unreadable topic does not block the others.
             raise ConnectorError(" ".join(reader.errors))
 
     def _open_reader(self, cursor: Any) -> Reader:
@@ -156,6 +168,7 @@ class KafkaConnector(BrokerConnector):
         return reader
 
     def _convert(self, record: "Message", pairs: Pairs | None, reader: Reader) -> ImportedMessage:
+        """Convert a dead-letter record to an `ImportedMessage`. `pairs` has its headers, or is None if unreadable."""
         topic = str(record.topic())
         warnings = [MAY_NOT_RETURN_WARNING]
         if pairs is None:
@@ -173,7 +186,8 @@ class KafkaConnector(BrokerConnector):
         diagnosis = diagnose(names, latest_headers, value).add(reading)
         recovery = _read_recovery(latest_headers)
         headers = {name: header for name, header in headers.items() if name not in _OWN_HEADERS}
-        is_replayed = reading.is_custom and diagnosis.topic in self.replay_groups  # Its consumer may drop our headers.
+        # A consumer with a custom format may drop our headers, so any failure in a replay topic counts as a recovery.
+        is_replayed = reading.is_custom and diagnosis.topic in self.replay_groups
         properties = _build_properties(record, diagnosis, is_recovery=is_replayed or recovery is not None)
         if properties.get("may_be_deletion"):
             warnings.append(DELETION_WARNING)
@@ -181,7 +195,7 @@ class KafkaConnector(BrokerConnector):
         properties |= _describe_order(names, application_headers)
 
         position = f"{topic}/{record.partition()}/{record.offset()}"
-        # A recreated topic repeats the offsets of the old one.
+        # A recreated topic reuses offsets, so add the topic's ID and the record's timestamp to make this unique.
         occurrence = f"{reader.topics[topic]['id']} {position} {record.timestamp()[1]}"
         consumer = self._find_consumer(properties)
         original = _identify_original(record, diagnosis, application_headers, consumer)
@@ -219,7 +233,10 @@ class KafkaConnector(BrokerConnector):
         return message
 
     def _unwrap(self, record: "Message", pairs: Pairs) -> Reading:
-        """Read a record in the team's own format. If it is an envelope, give it the original key and value."""
+        """Apply the `header_names` and `envelope_reader` options to a record, and return the result.
+
+        If the record wraps the original message, its key and value are replaced in place by the original ones.
+        """
         readable = [(name, to_readable(header)) for name, header in pairs]
         value = record.value()
         reading = self.custom_format.read(value or b"", record.key(), readable, may_be_envelope=value is not None)
@@ -231,18 +248,27 @@ class KafkaConnector(BrokerConnector):
     def _link_to_letter(
         self, message: ImportedMessage, recovery: _Recovery, diagnosis: Diagnosis, headers: Mapping[str, Any]
     ) -> ImportedMessage:
-        """Give a failed recovery its letter's token and identity, unless it may be another group's failure.
+        """Link a failed recovery to its existing letter, by returning `message` with that letter's token and identity.
 
-        If the group is unknown and several read the topic, it gets a warning instead. `headers` has the latest value of
-        each header.
+        Our headers alone do not prove that a record is that recovery. A consumer can copy them to other records, and
+        another consumer group can fail on the same record. The key, topic and group must therefore match too, or
+        `message` is returned unchanged. If the record names no group and several groups read the topic, the message
+        gets a warning instead of the link.
+
+        Args:
+            message: The newly imported failure.
+            recovery: The value of the record's `LETTER_HEADER`.
+            diagnosis: The topic and consumer group in which the record says that it failed.
+            headers: The last value of each header.
         """
         if recovery.key_digest != _digest_key(to_bytes(message.properties.get("key"))):
             return message
         consumer = self._find_consumer(message.properties)
         is_custom_format = message.likeness is not None
         if is_custom_format and consumer and not consumer.uses_original_topic and diagnosis.topic == consumer.topic:
-            diagnosis = replace(diagnosis, topic="")  # A team's own code may name this topic for the replay topic too.
-        # Frameworks copy headers to the records that a consumer writes.
+            # Custom code may report the original topic even for a record from the replay topic, so ignore the topic.
+            diagnosis = replace(diagnosis, topic="")
+        # A failure in another topic is a different record, to which a framework has copied the recovery's headers.
         if diagnosis.topic not in ("", recovery.topic):
             return message
         intended_group = headers.get(GROUP_HEADER)
@@ -255,7 +281,8 @@ class KafkaConnector(BrokerConnector):
             return message
         if isinstance(token := headers.get(TOKEN_HEADER), str):
             message = replace(message, token=token)
-        if not diagnosis.topic:  # Without an origin, only an equal value shows that it is the same record.
+        # If the topic is unknown, keep the new identity. The letter then matches only if its body is the same.
+        if not diagnosis.topic:
             return message
         return replace(message, identity=recovery.identity, type=recovery.type)
 
@@ -266,7 +293,10 @@ class KafkaConnector(BrokerConnector):
         headers: Mapping[str, Any],  # noqa: ARG002
         properties: Mapping[str, Any],
     ) -> Route:
-        """Return the route to the destination of the record's consumer. Any producer can write an origin header."""
+        """Return `route` with the destination that the `topics` option gives for the record's consumer, if any.
+
+        The topic in the record's own headers is never used as the destination, because any producer can write headers.
+        """
         route = route._replace(configured="", doubt="", rules_digest=self.rules_digest)
         consumer = None if properties.get("may_be_deletion") else self._find_consumer(properties)
         if consumer and consumer.uses_original_topic:
@@ -278,7 +308,12 @@ class KafkaConnector(BrokerConnector):
         return route._replace(configured=consumer.destination) if consumer else route
 
     def _find_consumer(self, properties: Mapping[str, Any]) -> ListedConsumer | None:
-        """Return the only listed consumer that can have written a dead letter."""
+        """Return the configured consumer in which a letter failed, or None unless exactly one matches.
+
+        The candidates are the consumers that the `topics` option lists for the letter's dead-letter topic. Their group
+        and topic must agree with those in `properties`, where these are known. A failed recovery may name the
+        consumer's replay topic instead of its original topic.
+        """
         topic, group = properties.get("original_topic"), properties.get("consumer_group")
         matches = {
             (consumer.group, consumer.destination): consumer
@@ -289,13 +324,17 @@ class KafkaConnector(BrokerConnector):
         return next(iter(matches.values())) if len(matches) == 1 else None
 
     def _get_group(self, destination: str, properties: Mapping[str, Any]) -> str | None:
-        """Return the consumer group for which a letter is sent to a destination, or None if it may not go there."""
+        """Return the consumer group that a recovery sent to `destination` is meant for.
+
+        Return None if the `topics` option does not allow that destination for the letter with these `properties`.
+        """
         if group := self.replay_groups.get(destination):
             return group if properties.get("consumer_group", group) == group else None
         consumer = self._find_consumer(properties)
         return consumer.group if consumer and consumer.destination == destination else None
 
     def accepts_receipt(self, destination: str, properties: Mapping[str, Any], consumer_group: str) -> bool:
+        """Accept a receipt only from the letter's own consumer group, because other groups may get the record too."""
         return consumer_group == (properties.get("consumer_group") or self._get_group(destination, properties))
 
     def redeliver(self, message: Redelivery) -> None:
@@ -316,7 +355,11 @@ class KafkaConnector(BrokerConnector):
             raise Terminal(str(error)) from error
 
     def _read_letter(self, message: Redelivery) -> Redelivery:
-        """Return a letter as the present options read it. Raises `Terminal`."""
+        """Return the letter with the current `header_names` and `envelope_reader` options applied.
+
+        Raises:
+            Terminal: The envelope reader failed, or the message names an unexpected original topic.
+        """
         properties = dict(message.properties)
         pairs = to_pairs(message.headers, properties.get("header_order", ()))
         readable = [(name, to_readable(value)) for name, value in pairs]
@@ -338,11 +381,16 @@ class KafkaConnector(BrokerConnector):
 def _identify_original(
     record: "Message", diagnosis: Diagnosis, headers: Mapping[str, Any], consumer: ListedConsumer | None
 ) -> tuple[str, str] | None:
-    """Return the identity and the variant that all dead letters of one record in one consumer group share.
+    """Return the `identity` and `variant` by which the import recognises duplicates of a failed record.
 
-    A consumer that stops before it has committed its offset dead-letters the record again. Any producer can write an
-    origin, and a recreated topic repeats its offsets, so the variant includes the key and the headers. A record
-    that names no group belongs to its only listed `consumer`.
+    A consumer that crashes before committing its offset dead-letters the same record again. Both copies get the same
+    pair of values, so that they become one letter.
+
+    The identity is the original "topic/partition/offset". That alone could match a different record, because any
+    producer can write these headers and a recreated topic reuses offsets. The variant therefore adds the consumer
+    group, timestamp, key and headers.
+
+    If the record names no group, the group of `consumer` is used. Return None if the group or position is unknown.
     """
     group = diagnosis.group or (consumer.group if consumer else "")
     if not (group and is_topic_name(diagnosis.topic)) or None in (diagnosis.partition, diagnosis.offset):
@@ -353,7 +401,10 @@ def _identify_original(
 
 
 def _warn_of_copies(messages: Sequence[ImportedMessage]) -> list[ImportedMessage]:
-    """Add a warning to each failed recovery that cannot reopen its letter, because its token is unknown."""
+    """Return the messages, with a warning added to each one whose recovery token is not in the database.
+
+    Such a message is a failed recovery that cannot reopen its letter, so the new letter may duplicate the old one.
+    """
     issued = find_tokens(message.token for message in messages)
     return [
         replace(message, warnings=[*message.warnings, UNKNOWN_RECOVERY_WARNING])
@@ -364,10 +415,11 @@ def _warn_of_copies(messages: Sequence[ImportedMessage]) -> list[ImportedMessage
 
 
 def _build_properties(record: "Message", diagnosis: Diagnosis, *, is_recovery: bool) -> dict[str, Any]:
+    """Return the Kafka details to store with a letter, such as its key and position. None and False are omitted."""
     key = record.key()
     properties: dict[str, Any] = {
         "key": to_readable(key),
-        # Java's IntegerSerializer and LongSerializer write these lengths.
+        # A key of 4 or 8 bytes may be a number from Java's IntegerSerializer or LongSerializer.
         "key_number": int.from_bytes(key, signed=True) if key and len(key) in (4, 8) else None,
         "topic": record.topic(),
         "partition": record.partition(),
@@ -377,6 +429,7 @@ def _build_properties(record: "Message", diagnosis: Diagnosis, *, is_recovery: b
         "original_offset": diagnosis.offset,
         "consumer_group": diagnosis.group or None,
         "is_tombstone": record.value() is None,
+        # A tombstone without failure headers may only be meant to delete a key from the dead-letter topic.
         "may_be_deletion": record.value() is None and not (diagnosis.failure or diagnosis.topic),
         "is_recovery": is_recovery,
     }
@@ -384,11 +437,17 @@ def _build_properties(record: "Message", diagnosis: Diagnosis, *, is_recovery: b
 
 
 def _choose_failure_time(record: "Message", diagnosis: Diagnosis, reader: Reader) -> datetime:
-    """Return a time after that of the partition's previous record, because runs order a key's letters by it."""
+    """Return the failure time to store for a record, and save it in the reader's cursor.
+
+    This is the record's timestamp if that is the time of the failure, and otherwise the current time. The result is
+    always later than that of the partition's previous record, because letters with the same key are recovered in the
+    order of their failure times.
+    """
     now = time.time()
     _timestamp_type, milliseconds = record.timestamp()
     partition = str(record.partition())
-    # A record that is read again must not seem to have failed after the erasure of its subject.
+    # A record that is imported a second time also uses its timestamp. With the current time, it could appear to have
+    # failed after its subject's data was erased, and would bring that data back.
     uses_timestamp = diagnosis.has_failure_time or reader.may_have_imported(record)
     seconds = min(milliseconds / 1000, now) if uses_timestamp and milliseconds > 0 else now
     cursor = reader.topics[str(record.topic())]
@@ -399,6 +458,7 @@ def _choose_failure_time(record: "Message", diagnosis: Diagnosis, reader: Reader
 
 
 def _read_recovery(headers: Mapping[str, Any]) -> _Recovery | None:
+    """Parse the `LETTER_HEADER` of a record. Return None if it is missing or malformed."""
     if isinstance(text := headers.get(LETTER_HEADER), str):
         with suppress(ValueError, RecursionError):
             match json.loads(text):
@@ -408,11 +468,19 @@ def _read_recovery(headers: Mapping[str, Any]) -> _Recovery | None:
 
 
 def _drop_usual_origin(reading: Reading, consumer: ListedConsumer | None) -> Reading:
-    """Forget an origin that cannot rule out a recovery: a team's code may name its topic for the replay topic too."""
+    """Clear `reading.origin` if it is the consumer's original topic.
+
+    Custom code may report the original topic even for a record that it read from the replay topic. That origin must not
+    stop the import from recognising the record as a failed recovery.
+    """
     return replace(reading, origin="") if consumer and reading.origin == consumer.topic else reading
 
 
 def _describe_order(names: Sequence[str], application_headers: Mapping[str, Any]) -> dict[str, list[str]]:
+    """Return the `header_order` property, with which a recovery restores the order of the headers.
+
+    Return {} if there are fewer than two application headers.
+    """
     order = [name for name in names if name in application_headers]
     return {"header_order": order} if len(order) > 1 else {}
 

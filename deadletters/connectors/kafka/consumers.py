@@ -1,14 +1,26 @@
-"""The `topics` option: which consumers write to each dead-letter topic, and where their letters are sent."""
+"""Parse the Kafka connector's `topics` option, which lists the consumers that write to each dead-letter topic.
+
+For example:
+
+    {"orders-dlt": [{"group": "billing", "topic": "orders", "replay_topic": "orders-billing-replay"}]}
+
+Here, the consumer group "billing" reads "orders" and writes its failures to "orders-dlt". Recoveries are sent to the
+replay topic, which only that group reads. With `"use_original_topic": True` instead, they are sent to "orders".
+"""
 
 import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
-_TOPIC_NAME = re.compile(r"[\w.-]{1,249}", re.ASCII)
+_TOPIC_NAME = re.compile(r"[\w.-]{1,249}", re.ASCII)  # Kafka's rule for names, such as "shop.orders-dlt".
 
 
 class ListedConsumer(NamedTuple):
-    """A consumer group that reads `topic`, and whose letters go to `destination`."""
+    """One entry of the `topics` option: a consumer group and the topic that it reads.
+
+    Attributes:
+        destination: The topic to which the group's letters are sent on recovery: its replay topic, or else `topic`.
+    """
 
     group: str
     topic: str
@@ -20,7 +32,7 @@ class ListedConsumer(NamedTuple):
 
 
 def parse_topics(topics: object) -> dict[str, list[ListedConsumer]]:
-    """Return the consumers by dead-letter topic. Raises ValueError for an invalid option."""
+    """Validate the `topics` option, and return `{dead-letter topic: consumers}`. Raises ValueError if it is invalid."""
     if not (
         isinstance(topics, Mapping)
         and topics

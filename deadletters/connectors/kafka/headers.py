@@ -1,7 +1,14 @@
-"""Store a record's headers readably, and read the failures that Kafka's frameworks record in them.
+"""Convert Kafka record headers to and from their stored form, and read the failure that they describe.
 
-The names are those of Spring's `KafkaHeaders`, Connect's `DeadLetterQueueReporter`, KIP-1034 for Streams and KIP-1191
-for share groups. A name can repeat, and its last value is the latest.
+Kafka headers are an ordered list of (name, bytes) pairs. A name can repeat, and its last value is the latest.
+`to_mapping` converts the pairs to a readable dictionary for storage, and `to_pairs` converts them back.
+
+`diagnose` reads the error and the original position from the headers of these frameworks:
+
+- Spring for Kafka (names from `KafkaHeaders`)
+- Kafka Connect (`DeadLetterQueueReporter`)
+- Kafka Streams (KIP-1034)
+- Kafka's share groups (KIP-1191)
 """
 
 import json
@@ -21,8 +28,9 @@ Pairs = Sequence[tuple[str, bytes | None]]
 _CONTROL_BYTES = bytes(set(range(32)) - set(b"\t\n\r"))
 _SPRING_GROUP = "kafka_dlt-original-consumer-group"
 _GUIDE_GROUP = "x-original-consumer-group"
+"""The header that names the consumer group in the example consumer of `docs/how-to/kafka.md`."""
 _SPRING_ORIGINS = ("kafka_dlt-original-", "kafka_original-", "x-original-")
-"""Of the dead-letter recoverer, of @RetryableTopic and of Spring Cloud Stream."""
+"""Prefixes of the original position, from Spring's dead-letter recoverer, @RetryableTopic and Cloud Stream."""
 _SPRING_ERRORS = ("kafka_dlt-exception-", "kafka_dlt-key-exception-", "kafka_exception-", "kafka_key-exception-")
 _CONNECT, _STREAMS, _SHARE_GROUP = "__connect.errors.", "__streams.errors.", "__dlq.errors."
 
@@ -30,11 +38,13 @@ _ORIGIN_FIELDS = ("topic", "partition", "offset", "timestamp", "timestamp-type")
 _PREFIXES_BY_TOPIC_HEADER = {
     f"{prefix}topic": prefix for prefix in (*_SPRING_ORIGINS, _CONNECT, _STREAMS, _SHARE_GROUP)
 }
+# Headers whose value is a number, which Spring writes in binary.
 _NUMBERS = {
     *(prefix + field for prefix in _SPRING_ORIGINS for field in ("partition", "offset", "timestamp")),
     *("retry_topic-attempts", "retry_topic-backoff-timestamp", "retry_topic-original-timestamp"),
     "kafka_deliveryAttempt",
 }
+# Headers with these names or prefixes describe an earlier failure, and are removed from a recovery.
 _FAILURE_HEADERS = {
     *(prefix + field for prefix in _SPRING_ORIGINS for field in _ORIGIN_FIELDS),
     *_NUMBERS,
@@ -51,15 +61,16 @@ _FAILURE_PREFIXES = (*_SPRING_ERRORS, _CONNECT, _STREAMS, _SHARE_GROUP)
 
 @dataclass(frozen=True, kw_only=True)
 class Diagnosis:
-    """The latest failure that a record describes. An empty string or None means unknown.
+    """The latest failure that a record's headers describe. An empty string or None means unknown.
 
     Attributes:
-        topic, partition, offset: Where the record was when it failed.
-        timestamp: Its timestamp there, in milliseconds.
-        group: The consumer group in which it failed.
+        topic, partition, offset: The position of the original record that failed.
+        timestamp: The original record's timestamp, in milliseconds.
+        group: The consumer group in which the record failed.
         type: The message type, if the framework records one with its failure.
-        has_failure_time: The record's timestamp is the time of the failure, and not that of the original record.
-        is_reference: The writer has left out the key and the value, and only says where they were.
+        has_failure_time: The dead-letter record's timestamp is the time of the failure. Otherwise, it may be a copy of
+            the original record's timestamp.
+        is_reference: The dead-letter record has only the original's position, without its key and value.
     """
 
     failure: Failure | None = None
@@ -74,7 +85,10 @@ class Diagnosis:
     is_reference: bool = False
 
     def add(self, reading: Reading) -> "Diagnosis":
-        """Return the diagnosis with the error and the origin of a team's own format, which come first."""
+        """Return a copy with the error and origin from a custom format, which override those from framework headers.
+
+        `reading` is the result of the connector's `header_names` and `envelope_reader` options.
+        """
         if not reading.is_custom:
             return self
         return replace(
@@ -89,7 +103,10 @@ class Diagnosis:
 
 
 def to_readable(value: bytes | None) -> str | bytes | None:
-    """Return text as a string, and any other value unchanged. `to_bytes` reverses this exactly."""
+    """Decode UTF-8 text without control characters to a string, and return any other value unchanged.
+
+    Tabs and line breaks count as text. `to_bytes` reverses the conversion exactly.
+    """
     if value is not None and len(value.translate(None, _CONTROL_BYTES)) == len(value):
         with suppress(UnicodeDecodeError):
             return value.decode()
@@ -97,23 +114,30 @@ def to_readable(value: bytes | None) -> str | bytes | None:
 
 
 def to_bytes(value: object) -> bytes | None:
-    """Return a key or a header's value for the wire. That of a letter from a file can have any type."""
+    """Encode a stored key or header value for sending to Kafka. None stays None.
+
+    Any type is accepted, because a letter that was imported from a file can have any JSON value there.
+    """
     if isinstance(value, dict | list | bool):
         value = json.dumps(value, default=str)
     return value if value is None or isinstance(value, bytes) else str(value).encode(errors="surrogatepass")
 
 
 def to_mapping(pairs: Pairs) -> dict[str, Any]:
-    """Return readable headers by name. A repeated name has the list of its values."""
+    """Convert (name, bytes) header pairs to a dictionary of readable values. A repeated name maps to a list."""
     values: dict[str, list[Any]] = {}
     for name, value in pairs:
-        number = parse_number(value) if name in _NUMBERS else None  # These are never sent again.
+        # Parsing loses the original encoding. That is harmless, because a recovery omits these headers.
+        number = parse_number(value) if name in _NUMBERS else None
         values.setdefault(name, []).append(to_readable(value) if number is None else number)
     return {name: items[0] if len(items) == 1 else items for name, items in values.items()}
 
 
 def to_pairs(headers: Mapping[str, Any], order: Iterable[str]) -> list[tuple[str, bytes | None]]:
-    """Reverse `to_mapping`, given the names in their original order. Any others follow."""
+    """Convert a dictionary from `to_mapping` back to (name, bytes) header pairs.
+
+    `order` lists the header names in their original order, including repeats. Headers that it omits come last.
+    """
     values = {name: list(value) if isinstance(value, list) else [value] for name, value in headers.items()}
     pairs = [(name, values[name].pop(0)) for name in order if values.get(name)]
     pairs += [(name, value) for name, remaining in values.items() for value in remaining]
@@ -121,12 +145,12 @@ def to_pairs(headers: Mapping[str, Any], order: Iterable[str]) -> list[tuple[str
 
 
 def get_latest(headers: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the last value of each header of `to_mapping`."""
+    """Return the headers from `to_mapping` with only the last value of each repeated name."""
     return {name: value[-1] if isinstance(value, list) else value for name, value in headers.items()}
 
 
 def get_application_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the headers without the record of earlier failures, so that consumers start counting retries afresh."""
+    """Return the headers without those that describe earlier failures, so that a consumer's retry count restarts."""
     return {
         name: value
         for name, value in remove_failure_headers(headers).items()
@@ -135,13 +159,14 @@ def get_application_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def diagnose(names: Sequence[str], latest: Mapping[str, Any], value: bytes | None) -> Diagnosis:
-    """Describe a failure, whatever the headers contain.
+    """Read the error, original position and consumer group from a record's headers. Malformed headers are ignored.
 
     Args:
-        names: The names of the headers, in order. If several frameworks have written some, the last one counts.
-        latest: The result of `get_latest`.
-        value: The record's value.
+        names: The header names, in order. If several frameworks have added headers, the last framework is used.
+        latest: The last value of each header, from `get_latest`.
+        value: The record's value, or None for a tombstone.
     """
+    # The prefix of the last "original topic" header identifies the framework that handled the latest failure.
     prefixes = (_PREFIXES_BY_TOPIC_HEADER.get(name) for name in reversed(names))
     prefix = next(filter(None, prefixes), "")
     origin: dict[str, Any] = {}
@@ -168,12 +193,13 @@ def diagnose(names: Sequence[str], latest: Mapping[str, Any], value: bytes | Non
             **origin,
         )
 
+    # Spring's error headers have their own prefix, such as "kafka_dlt-" or "kafka_dlt-key-".
     error_headers = (name for name in reversed(names) if name.startswith(_SPRING_ERRORS))
     if error_prefix := next((name.partition("exception-")[0] for name in error_headers), ""):
         return Diagnosis(
             failure=_read_exception(latest, f"{error_prefix}exception-", "cause-fqcn", "fqcn"),
             group=get_text(latest, _SPRING_GROUP),
-            # Spring numbers the attempt that would come next.
+            # Spring's header has the number of the next attempt, so subtract one.
             attempts=(get_number(latest, "retry_topic-attempts") or 1) - 1,
             has_failure_time=True,
             **origin,
@@ -192,6 +218,10 @@ def diagnose(names: Sequence[str], latest: Mapping[str, Any], value: bytes | Non
 
 
 def _read_exception(headers: Mapping[str, Any], prefix: str, *class_fields: str) -> Failure | None:
+    """Return the exception in the headers that start with `prefix`, or None if they describe none.
+
+    `class_fields` are the suffixes of the headers that may name the exception's class, in order of preference.
+    """
     if trace := get_text(headers, f"{prefix}stacktrace").strip():  # It starts with the class and the message.
         return Failure.from_stored(trace, None)
     class_name = next(filter(None, (get_text(headers, prefix + field) for field in class_fields)), "")

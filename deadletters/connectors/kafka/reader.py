@@ -1,7 +1,13 @@
-"""Read dead-letter topics from the offsets in the import's cursor, and notice records that can no longer be read.
+"""Read new records from Kafka's dead-letter topics, and detect records that were lost before they were imported.
 
-The reader joins no consumer group and commits nothing to Kafka. Its offsets are saved in the transaction that stores
-the letters, so they are right after a crash, and after the database has been restored from a backup.
+The reader joins no consumer group and commits nothing to Kafka. Its offsets are in the import's *cursor*, a JSON value
+that is saved in the transaction that stores the letters. The offsets therefore match the stored letters even after a
+crash, or after the database has been restored from a backup.
+
+Kafka can invalidate a saved offset in three ways: retention deletes records, a topic is recreated, or a new partition
+leader lacks the latest records and reuses their offsets. In each case, the reader adds a warning and *rewinds*: it
+reads the partition again from its first record. To detect reused offsets, it fetches the last imported record again and
+compares its leader epoch, which is Kafka's counter of leader changes.
 """
 
 import time
@@ -17,7 +23,7 @@ from queues.conf import conf
 from queues.transports.kafka import ConnectionErrors, describe_topic_error
 
 # isort: split
-# The transport explains the error if this package is missing.
+# Keep this import last. If confluent-kafka is missing, `queues.transports.kafka` raises a more helpful error first.
 from confluent_kafka import (
     Consumer,
     IsolationLevel,
@@ -31,11 +37,12 @@ from confluent_kafka.admin import AdminClient, ConfigResource, OffsetSpec, Resou
 
 BATCH_BYTES = 8 * 1024 * 1024
 HEADER_OVERHEAD_BYTES = 64
-"""Even an empty header takes memory."""
+"""Added to the size of each header, because even an empty header takes memory."""
 SILENCE_SECONDS = 20
-"""How long Kafka may send nothing although records remain. It is well below the import's lease."""
+"""The time limit for reading one batch. It is well below the import's lease. A batch that stays empty is an error."""
 POLL_SECONDS = 0.2
 WARNING_SECONDS = 7 * 24 * 3600
+"""How long a warning about lost records is shown."""
 MAX_WARNINGS = 10
 
 _CONSUMER_DEFAULTS = {
@@ -45,6 +52,7 @@ _CONSUMER_DEFAULTS = {
     "queued.max.messages.kbytes": BATCH_BYTES // 1024,
     "fetch.queue.backoff.ms": 10,
 }
+# Unlike the defaults above, these properties cannot be overridden by the connector's `client` option.
 _CONSUMER_GUARANTEES = {
     "enable.auto.commit": False,
     "enable.auto.offset.store": False,
@@ -54,12 +62,16 @@ _CONSUMER_GUARANTEES = {
 }
 
 Partition = tuple[str, int]
+"""A topic name and a partition number."""
 Record = tuple[Message, Pairs | None]
-"""A record and the result of `_read_headers`."""
+"""A record and its headers. The headers are None if they cannot be decoded."""
 
 
 class RecordPosition(NamedTuple):
-    """Identifies a record. A new leader that lacks some records gives their offsets to others (KIP-101)."""
+    """A record's offset and leader epoch, which together identify the record within its partition.
+
+    The offset alone is not enough: a new leader that lacks the latest records reuses their offsets (KIP-101).
+    """
 
     offset: int
     leader_epoch: int | None
@@ -86,15 +98,15 @@ class TopicCursor(TypedDict):
 
 
 class Reader:
-    """One import's pass through the topics.
+    """Reads the dead-letter topics once, for one import. Call `find_pending` first, and then `read`.
 
     Attributes:
-        topics: The cursors by topic. Those of topics that are no longer listed are kept.
-        losses: Maps the warning about each loss of records to the time at which it was noticed.
+        topics: The cursor of each topic. Cursors of topics that are no longer configured are kept.
+        losses: Maps each warning about lost records to the Unix time at which the loss was noticed.
         topic_warnings: Problems with the configuration of topics that do not stop the import.
-        ends: The offset up to which this pass has yet to read each partition.
-        errors: Why some topics cannot be read.
-        has_open_transaction: Further records wait for a transaction to end.
+        ends: The end offset of each partition that still has to be read. A finished partition is removed.
+        errors: Messages that explain why some topics cannot be read.
+        has_open_transaction: Some records cannot be read yet, because a producer's transaction is still open.
     """
 
     def __init__(self, config: Mapping[str, Any], cursor: Any) -> None:
@@ -110,9 +122,10 @@ class Reader:
         self.topic_warnings: list[str] = []
         self.has_open_transaction = False
         self._starts: dict[Partition, int] = {}
+        """The earliest offset that Kafka still has in each partition."""
         self._leader_epochs: dict[Partition, int | None] = {}
         self._unverified: dict[Partition, RecordPosition] = {}
-        """The last imported record of each partition, until this pass has read it again."""
+        """The last imported record of each partition. It is removed once it has been fetched again and compared."""
         self._connection_errors = ConnectionErrors()
         self._config = {**config, "error_cb": self._connection_errors}
 
@@ -125,11 +138,13 @@ class Reader:
         return [*self.losses, *self.topic_warnings]
 
     def count_pending(self) -> int:
-        """Return at least the number of records to read. Transactions and compaction leave gaps in the offsets."""
+        """Return an upper bound on the number of records to read. Transactions and compaction leave unused offsets."""
         return sum(end - self._get_offset(partition) for partition, end in self.ends.items())
 
     def find_pending(self, topics: Collection[str], destinations: Collection[str]) -> None:
-        """Compare the cursor with the offsets that Kafka has now, and check that the destinations exist.
+        """Find the partitions that have to be read, by comparing the saved cursor with Kafka's current offsets.
+
+        Problems are collected in `errors` and `warnings`. A missing recovery topic in `destinations` is a warning.
 
         Raises:
             ConnectorError: librdkafka rejects a property.
@@ -145,12 +160,13 @@ class Reader:
             try:
                 descriptions[topic] = futures[topic].result()
             except KafkaException as error:
-                admin.poll(0)
+                admin.poll(0)  # Run `error_cb`, so that the error message can include any connection error.
                 self._add_error(topic, error.args[0])
         self._warn_of_compaction(admin, descriptions)
         partitions = [
             (topic, info.id) for topic, description in descriptions.items() for info in description.partitions
         ]
+        # `written` ends after the last record. `committed` ends earlier if a producer's transaction is still open.
         starts = self._list_offsets(admin, partitions, OffsetSpec.earliest(), IsolationLevel.READ_UNCOMMITTED)
         written = self._list_offsets(admin, starts, OffsetSpec.latest(), IsolationLevel.READ_UNCOMMITTED)
         committed = self._list_offsets(admin, written, OffsetSpec.latest(), IsolationLevel.READ_COMMITTED)
@@ -170,7 +186,7 @@ class Reader:
         resources = [ConfigResource(ResourceType.TOPIC, topic) for topic in topics]
         futures = admin.describe_configs(resources, request_timeout=conf().transport_timeout_seconds)
         for resource, future in futures.items():
-            with suppress(KafkaException):  # The import does not need the permission DescribeConfigs.
+            with suppress(KafkaException):  # Skip this check if Kafka denies the DescribeConfigs permission.
                 if (policy := future.result().get("cleanup.policy")) and "compact" in str(policy.value):
                     self.topic_warnings.append(
                         f'The dead-letter topic "{resource.name}" is compacted, so Kafka can delete a failure before '
@@ -178,7 +194,10 @@ class Reader:
                     )
 
     def _plan_partition(self, partition: Partition, end: int) -> None:
-        """Add a partition to this pass if it has new records or a new leader. Its last record is then verified."""
+        """Add a partition to `ends` if it needs reading, and remember its last imported record for verification.
+
+        A partition with a new leader is read even without new records, because the leader may lack that last record.
+        """
         topic, number = partition
         cursor = self.topics[topic]
         saved = cursor["last_records"].get(str(number))
@@ -192,6 +211,7 @@ class Reader:
     def _list_offsets(
         self, admin: AdminClient, partitions: Collection[Partition], spec: OffsetSpec, level: IsolationLevel
     ) -> dict[Partition, RecordPosition]:
+        """Ask Kafka for the earliest or latest offset of each partition. Failed lookups go to `errors` instead."""
         if not partitions:
             return {}
         request = {TopicPartition(*partition): spec for partition in partitions}
@@ -206,6 +226,7 @@ class Reader:
         return offsets
 
     def _check_identity(self, topic: str, topic_id: str) -> None:
+        """Keep a topic's saved cursor if its ID is unchanged. Start an empty cursor for a new or recreated topic."""
         saved = self.topics.get(topic)
         empty = TopicCursor(id=topic_id, offsets={}, last_records={}, leader_epochs={}, rewound_from={}, failed_at={})
         self.topics[topic] = empty
@@ -218,7 +239,7 @@ class Reader:
             )
 
     def _check_offset(self, partition: Partition, end: int) -> None:
-        """Move a saved offset that is outside of its partition to the start."""
+        """Warn and rewind to the partition's first record if the saved offset is outside the range that Kafka has."""
         topic, number = partition
         start = self._starts[partition]
         offset = self.topics[topic]["offsets"].setdefault(str(number), start)
@@ -237,6 +258,7 @@ class Reader:
         self._rewind(partition)
 
     def _rewind(self, partition: Partition) -> None:
+        """Move the cursor back to the partition's first record, and save the previous position in `rewound_from`."""
         topic, number = partition
         cursor = self.topics[topic]
         cursor["offsets"][str(number)] = self._starts[partition]
@@ -245,19 +267,20 @@ class Reader:
             cursor["rewound_from"][str(number)] = last
 
     def read(self, batch_size: int) -> Generator[list[Record], None, None]:
-        """Yield the pending records in batches. At each yield, `cursor` is that after the batch."""
+        """Yield the pending records in batches. At each yield, `cursor` already points past the yielded batch."""
         if not self.ends:
             return
         config = {**_CONSUMER_DEFAULTS, **self._config, **_CONSUMER_GUARANTEES}
         with closing(_create_client(Consumer, config)) as consumer:
             offsets = {partition: self._get_offset(partition) for partition in self.ends}
+            # Start at the last imported record, so that `_advance` can verify that Kafka still has it.
             offsets |= {partition: last.offset for partition, last in self._unverified.items()}
             consumer.assign([TopicPartition(*partition, offsets[partition]) for partition in self.ends])
             while self.ends:
                 yield self._read_batch(consumer, batch_size)
 
     def may_have_imported(self, record: Message) -> bool:
-        """Return True if a record is older than the position from which its partition was rewound."""
+        """Return True if the record may have been imported already, before its partition was rewound to the start."""
         cursor = self.topics[str(record.topic())]
         saved = cursor["rewound_from"].get(str(record.partition()))
         if not saved:
@@ -283,9 +306,14 @@ class Reader:
         return records
 
     def _advance(self, consumer: Consumer, event: Message) -> bool:
-        """Update the cursor. Return True for a new record, and False for the end of a partition or an error."""
+        """Move the cursor past one result of `consumer.poll`. Return True if the event is a new record to import.
+
+        The event can also be an error, the end of a partition, or the last imported record. If the first event of a
+        partition shows that a new leader has replaced that record, the partition is rewound.
+        """
         topic, number, offset, error = event.topic(), event.partition(), event.offset(), event.error()
-        # An error without a partition concerns the unused consumer group, or a connection that librdkafka reopens.
+        # Ignore events of finished partitions, and errors without a partition. Such errors concern the unused consumer
+        # group, or a connection that librdkafka reopens by itself.
         if topic is None or number is None or (topic, number) not in self.ends:
             return False
         if offset is None or (error and error.code() != KafkaError._PARTITION_EOF):
@@ -298,7 +326,8 @@ class Reader:
         leader_epoch = event.leader_epoch() if is_record else self._leader_epochs[partition]
         position = RecordPosition(offset, leader_epoch)
         last = self._unverified.pop(partition, None)
-        # Compaction can also remove the last imported record, but only another leader can have replaced it.
+        # Compare epochs, not offsets. Compaction may have removed the last imported record, which is harmless. Only a
+        # different leader can have reused its offset.
         if last and position.leader_epoch != last.leader_epoch:
             self._add_loss(
                 f'Partition {number} of "{topic}" no longer has the last record that was imported, and other '
@@ -337,11 +366,11 @@ class Reader:
 
 
 def _read_headers(record: Message) -> Pairs | None:
-    """Return a record's headers, or None if a name is not UTF-8.
+    """Return a record's headers, or None if a header name is not valid UTF-8. Call this only once per record.
 
-    confluent-kafka then returns a corrupt list with an exception set. Python turns that into SystemError, except in a
-    direct call that it has optimised, where using the list would crash the process. `methodcaller` always checks.
-    Call this only once for each record.
+    This works around a bug in confluent-kafka, which returns a corrupt list for such a name and leaves an exception
+    pending. Python normally notices this and raises `SystemError`, but it skips the check in a direct call that it has
+    optimised. Using the list would then crash the process. A call through `methodcaller` is always checked.
     """
     try:
         return methodcaller("headers")(record) or []
@@ -350,7 +379,10 @@ def _read_headers(record: Message) -> Pairs | None:
 
 
 def _measure(record: Message, headers: Pairs | None) -> int:
-    """Return the size of a record's key, value and headers. One with unreadable headers ends its batch."""
+    """Return the size in bytes of a record's key, value and headers.
+
+    Unreadable headers (None) have an unknown size, so the record counts as `BATCH_BYTES`, which ends its batch.
+    """
     if headers is None:
         return BATCH_BYTES
     header_bytes = sum(HEADER_OVERHEAD_BYTES + len(name.encode()) + len(value or b"") for name, value in headers)

@@ -1,8 +1,14 @@
 """Import RabbitMQ dead-letter queues, and redeliver their messages to the queues where they failed.
 
-A quorum queue counts every message that is returned to it, and discards the message at its delivery limit. The import
-therefore takes messages one at a time with `basic.get`, and stores every message that it takes. A consumer's prefetch
-would hold messages of unknown total size, and return the rest when the import stops.
+Importing (`fetch`) takes messages, lets the caller store them, and only then acknowledges them. Much of the code guards
+against RabbitMQ's *delivery limit*: a quorum queue counts each time that a message is returned unacknowledged, and
+discards the message at the limit. The import therefore takes messages one at a time with `basic.get`, because a
+consumer's prefetch would hold messages of unknown total size and return the unused ones. A message that is close to the
+limit is replaced by a fresh copy (`_move_to_end`).
+
+Recovering (`redeliver`) publishes through the default exchange, so that only the failed queue gets the message. It
+keeps the original routing keys where possible, because they may be needed to dead-letter the message again.
+`_plan_route` chooses the keys during the import, and `_publish` explains how they are sent.
 """
 
 import os
@@ -58,17 +64,20 @@ from queues.transports.kombu import create_connection
 BATCH_SIZE = 500
 BATCH_BYTES = 8 * 1024 * 1024
 GET_TIMEOUT_SECONDS = 60
-"""Giving up on a large message that the broker is slow to read would count as a delivery."""
+"""Generous, because the broker can be slow to read a large message, and a timeout counts towards the delivery limit."""
 ACK_TIMEOUT_SECONDS = 20
 RISKY_DELIVERY_COUNTS = range(10, 20)
-"""Close to RabbitMQ's default limit of 20. A message with a higher count is in a queue without that limit."""
+"""Delivery counts close to RabbitMQ's default limit of 20. A higher count shows that the queue lacks that limit."""
 QUEUE_CACHE_SECONDS = 5
 CONSUMER_CHECK_SECONDS = 2
 MAX_LOOKUP_BYTES = 200
-"""RabbitMQ truncates an error that quotes longer names, and fails if the cut is inside a character."""
+"""The longest non-ASCII queue name, including the virtual host, that is safe to look up.
+
+RabbitMQ truncates an error message that quotes a longer name, and fails if the cut is inside a multi-byte character.
+"""
 
 REQUEUED_HEADER = "deadletters-requeued"
-"""The exchange and routing key of a dead letter that an import has moved to the end of its queue."""
+"""Preserves [exchange, routing key] when an import republishes a message to the end of its dead-letter queue."""
 
 REPEAT_WARNING = LetterWarning(
     WarningCode.HAS_COPY,
@@ -86,7 +95,10 @@ UNPAIRED_TASK_WARNING = LetterWarning(
     "also has a letter from the Celery connector. Recover only that letter.",
 )
 
+# The message IDs of CloudEvents and NServiceBus. An edited message gets a new ID, so that consumers do not discard it
+# as a duplicate.
 _ID_HEADERS = ("ce-id", nservicebus.ID_HEADER)
+# Matches header names such as "x-retry-count".
 _RETRY_HEADER = re.compile("retry|retries|attempt", re.IGNORECASE)
 
 
@@ -95,8 +107,11 @@ class _Delivery:
     """A message that was taken from a dead-letter queue and is not acknowledged yet.
 
     Attributes:
-        is_repeat: It was delivered before: to an import or, on RabbitMQ 4, in the quorum queue where it failed.
-        delivery_count: Its returns to a quorum queue. RabbitMQ 4 includes those to the queue where it failed.
+        tag: The delivery tag with which the message is acknowledged.
+        is_repeat: The message was delivered before, either to an earlier import or, on RabbitMQ 4, to a consumer of the
+            quorum queue where it failed.
+        delivery_count: How often the message was returned to a quorum queue unacknowledged. RabbitMQ 4 includes the
+            returns to the queue where it failed.
     """
 
     queue: str
@@ -127,7 +142,8 @@ class _Session:
             connection.ssl = {"cert_reqs": CERT_REQUIRED, "server_hostname": connection.hostname, **ssl}
         try:
             self.channel = open_channel(connection)
-            # A failed declaration closes its channel, which would return the messages that the channel has taken.
+            # `inspect` needs its own channel. Looking up a missing queue closes the channel, which would return the
+            # messages that were taken on it.
             self._declarations = connection.channel()
         except BaseException:
             disconnect(connection)
@@ -143,9 +159,10 @@ class _Session:
         return self._declarations.queue_declare(queue, passive=True)
 
     def wait_for_consumers(self, queue: str, count: int, seconds: float) -> Any:
-        """Inspect a queue once it has at most `count` consumers, or the time is up.
+        """Wait up to `seconds` for a queue to have at most `count` consumers. Return the last result of `inspect`.
 
-        A quorum queue counts each message that `take` returned as a consumer, until that message is settled.
+        A quorum queue counts each unacknowledged message from `take` as a consumer. A falling count therefore shows
+        that the queue has processed the acknowledgements, or has taken the messages back.
         """
         deadline = time.monotonic() + seconds
         while (state := self.inspect(queue)).consumer_count > count and time.monotonic() < deadline:
@@ -153,10 +170,14 @@ class _Session:
         return state
 
     def count_consumers(self, queue: str) -> int | None:
-        """Return the number of consumers, or None if there is certainly no such queue."""
+        """Return a queue's number of consumers, or None if the queue certainly does not exist.
+
+        Return 0 if the queue cannot be inspected. Results are cached for up to `QUEUE_CACHE_SECONDS`.
+        """
         if not queue or len(queue.encode()) > MAX_NAME_BYTES:
             return None
-        # A producer chooses these names, and looking up some of them makes RabbitMQ close the connection.
+        # The name can come from a message header, so it is untrusted. RabbitMQ closes the connection on a lookup of a
+        # long non-ASCII name or of a direct reply-to name.
         quoted = f"{queue}{self.connection.virtual_host}"
         is_too_long = len(quoted.encode()) > MAX_LOOKUP_BYTES and not quoted.isascii()
         if is_too_long or queue.replace("\n", "").replace("\r", "").startswith("amq.rabbitmq.reply-to"):
@@ -174,7 +195,11 @@ class _Session:
         return self._consumers[queue]
 
     def find_usable_keys(self, keys: Sequence[str], destination: str) -> list[str]:
-        """Replace each routing key with which the default exchange would reach another queue by the destination."""
+        """Return the routing `keys`, with `destination` in place of each key that is unsafe to publish with.
+
+        A key is unsafe if it is too long, or if a queue may have that name. The default exchange would deliver a copy
+        of the message to that queue.
+        """
 
         def is_free(key: str) -> bool:
             return len(key.encode()) <= MAX_NAME_BYTES and self.count_consumers(key) is None
@@ -182,6 +207,7 @@ class _Session:
         return [key if key != destination and is_free(key) else destination for key in keys]
 
     def take(self, queue: str) -> _Delivery | None:
+        """Get the next message of a queue without acknowledging it. Return None if the queue is empty."""
         self.channel.connection.sock.settimeout(GET_TIMEOUT_SECONDS)
         message = self.channel.basic_get(queue)
         if message is None:
@@ -191,7 +217,9 @@ class _Session:
         body = bytes(message.body or b"")
         headers, properties = wire.decode_properties(encoded)
         count = headers.get("x-delivery-count")
-        if headers.get(wire.UNREADABLE_HEADER) == encoded:  # So is its count. A copy has readable properties.
+        if headers.get(wire.UNREADABLE_HEADER) == encoded:
+            # The delivery count is unreadable too, so assume a risky one. A redelivered message is then replaced by a
+            # copy, whose properties can be read.
             count = RISKY_DELIVERY_COUNTS.start
             properties = {"delivery_mode": 2}  # Persistent
         match headers.pop(REQUEUED_HEADER, None):
@@ -221,12 +249,13 @@ class _Session:
 
 @dataclass
 class _Backlog:
-    """The progress of one import through one queue.
+    """The progress of one import through one dead-letter queue.
 
     Attributes:
-        remaining: How many more messages to take, or None before the queue was measured.
-        trial_size: The size of a batch with messages that an earlier import may have failed on. It starts at one and
-            doubles, so that a failure that persists costs few messages a delivery.
+        remaining: How many more messages to take, or None until `measure` is called.
+        trial_size: The size at which a redelivered message ends a batch. An earlier import may have failed on that
+            message, and each failure raises the delivery count of the whole batch. The size therefore starts at one,
+            and doubles with each batch.
         consumers: The number of other consumers, whose unacknowledged messages an import cannot see.
     """
 
@@ -236,14 +265,16 @@ class _Backlog:
     consumers: int = 0
 
     def measure(self, session: _Session) -> None:
-        state = session.wait_for_consumers(self.queue, 0, seconds=1)  # A failed import may only just have left.
+        """Set `remaining` and `consumers` from the current state of the queue."""
+        # An import that has just failed can briefly still count as a consumer.
+        state = session.wait_for_consumers(self.queue, 0, seconds=1)
         self.consumers = state.consumer_count
-        # Always ask for a message. A stream, or a queue that the user may not read, can look empty.
+        # Ask for at least one message. A stream or a forbidden queue can look empty, and only `take` reports the error.
         self.remaining = max(state.message_count, 1)
 
 
 class RabbitMQConnector(BrokerConnector):
-    """Consumes dead-letter queues, classic or quorum. It never creates a queue, an exchange or a binding.
+    """Imports classic or quorum dead-letter queues from RabbitMQ. It never creates a queue, exchange or binding.
 
     Args:
         url: An `amqp://` or `amqps://` URL, including the virtual host.
@@ -282,6 +313,7 @@ class RabbitMQConnector(BrokerConnector):
         self.ssl = ssl or {}
         # Keyed by process id, because a forked child must not use its parent's sockets.
         self._idle_sessions: defaultdict[int, deque[_Session]] = defaultdict(deque)
+        # Values of the `user_id` property that RabbitMQ does not allow this connection to send.
         self._refused_users: set[object] = set()
 
     def count_pending(self, cursor: Any) -> int | None:  # noqa: ARG002
@@ -297,9 +329,12 @@ class RabbitMQConnector(BrokerConnector):
             raise ConnectorError(self._describe_error(error)) from error
 
     def fetch(self, cursor: Any) -> Generator[Batch, None, None]:
-        """Yield the messages that are in the queues now. The queues take turns, so that a backlog delays no other.
+        """Yield the messages that are in the queues now, taking one batch from each queue in turn.
 
-        The cursor counts, by checksum, the messages that were stored and may not have been acknowledged.
+        Taking turns keeps a large backlog in one queue from delaying the others.
+
+        The cursor is `{checksum: count}` for the messages that were stored but may not have been acknowledged
+        (`unsettled`). If RabbitMQ delivers such a message again, its letter gets a warning that it may be a duplicate.
         """
         self.custom_format.load_reader()  # Fail before any message is taken.
         unsettled: Counter[str] = Counter(cursor)
@@ -322,10 +357,15 @@ class RabbitMQConnector(BrokerConnector):
         if errors:
             raise ConnectorError(" ".join(errors))
         if unsettled.total() and is_complete:
-            yield Batch(cursor={})  # They did not return, so they had been acknowledged.
+            # The unsettled messages were not delivered again, so their acknowledgements did arrive.
+            yield Batch(cursor={})
 
     def peek(self, cursor: Any, count: int) -> Generator[Batch, None, None]:  # noqa: ARG002
-        """Take a few messages and return them. A quorum queue counts that, so it is not done twice to a message."""
+        """Yield up to `count` messages from each queue for a dry run, and leave them in the queue.
+
+        A quorum queue counts each peek towards its delivery limit. A message that already has a delivery count is
+        therefore replaced by a fresh copy at the end of the queue.
+        """
         self.custom_format.load_reader()
         for queue in self.queues:
             with closing(self._connect()) as session:
@@ -341,6 +381,10 @@ class RabbitMQConnector(BrokerConnector):
             yield Batch(messages=messages, warnings=[warning] if moved else [])
 
     def _fetch_batch(self, session: _Session, backlog: _Backlog, unsettled: Counter[str]) -> Iterator[Batch]:
+        """Take the next messages of a queue, and yield them as at most one `Batch`.
+
+        `unsettled` counts, by checksum, the messages that are stored but not acknowledged. It is updated in place.
+        """
         if backlog.remaining is None:
             backlog.measure(session)
         deliveries = self._take_batch(session, backlog)
@@ -352,13 +396,15 @@ class RabbitMQConnector(BrokerConnector):
             if deliveries:
                 session.channel.basic_ack(deliveries[-1].tag, multiple=True)
                 session.ping()  # This fails if the broker has closed the channel and taken the messages back.
-                # The broker passes these on to a quorum queue in steps, and drops the rest if the channel closes.
+                # The broker forwards acknowledgements to a quorum queue gradually, and drops the rest if the channel
+                # closes. Wait until the queue has processed them.
                 session.wait_for_consumers(backlog.queue, backlog.consumers, seconds=ACK_TIMEOUT_SECONDS)
             unsettled.subtract(checksums)
 
         if not (deliveries or backlog.consumers):
             return
         queue = backlog.queue
+        # A delivery count shows that this is a quorum queue, and one below 20 that the default limit may apply.
         is_counted = any(0 < delivery.delivery_count < RISKY_DELIVERY_COUNTS.stop for delivery in deliveries)
         consumer_warning = f'"{queue}" has another consumer. The messages that it takes are not imported.'
         limit_warning = (
@@ -369,12 +415,13 @@ class RabbitMQConnector(BrokerConnector):
         try:
             for delivery in deliveries:
                 may_be_stored = delivery.is_repeat and unsettled[delivery.checksum] > 0
+                # A redelivered message uses up its old entry, so that `update` below does not count it twice.
                 unsettled[delivery.checksum] -= int(may_be_stored)
                 messages.append(self._convert(session, delivery, may_be_stored=may_be_stored))
             unsettled.update(checksums)
             yield Batch(
                 messages=messages,
-                cursor=+unsettled,
+                cursor=+unsettled,  # A copy without the zero and negative counts.
                 acknowledge=acknowledge,
                 acknowledged_cursor=unsettled - checksums,
                 warnings=[consumer_warning] if backlog.consumers else [],
@@ -383,11 +430,13 @@ class RabbitMQConnector(BrokerConnector):
             )
         finally:
             with suppress(OSError, AMQPError):
-                for delivery in unstored:  # Protect a message that an earlier import also failed to store.
+                # If the batch was not stored, keep its redelivered messages from reaching the delivery limit.
+                for delivery in unstored:
                     if delivery.is_repeat and not self._move_to_end(session, delivery):
                         break
 
     def _take_batch(self, session: _Session, backlog: _Backlog) -> list[_Delivery]:
+        """Take messages from a queue until it is empty or the batch is full, without acknowledging them."""
         deliveries: list[_Delivery] = []
         size = 0
         while backlog.remaining and len(deliveries) < BATCH_SIZE and size < BATCH_BYTES:
@@ -396,7 +445,7 @@ class RabbitMQConnector(BrokerConnector):
                 backlog.remaining = 0
                 break
             if delivery.delivery_count in RISKY_DELIVERY_COUNTS and self._move_to_end(session, delivery):
-                continue  # Imports keep being killed. The copy has no count, and is taken last.
+                continue  # The message was close to the delivery limit. Its fresh copy is taken later.
             backlog.remaining -= 1
             deliveries.append(delivery)
             size += delivery.size
@@ -406,7 +455,11 @@ class RabbitMQConnector(BrokerConnector):
         return deliveries
 
     def _move_to_end(self, session: _Session, delivery: _Delivery) -> bool:
-        """Replace a message with a copy, which has no delivery count and blocks no others. Return True if done."""
+        """Publish a copy of a message to the end of its queue, and acknowledge the original.
+
+        This resets the delivery count, and keeps the message from blocking those behind it. Return False, without
+        acknowledging the original, if the copy was not confirmed.
+        """
         session.ping()  # If the channel was closed, the broker has already taken the message back.
         headers = {name: value for name, value in delivery.headers.items() if name != "x-delivery-count"}
         headers.pop("CC", None)
@@ -419,17 +472,26 @@ class RabbitMQConnector(BrokerConnector):
         return True
 
     def _convert(self, session: _Session, delivery: _Delivery, *, may_be_stored: bool) -> ImportedMessage:
+        """Convert a delivery to an `ImportedMessage`, applying the `header_names` and `envelope_reader` options.
+
+        `may_be_stored` means that an interrupted import may have stored this message already.
+        """
         reading = self.custom_format.read(delivery.body, delivery.routing_key.encode(), [*delivery.headers.items()])
         delivery = replace(delivery, body=reading.body, headers=dict(reading.headers))
         message = self._build_message(session, delivery, reading, may_be_stored=may_be_stored)
+        # `complete` hashes the message to recognise a failed recovery. Omit properties that can differ between the two
+        # failures.
         ignored = ("timestamp", "header_types", "user_id", "message_id" if reading.is_unwrapped else "")
         compared = {f"property {name}": value for name, value in delivery.properties.items() if name not in ignored}
-        # Outside an envelope, the key is the one with which the message was sent to the dead-letter queue.
+        # Unless it comes from an envelope, the key only routed the message to the dead-letter queue, so omit it too.
         reading = replace(reading, key=reading.key if reading.is_unwrapped else None)
         return reading.complete(message, remove_failure_headers(delivery.headers) | compared)
 
     def _add_reading(self, diagnosis: Diagnosis, reading: Reading) -> Diagnosis:
-        """Add the origin and the routing key that a team's own format gives. Any sender can write them."""
+        """Return `diagnosis` with the original queue and routing key that a team's custom format gives, if any.
+
+        Any sender can write these values, so a queue that the connector's options do not list is marked as a guess.
+        """
         if reading.origin and reading.origin not in self.queues and reading.origin != diagnosis.queue:
             diagnosis = Diagnosis(failure=diagnosis.failure, type=diagnosis.type, queue=reading.origin)
             if reading.origin not in self.list_queues():
@@ -444,6 +506,7 @@ class RabbitMQConnector(BrokerConnector):
     def _build_message(
         self, session: _Session, delivery: _Delivery, reading: Reading, *, may_be_stored: bool
     ) -> ImportedMessage:
+        """Build the `ImportedMessage` for an unwrapped delivery, with its error, destination and warnings."""
         queue, headers = delivery.queue, delivery.headers
         properties = dict(delivery.properties)
         diagnosis = diagnose(headers, queue, session.count_consumers, self.queues, delivery.body)
@@ -465,6 +528,8 @@ class RabbitMQConnector(BrokerConnector):
             warnings.append(UNPAIRED_TASK_WARNING)
         if may_be_stored:
             warnings.append(REPEAT_WARNING)
+        # With a failure time, the import can recognise a duplicate exactly, so any redelivered message is checked.
+        # Without one, only a message that the cursor lists is checked.
         may_be_duplicate = delivery.is_repeat if diagnosis.failed_at else may_be_stored
         return ImportedMessage(
             body=contents.body,
@@ -474,7 +539,7 @@ class RabbitMQConnector(BrokerConnector):
             unrecoverable_reason=reason,
             identity=contents.identity,
             token=contents.token,
-            # A task must match its worker's report.
+            # A Celery task gets no variant, so that it matches the letter that its worker reports for the same failure.
             variant="" if contents.is_task else _describe_variant(delivery, diagnosis),
             failure_id=f"{diagnosis.failed_at} {diagnosis.attempts}" if diagnosis.failed_at else None,
             is_first_fetch=not may_be_duplicate,
@@ -490,11 +555,18 @@ class RabbitMQConnector(BrokerConnector):
         )
 
     def redeliver(self, message: Redelivery) -> None:
+        """Send a letter to its destination queue, with a recovery token and without the headers of earlier failures.
+
+        The routing keys are normally those that `_plan_route` stored during the import. If the destination has changed,
+        or no keys were stored, they are read from the letter's headers. Celery and Dramatiq tasks also get their retry
+        count reset.
+        """
         message = self._read_letter(message)
         headers = remove_failure_headers(message.headers) | {TOKEN_HEADER: message.token}
         headers.pop("CC", None)
         properties = dict(message.properties)
-        # Read the original route. The destination counts as consumed, so that it is not taken for a delay queue.
+        # Read the original route from the headers. Report a consumer for the destination, so that `diagnose` does not
+        # mistake it for a queue that only delays retries.
         diagnosis = diagnose(message.headers, "", count_consumers=lambda queue: int(queue == message.destination))
         keys = properties.get("routing_keys", ())
         is_planned = "routing_keys" in properties and not message.is_rerouted
@@ -506,10 +578,12 @@ class RabbitMQConnector(BrokerConnector):
             keys = keys or diagnosis.routing_keys
             properties["expiration"] = diagnosis.expiration
         if task_id := get_task_id(headers, message.body, properties):
-            # These headers also override the fields in the body of a protocol 1 task.
+            # `restart_task` resets the retry count and expiry. These headers also override the fields in the body of a
+            # task that uses Celery's message protocol 1.
             headers = restart_task(headers) | {RECOVERED_TASK_HEADER: task_id}
             properties["expiration"] = None
-            # Celery sends a retry to the queue that the routing key names, unless the worker restores the exchange.
+            # Celery sends a retry to the queue that the routing key names, so the destination must be the first key.
+            # Our worker client restores the original exchange and key from `ROUTING_HEADER`.
             keys = [message.destination, *keys]
             if diagnosis.routing_keys and diagnosis.exchange and not diagnosis.exchange.startswith("celery_delayed_"):
                 headers[ROUTING_HEADER] = {"exchange": diagnosis.exchange, "routing_key": diagnosis.routing_keys[0]}
@@ -522,7 +596,11 @@ class RabbitMQConnector(BrokerConnector):
         self._publish(body, headers, properties, message.destination, keys, requires_keys=is_planned)
 
     def _read_letter(self, message: Redelivery) -> Redelivery:
-        """Return a letter as the present options read it. Raises `Terminal`."""
+        """Return the letter with the current `header_names` and `envelope_reader` options applied.
+
+        Raises:
+            Terminal: The envelope reader failed, or the message names an unexpected original queue.
+        """
         properties = dict(message.properties)
         routing_keys = properties.get("routing_keys") or ()
         key = next((str(routing_key).encode(errors="replace") for routing_key in routing_keys), None)
@@ -541,16 +619,21 @@ class RabbitMQConnector(BrokerConnector):
         *,
         requires_keys: bool = False,
     ) -> None:
-        """Publish to one queue and wait for the confirmation. See `Connector.redeliver` for the exceptions.
+        """Publish a message to exactly one queue, and wait for the broker's confirmation.
 
-        The original exchange could also route a copy to queues whose consumers have already succeeded. The default
-        exchange routes by the BCC header as well as by the routing key, so the message can keep its own keys. The
-        consumer sees the first, and a dead-letter exchange routes by all of them.
+        This uses the default exchange, because the original exchange could also route copies to queues whose consumers
+        have already succeeded. The default exchange routes by the BCC header as well as by the routing key. The message
+        can therefore keep its original `keys`, and reach `queue` through BCC. The consumer sees the first key, and a
+        dead-letter exchange routes by all of them.
+
+        A key that is also the name of another queue is dropped, or raises `Terminal` if `requires_keys` is set. See
+        `Connector.redeliver` for the meaning of the exceptions.
         """
         user = properties.get("user_id")
         if user is not None and user in self._refused_users:
             properties = {**properties, "user_id": None}
         session, usable_keys = self._prepare_session(keys, queue)
+        # RabbitMQ returns a mandatory message if it reaches no queue.
         returned: list[object] = []
         session.channel.events["basic_return"] = {lambda *reply: returned.append(reply)}
         try:
@@ -570,7 +653,8 @@ class RabbitMQConnector(BrokerConnector):
         except BaseException as error:
             disconnect(session.connection)  # A late confirmation would be mistaken for that of the next message.
             if isinstance(error, ChannelError) and properties.get("user_id") is not None and "user_id" in str(error):
-                self._refused_users.add(user)  # Only a user with the impersonator tag can name another.
+                # Sending another user's ID needs RabbitMQ's "impersonator" tag. Try again without `user_id`.
+                self._refused_users.add(user)
                 return self._publish(body, headers, properties, queue, keys, requires_keys=requires_keys)
             if isinstance(error, MessageNacked | AMQPError | OSError):
                 raise _convert_publish_error(error, queue) from error
@@ -585,8 +669,14 @@ class RabbitMQConnector(BrokerConnector):
             disconnect(session.connection)
 
     def _prepare_session(self, keys: Sequence[str], queue: str) -> tuple[_Session, list[str]]:
-        """Return a session that has just completed a round trip, and the usable keys. Nothing has been sent yet."""
-        with suppress(IndexError):
+        """Return a working session for publishing, and the result of `find_usable_keys` for `keys` and `queue`.
+
+        An idle session is reused if it answers a ping. Otherwise a new one is opened.
+
+        Raises:
+            NotReady: RabbitMQ cannot be reached. No message has been sent at this point.
+        """
+        with suppress(IndexError):  # There is no idle session.
             session = self._idle_sessions[os.getpid()].pop()
             try:
                 session.ping()
@@ -623,7 +713,10 @@ class RabbitMQConnector(BrokerConnector):
 
 
 def _convert_publish_error(error: Exception, queue: str) -> Exception:
-    """Return the exception for a failed publish. It is never `NotReady`, which would suspend every queue."""
+    """Convert an error from publishing to `Terminal` if RabbitMQ refused the message, or else `PublishUnconfirmed`.
+
+    The result is never `NotReady`, because that would suspend the recoveries to all of the connector's queues.
+    """
     if isinstance(error, MessageNacked):
         return Terminal(f'RabbitMQ refused the message. The queue "{queue}" is full or unavailable.')
     if isinstance(error, ChannelError):
@@ -646,14 +739,21 @@ def _build_route(
 def _plan_route(
     session: _Session, delivery: _Delivery, diagnosis: Diagnosis, destination: str
 ) -> tuple[dict[str, Any], list[LetterWarning]]:
-    """Return the properties that route a recovery as the message was routed, and any warnings about it."""
+    """Choose the routing keys and expiration for a future recovery, so that it resembles the original message.
+
+    Returns:
+        The properties to store with the letter (`routing_keys`, and possibly `expiration`), and warnings about ways in
+        which the recovery could be lost or duplicated.
+    """
     is_celery_task = bool(get_task_id(delivery.headers, delivery.body, delivery.properties))
+    # The recorded route does not apply if the message will go to a queue other than the one where it failed.
     if diagnosis.queue not in ("", destination):
         diagnosis = replace(diagnosis, routing_keys=(), expiration=None, has_way_back=False)
 
     keys = diagnosis.routing_keys
     if not keys and delivery.exchange:
-        keys = [delivery.routing_key]  # Most consumers that move a message keep its key, as an alternate exchange does.
+        # The original key was not recorded. Use the current one, which most ways of moving a message preserve.
+        keys = [delivery.routing_key]
     usable_keys = session.find_usable_keys(keys, destination) if destination else list(keys)
     warnings = _warn_of_lost_key(delivery, diagnosis, keys, usable_keys) if diagnosis.has_way_back else [PARKED_WARNING]
     if set(usable_keys) - {destination} and has_retry_loop(delivery.headers, destination):
@@ -682,8 +782,13 @@ def _plan_route(
 def _warn_of_lost_key(
     delivery: _Delivery, diagnosis: Diagnosis, keys: Sequence[str], usable_keys: Sequence[str]
 ) -> list[LetterWarning]:
-    """Return a warning if a recovery may lack the routing key that leads back to the dead-letter queue."""
-    # A dead-letter routing key replaces the message's own. Spring only adds a prefix to it.
+    """Return a list with a warning if the recovery may lack the routing key that leads to the dead-letter queue.
+
+    Without that key, a message that fails again may be lost. The original key may be unknown, or it may be unusable
+    because it is also the name of a queue.
+    """
+    # If the message arrived under an unrelated key, its queue has a fixed dead-letter routing key, and the original key
+    # does not matter. `endswith` allows for the prefix that Spring adds to the original key.
     is_routed_by_key = bool(keys) and delivery.routing_key.endswith(keys[0]) and not diagnosis.is_moved_by_framework
     if not is_routed_by_key:
         return []
@@ -698,7 +803,7 @@ def _warn_of_lost_key(
 
 
 class _Contents(NamedTuple):
-    """The fields of an `ImportedMessage` that depend on its framework. `is_task` is True for a Celery task."""
+    """The fields of an `ImportedMessage` that depend on the message's framework. `is_task` means a Celery task."""
 
     body: bytes
     headers: dict[str, Any]
@@ -708,7 +813,10 @@ class _Contents(NamedTuple):
 
 
 def _read_contents(delivery: _Delivery, properties: Mapping[str, Any], queue: str) -> _Contents:
-    """Read a Celery task, a Dramatiq message or any other message that has failed in `queue`."""
+    """Return the body, identity and recovery token of a message that failed in `queue`.
+
+    Celery and Dramatiq each keep the ID and the token in their own places.
+    """
     body, headers = delivery.body, delivery.headers
     task_id = get_task_id(headers, body, properties)
     message_id = properties.get("message_id") or task_id
@@ -723,7 +831,10 @@ def _read_contents(delivery: _Delivery, properties: Mapping[str, Any], queue: st
 
 
 def _describe_variant(delivery: _Delivery, diagnosis: Diagnosis) -> str:
-    """Return the routing keys, headers and properties, except those that a failure or an import changes."""
+    """Return text that distinguishes messages with the same ID and body, for `ImportedMessage.variant`.
+
+    It consists of the routing keys, headers and properties, except those that a failure or an import changes.
+    """
     fields = [*remove_failure_headers(delivery.headers).items(), *delivery.properties.items()]
     ignored = (TOKEN_HEADER, "CC", "header_types", "user_id")
     kept = sorted(ascii((name, value)) for name, value in fields if name not in ignored)
@@ -731,14 +842,20 @@ def _describe_variant(delivery: _Delivery, diagnosis: Diagnosis) -> str:
 
 
 def _encode(session: _Session, headers: Mapping[str, Any], properties: Mapping[str, Any], queue: str) -> bytes:
-    """Encode the properties. Refuse those for which the broker would close the connection, as if it had failed."""
+    """Encode a message's headers and properties for AMQP, and check RabbitMQ's size limits.
+
+    RabbitMQ would close the connection on an invalid message, which would look like a broker failure.
+
+    Raises:
+        Terminal: A value cannot be encoded, or the queue name or the headers are too long.
+    """
     if len(queue.encode()) > MAX_NAME_BYTES:
         raise Terminal(f"The name of the queue exceeds the AMQP limit of {MAX_NAME_BYTES} bytes.")
     try:
         encoded = wire.encode_properties(headers, properties)
     except wire.ENCODING_ERRORS as error:
         raise Terminal(f"A header or property cannot be sent over AMQP: {error}") from error
-    limit = session.channel.connection.frame_max - 20
+    limit = session.channel.connection.frame_max - 20  # The frame's overhead is 8 bytes, and its fixed fields take 12.
     if len(encoded) > limit:
         raise Terminal(f"The headers have {len(encoded):,} bytes, and RabbitMQ's limit is {limit:,}.")
     return encoded

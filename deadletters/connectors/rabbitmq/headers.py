@@ -1,4 +1,11 @@
-"""Read the error and the original queue from RabbitMQ's headers, or from the report of a framework."""
+"""Work out why a RabbitMQ message failed, and in which queue. Start with `diagnose`.
+
+When RabbitMQ dead-letters a message, it records the queue and the reason in the `x-death` header, a list with the
+newest entry first. The code calls these entries `deaths`. Frameworks such as Spring add their own headers instead.
+
+The newest entry is not always the failure. Many applications delay a retry by letting the message expire in a *delay
+queue*, which has no consumers, and that also adds an entry.
+"""
 
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -18,7 +25,9 @@ _REASONS = {
     "expired": "The message expired",
     "maxlen": "The message was dropped to keep to the length limit",
 }
+# The `x-death` reasons that mean that a consumer failed to process the message.
 _CONSUMER_REASONS = ("rejected", "delivery_limit")
+# Matches names such as "orders.retry" or "wait-30s".
 _DELAY_QUEUE_NAME = re.compile("retry|retries|delay|wait|backoff", re.IGNORECASE)
 
 CountConsumers = Callable[[str], int | None]
@@ -33,12 +42,13 @@ class Diagnosis:
         type: The message type, if a framework has recorded it with the failure.
         queue: Where the message failed, or "" if the headers do not say.
         doubt: A warning for the operator, if `queue` may be wrong.
-        is_guess: The message expired in `queue`, which may only delay retries.
+        is_guess: `queue` is only a guess, for example because the message expired there and it may be a delay queue.
         exchange: The exchange through which the message reached that queue, if known.
         routing_keys: The key with which the message reached that queue, then its CC keys. Empty if they are unknown.
         expiration: The `expiration` property that RabbitMQ removed when it dead-lettered the message.
         is_moved_by_framework: The framework moves a failed message to a fixed queue, whatever its routing key.
-        has_way_back: RabbitMQ or a framework has moved the message, and would move it again after another failure.
+        has_way_back: A recovery that fails would return to the dead-letter queue, because RabbitMQ or a framework
+            moved the message there.
     """
 
     failure: Failure | None = None
@@ -63,16 +73,16 @@ def diagnose(
     other_dead_letter_queues: Collection[str] = (),
     body: bytes = b"",
 ) -> Diagnosis:
-    """Describe a failure, whatever the headers contain.
+    """Return the error and the original queue and route of a dead-lettered message. Malformed headers are ignored.
 
-    A framework's headers take precedence, because its retry queues can leave an unrelated `x-death` behind.
+    A framework's headers take precedence over `x-death`, because its retry queues can leave unrelated entries there.
 
     Args:
         headers: The headers of the message.
-        dead_letter_queue: Where the message was found.
-        count_consumers: Tells a queue that is worked on from one that only delays messages.
+        dead_letter_queue: The queue in which the message was found.
+        count_consumers: Returns a queue's number of consumers, to distinguish work queues from delay queues.
         other_dead_letter_queues: A message can pass through these queues, but does not fail there.
-        body: Some frameworks record the type or the error there. It never affects the route.
+        body: The message body, in which some frameworks record the type or the error. It never affects the route.
     """
     report = read_report(headers, body) or Report()
     if report.is_moved_by_framework:
@@ -91,6 +101,7 @@ def diagnose(
 def _read_route(
     headers: Mapping[str, Any], dead_letter_queues: Collection[str], count_consumers: CountConsumers
 ) -> Diagnosis:
+    """Find the original queue from Spring's headers or `x-death`, ignoring entries for the dead-letter queues."""
     entries = headers.get("x-death")
     deaths = [
         entry
@@ -103,7 +114,10 @@ def _read_route(
 
 
 def has_retry_loop(headers: Mapping[str, Any], queue: str) -> bool:
-    """Return True if RabbitMQ has dead-lettered the message from this queue, and from another one after a delay."""
+    """Return True if `x-death` shows that the message was dead-lettered from `queue` and also expired in another.
+
+    This indicates that the application retries through a delay queue. Celery's own delay queues do not count.
+    """
     entries = headers.get("x-death")
     deaths = [entry for entry in (entries if isinstance(entries, list) else []) if isinstance(entry, Mapping)]
     delay_queues = {get_text(entry, "queue") for entry in deaths if entry.get("reason") == "expired"} - {queue}
@@ -112,10 +126,11 @@ def has_retry_loop(headers: Mapping[str, Any], queue: str) -> bool:
 
 
 def _read_deaths(deaths: Sequence[Mapping[str, Any]], count_consumers: CountConsumers) -> Diagnosis:
-    """Read `x-death`, whose newest entry is first.
+    """Choose the `x-death` entry that describes the failure, and return its diagnosis. `deaths` is newest first.
 
-    Messages expire in the queues that delay retries, too. A consumer that gives up and publishes such a message to the
-    dead-letter queue itself copies that entry, and nothing records the queue that it consumed from.
+    The newest entry is used unless it may come from a delay queue. That happens when a consumer gives up after delayed
+    retries and publishes the message to the dead-letter queue itself. The message then still has the delay queue's
+    "expired" entry, and no header names the queue in which it really failed.
     """
     if not deaths:
         return Diagnosis()
@@ -126,7 +141,8 @@ def _read_deaths(deaths: Sequence[Mapping[str, Any]], count_consumers: CountCons
         return earlier
     if deaths[0].get("reason") != "expired":
         return latest
-    # Only a consumer can send a message through the same queue twice: RabbitMQ would drop it as a cycle.
+    # Treat the queue as a delay queue if its name suggests so, or if the message expired there repeatedly. A repeat
+    # must be a consumer's retry, because RabbitMQ drops a message that cycles without a consumer.
     if latest.attempts > 1 or _DELAY_QUEUE_NAME.search(latest.queue):
         return Diagnosis(failure=Failure(message=f"The message was dead-lettered after a delay in {latest.queue}."))
     doubt = (
@@ -137,6 +153,10 @@ def _read_deaths(deaths: Sequence[Mapping[str, Any]], count_consumers: CountCons
 
 
 def _read_earlier_failure(deaths: Sequence[Mapping[str, Any]]) -> Diagnosis | None:
+    """Return the diagnosis of the newest `x-death` entry in which a consumer failed, or None if there is none.
+
+    The message has moved since, so the diagnosis warns that it may have failed last in another queue.
+    """
     for entry in deaths:
         if entry.get("reason") in _CONSUMER_REASONS:
             diagnosis = _read_death(entry)
@@ -146,10 +166,12 @@ def _read_earlier_failure(deaths: Sequence[Mapping[str, Any]]) -> Diagnosis | No
 
 
 def _read_death(entry: Mapping[str, Any]) -> Diagnosis:
+    """Convert one `x-death` entry to a `Diagnosis`."""
     queue, reason = get_text(entry, "queue"), get_text(entry, "reason")
     count, keys = entry.get("count"), entry.get("routing-keys")
     summary = _REASONS.get(reason, f"The message was dead-lettered ({reason})")
     return Diagnosis(
+        # There is no traceback, so `CUSTOM_KEY` groups these letters by reason and queue.
         failure=Failure(message=f"{summary} in the queue {queue}.", detail={CUSTOM_KEY: f"rabbitmq {reason} {queue}"}),
         queue=queue,
         exchange=get_text(entry, "exchange"),
@@ -164,6 +186,7 @@ def _read_death(entry: Mapping[str, Any]) -> Diagnosis:
 def _read_spring(
     headers: Mapping[str, Any], deaths: Sequence[Mapping[str, Any]], count_consumers: CountConsumers
 ) -> Diagnosis:
+    """Find the original queue and routing key of a message that Spring republished to the dead-letter queue."""
     key = headers.get("x-original-routingKey")
     diagnosis = Diagnosis(routing_keys=[key] if isinstance(key, str) else (), has_way_back=True)
     # Spring records the exchange and routing key. They identify the queue only if the exchange is the default one.

@@ -1,10 +1,15 @@
 """Read and write the properties of an AMQP 0-9-1 message without changing their encoding.
 
-py-amqp forgets the type of each header field, writes large integers with a type that other clients do not read, and
-fails on values such as a timestamp in milliseconds. It accepts replacements for its frame handler and frame writer,
-through which the connector exchanges the properties as bytes, in `message.properties["encoded"]`.
+A recovered message should have the same headers as the original, but py-amqp cannot guarantee that. It forgets the type
+of each header field, writes large integers with a type that other clients do not read, and fails on values such as a
+timestamp in milliseconds.
 
-The field types are RabbitMQ's, which differ from the specification: https://www.rabbitmq.com/amqp-0-9-1-errata
+`create_frame_handler` and `create_frame_writer` therefore make py-amqp pass the properties through as bytes, in
+`message.properties["encoded"]`. `decode_properties` and `encode_properties` convert those bytes.
+
+Each header value is preceded by one letter for its type (`kind` in the code): F table, A array, S string, x bytes, D
+decimal, T timestamp, V null, or one of `_NUMBERS`. These are RabbitMQ's letters, which differ from the specification:
+https://www.rabbitmq.com/amqp-0-9-1-errata
 """
 
 from collections.abc import Callable, Mapping
@@ -19,14 +24,15 @@ from typing import Any
 from amqp import method_framing
 
 MAX_DEPTH = 25
-"""How deeply tables and arrays can be nested. `typed_json` stores this many levels exactly."""
+"""How deeply tables and arrays can be nested. `common.typed_json`, which stores headers, preserves this many levels."""
 
 UNREADABLE_HEADER = "deadletters-unreadable-properties"
-"""Holds the encoded properties and headers of a message if they cannot be decoded."""
+"""If a message's properties cannot be decoded, its only header has this name and holds their raw bytes."""
 
 ENCODING_ERRORS = (StructError, ValueError, TypeError, LookupError, AttributeError, ArithmeticError)
 
-# In the order of their flags, from the highest bit. "s" is a short string; see `_NUMBERS` for the others.
+# The message properties, in the order of the 16-bit flags that say which are present, from the highest bit. "s" is a
+# short string and "F" is a table. "B" and "Q" are `struct` formats.
 _PROPERTIES = {
     "content_type": "s",
     "content_encoding": "s",
@@ -44,17 +50,20 @@ _PROPERTIES = {
     "cluster_id": "s",
 }
 _NUMBERS = dict(zip("tbBsuIilLfd", "?bBhHiIqqfd", strict=True))
-"""The `struct` format of each numeric field type."""
+"""Maps each numeric AMQP field type to its `struct` format, for example "t" (boolean) to "?" and "l" to "q"."""
 _EPOCH = datetime.fromtimestamp(0, UTC).replace(tzinfo=None)
 _METHOD_FRAME, _HEADER_FRAME, _BODY_FRAME = 1, 2, 3
-_GET_OK = pack(">HH", 60, 71)
+_GET_OK = pack(">HH", 60, 71)  # The class ID and method ID of `basic.get-ok`.
 
 
 def decode_properties(encoded: bytes) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the headers and the other properties. Never raises.
+    """Decode the raw AMQP properties of a message, and return (headers, other properties). Never raises.
 
-    If a header's field type does not follow from its value, the extra property `header_types` records it, as in
-    `{"count": "l", "table": {"digest": "x"}, "array": {"0": "b"}}`. Strings that are not UTF-8 are returned as bytes.
+    Several AMQP types decode to the same Python type. If a header does not have the default type for its value, the
+    extra property `header_types` records its type letter, so that `encode_properties` can restore it. For example:
+    `{"count": "l", "table": {"digest": "x"}, "array": {"0": "b"}}`.
+
+    Strings that are not UTF-8 are returned as bytes. Malformed input is returned in the header `UNREADABLE_HEADER`.
     """
     stream = BytesIO(encoded)
     headers: dict[str, Any] = {}
@@ -75,7 +84,7 @@ def decode_properties(encoded: bytes) -> tuple[dict[str, Any], dict[str, Any]]:
 
 
 def encode_properties(headers: Mapping[str, Any], properties: Mapping[str, Any]) -> bytes:
-    """Reverse `decode_properties`. Raises one of `ENCODING_ERRORS` for a value that AMQP cannot hold."""
+    """Encode headers and properties for AMQP. Raises one of `ENCODING_ERRORS` for a value that AMQP cannot hold."""
     values = {**properties, "headers": headers}
     flags = 0
     encoded = b""
@@ -84,7 +93,7 @@ def encode_properties(headers: Mapping[str, Any], properties: Mapping[str, Any])
             continue
         flags |= 0x8000 >> position
         if kind == "F":
-            encoded += _write_field(value, properties.get("header_types"))[1:]
+            encoded += _write_field(value, properties.get("header_types"))[1:]  # A property has no type letter.
         else:
             encoded += _write_bytes(value, "B") if kind == "s" else pack(f">{kind}", value)
     return pack(">H", flags) + encoded
@@ -107,7 +116,8 @@ def create_frame_handler(connection: Any, callback: Callable[..., object]) -> Ca
             encoded[channel] = payload[12:]
             payload = payload[:12] + b"\0\0"  # Without flags, py-amqp decodes no properties.
         elif kind == _METHOD_FRAME and payload.startswith(_GET_OK):
-            # py-amqp fails on a routing key that is not UTF-8. The key follows the exchange and precedes a count.
+            # py-amqp fails on a routing key that is not UTF-8, so replace each invalid byte with "?". The payload has
+            # 13 fixed bytes, the exchange and the routing key (each after a length byte), and a 4-byte count.
             exchange_length = payload[13]
             start = 15 + exchange_length
             routing_key = payload[start:-4].decode(errors="surrogateescape").encode(errors="replace")
@@ -123,12 +133,14 @@ def create_frame_writer(connection: Any, transport: Any) -> Callable[..., None]:
 
     def write_frames(kind: int, channel: int, method: Any, arguments: Any, message: Any) -> None:
         def write(kind: int, payload: bytes) -> None:
+            # A frame consists of its type, channel and size, the payload, and the end marker 0xCE.
             transport.write(pack(">BHI", kind, channel, len(payload)) + payload + b"\xce")
 
         write_method(kind, channel, method, arguments, None)
         if message is not None:
             body = message.body
             size = connection.frame_max - 8  # A frame has 7 bytes before its payload, and 1 after it.
+            # The class ID, an unused "weight" and the body size precede the properties.
             write(_HEADER_FRAME, pack(">HHQ", method[0], 0, len(body)) + message.properties["encoded"])
             for start in range(0, len(body), size):
                 write(_BODY_FRAME, body[start : start + size])
@@ -137,7 +149,10 @@ def create_frame_writer(connection: Any, transport: Any) -> Callable[..., None]:
 
 
 def _read_field(stream: BytesIO, kind: str, depth: int) -> tuple[Any, Any]:
-    """Return a value, and its entry in `header_types` if it needs one."""
+    """Read one header value of the AMQP type `kind`, and return (value, entry for `header_types`).
+
+    The entry is None or empty if the type can be derived from the value. `depth` is the number of nesting levels left.
+    """
     if kind in ("F", "A"):
         return _read_container(stream, kind, depth)
     value: Any = None
@@ -158,7 +173,10 @@ def _read_field(stream: BytesIO, kind: str, depth: int) -> tuple[Any, Any]:
 
 
 def _read_container(stream: BytesIO, kind: str, depth: int) -> tuple[Any, dict[str, Any]]:
-    """Return a table ("F") or an array ("A"), and the types of the items that need an entry in `header_types`."""
+    """Read an AMQP table ("F") as a dict, or an array ("A") as a list.
+
+    Return the container, and the type letters of those items whose type cannot be derived from their value.
+    """
     if not depth:
         raise ValueError("The headers are nested too deeply.")
     content = _read_bytes(stream, "I")
@@ -175,6 +193,7 @@ def _read_container(stream: BytesIO, kind: str, depth: int) -> tuple[Any, dict[s
 
 
 def _write_field(value: Any, recorded_type: Any) -> bytes:
+    """Encode a header value, preceded by its type letter. `recorded_type` is its entry in `header_types`, if any."""
     kind = _get_default_type(value)
     if kind in ("F", "A"):
         types = recorded_type if isinstance(recorded_type, Mapping) else {}
@@ -208,6 +227,7 @@ def _write_scalar(value: Any, kind: str) -> bytes:
 
 
 def _get_default_type(value: object) -> str:
+    """Return the AMQP type letter to use for a Python value whose original type was not recorded."""
     if type(value) is int:
         return "I" if -(2**31) <= value < 2**31 else "l"
     kinds = {str: "S", bytes: "S", bool: "t", float: "d", Decimal: "D", datetime: "T", dict: "F", list: "A"}
@@ -215,10 +235,12 @@ def _get_default_type(value: object) -> str:
 
 
 def _read_number(stream: BytesIO, kind: str) -> Any:
+    """Read one big-endian number. Here, `kind` is a `struct` format, not an AMQP type letter."""
     return unpack(f">{kind}", stream.read(calcsize(f">{kind}")))[0]
 
 
 def _read_bytes(stream: BytesIO, length_kind: str) -> bytes:
+    """Read bytes that are preceded by their length. `length_kind` is the `struct` format of the length."""
     return stream.read(_read_number(stream, length_kind))
 
 

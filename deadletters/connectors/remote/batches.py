@@ -1,4 +1,13 @@
-"""Store the batches of records that the workers of a remote source send."""
+"""Parse and store the uploads that the workers of a remote source send over HTTP.
+
+An upload is a JSON object with a list of `records`, whose kinds are described in `docs/reference/protocol.md`.
+`split_records` separates the records, and `store_batch` validates and commits them. An invalid record is refused
+without affecting the others.
+
+Storing failures and successes needs the source's *import lock*, a database lock that serialises its imports. Such
+uploads can therefore be slow. `can_wait`, `is_paced` and `find_worker` classify an upload cheaply, so that the web
+server can delay or refuse it under load.
+"""
 
 import json
 import re
@@ -29,35 +38,45 @@ from queues.masking.text import mask_tokens
 
 MAX_RECORDS = 500
 MAX_JSON_PARTS = 1_000_000
-"""The most strings and brackets in a request. They decide how much time and memory parsing takes."""
+"""The maximum number of JSON strings and brackets in a request. It bounds the time and memory that parsing takes."""
 TIMEOUT_SECONDS = 30
 LOCK_SECONDS = 3
 """The longest wait for another process that is storing failures of the same source."""
 WSGI_LOCK_SECONDS = 0.5
-"""The same on a plain WSGI server, whose process may be able to serve nothing else meanwhile."""
+"""Replaces `LOCK_SECONDS` on a plain WSGI server, whose process may be unable to serve other requests meanwhile."""
 
-_MAX_RECORD_DEPTH = 3 * MAX_DEPTH + 5  # A level of a typed value can take three levels of JSON.
-_KIND = re.compile(rb'"kind"\s*:\s*"(\w+)"')
+# `typed_json` can use three levels of JSON for each level of a value. The record itself adds a few more.
+_MAX_RECORD_DEPTH = 3 * MAX_DEPTH + 5
+_KIND = re.compile(rb'"kind"\s*:\s*"(\w+)"')  # Matches `"kind": "failure"`.
 
 _committers: dict[str, GroupCommitter] = {}
 
 
 def can_wait(body: bytes) -> bool:
-    """Return True if a request has records that need the import lock, and no urgent ones.
+    """Return True if an upload has low priority: it has failures or successes, and no urgent records.
 
-    The body is not parsed. A payload that resembles a record changes only how long its request may wait.
+    Acknowledgements and reports of running tasks are urgent. The body is searched instead of parsed, so text in a
+    task's payload can cause a false match. That affects only how long the request may wait.
     """
     kinds = {match[1] for match in _KIND.finditer(body)}
     return bool(kinds & {b"failure", b"success"}) and not kinds & {b"acknowledgement", b"running"}
 
 
 def is_paced(body: bytes) -> bool:
-    """Return True if `upload_seconds` applies. A large batch gains nothing, and a run waits for a recovery's token."""
+    """Return True if a worker should delay an upload like this one under load, to collect a larger batch.
+
+    This applies to small uploads of low priority (see `can_wait`). A large upload is already a batch. An upload with a
+    recovery token ("dlr_...") is exempt too, because a recovery run is waiting for that result.
+    """
     return len(body) <= admission.MAX_SMALL_BYTES and can_wait(body) and b'"dlr_' not in body
 
 
 def find_worker(body: bytes) -> str | None:
-    """Return the ID of a small upload's sender, or the name in the first record of a client that sends no ID."""
+    """Return text that identifies the worker that sent an upload, or None if the upload has none.
+
+    This is the upload's `worker_id`, or else the worker name in its first record. The whole body is parsed, so call
+    this only for small uploads.
+    """
     with suppress(ValueError, RecursionError, LookupError, TypeError):
         upload = json.loads(body)
         worker = upload["worker_id"] if "worker_id" in upload else upload["records"][0]["worker"]
@@ -66,12 +85,16 @@ def find_worker(body: bytes) -> str | None:
 
 
 def split_records(body: bytes) -> list[str]:
-    """Return the JSON text of each record in a request, so that one that cannot be parsed does not affect the others.
+    """Return the JSON text of each record in an upload, without parsing the records.
+
+    The caller can then parse them one by one, so that a malformed record does not affect the others.
 
     Raises:
         ValueError: The body is not an object with an array of records.
         OverflowError: The request has too many records or values.
     """
+    # In `outline`, each record is replaced by `[n]`, where `parts[n]` is its text. A record that is a scalar stays in
+    # place, and is returned as "null".
     outline, parts = fold_nested(body.decode(errors="surrogateescape"), depth=2, max_tokens=MAX_JSON_PARTS)
     envelope = json.loads(outline)
     if not isinstance(envelope, dict) or not isinstance(envelope.get("records"), list):
@@ -82,17 +105,21 @@ def split_records(body: bytes) -> list[str]:
 
 
 def store_batch(source: str, texts: list[str], url: str, *, was_queued: bool, gather: bool) -> list[dict[str, Any]]:
-    """Commit the valid records, and return a result for each record, in order.
+    """Validate the records of an upload, and commit the valid ones.
 
     Args:
-        source: The name of the source.
-        texts: The result of `split_records`.
-        url: The URL at which to probe the web server that has received the request.
-        was_queued: Whether the web server limits the threads of each source itself.
-        gather: Whether failures may wait briefly for those of other requests.
+        source: The name of the remote source.
+        texts: The JSON text of each record, from `split_records`.
+        url: The URL at which the dashboard can later check that this web server is reachable.
+        was_queued: True on the stand-alone server, which limits each source's threads itself. False on plain WSGI.
+        gather: Whether failures may wait briefly, to be committed together with those of other requests.
+
+    Returns:
+        For each record, in order, a dictionary with `record_id`, `outcome` ("stored" or "refused") and `detail`.
 
     Raises:
-        SourceBusy: Only the acknowledgements and running records are certain to have been committed.
+        SourceBusy: The source is overloaded. Acknowledgements and reports of running tasks have been committed, but the
+            other records may not have been.
     """
     results: list[dict[str, Any]] = []
     records: list[ParsedRecord] = []
@@ -125,7 +152,7 @@ def store_batch(source: str, texts: list[str], url: str, *, was_queued: bool, ga
 
 
 def _commit_running(source: str, running: list[RunningTask], url: str, results: list[dict[str, Any]]) -> None:
-    """Commit running records, and change the results of those for which the source has no room."""
+    """Save the reports of running tasks. Mark those over the source's limit as refused in `results`."""
     with statement_timeout(TIMEOUT_SECONDS):
         refused = save_running(source, running, url)
     for result in results:
@@ -134,7 +161,10 @@ def _commit_running(source: str, running: list[RunningTask], url: str, results: 
 
 
 def _commit_in_turn(source: str, records: list[ParsedRecord], *, was_queued: bool, gather: bool) -> None:
-    """Commit records, together with those of other requests if they need the source's lock."""
+    """Commit records. If they include failures or successes, share a transaction with concurrent uploads.
+
+    Only failures and successes need the source's import lock, so other records are committed directly.
+    """
     lock_seconds = LOCK_SECONDS if was_queued else WSGI_LOCK_SECONDS
     store = partial(_commit_records, source, lock_seconds=lock_seconds)
     committer = _committers.setdefault(source, GroupCommitter())
@@ -148,7 +178,11 @@ def _commit_in_turn(source: str, records: list[ParsedRecord], *, was_queued: boo
 
 
 def _commit_records(source: str, records: list[ParsedRecord], *, lock_seconds: float) -> None:
-    """Store records and end the claims that they overtake. Raises `SourceBusy` if the source's lock stays taken."""
+    """Store records in one transaction, and remove from the outbox the recoveries whose results they report.
+
+    Raises:
+        SourceBusy: The source's import lock was not available within `lock_seconds`.
+    """
     connector = RemoteConnector(source)
     batch = build_batch(records)
     with statement_timeout(TIMEOUT_SECONDS):
@@ -166,12 +200,13 @@ def _commit_records(source: str, records: list[ParsedRecord], *, lock_seconds: f
 
 
 def _load(text: str) -> dict[str, Any]:
+    """Parse the JSON text of one record. Its `payload` is kept as the exact text that the worker sent."""
     if exceeds_depth(text, _MAX_RECORD_DEPTH):
         raise ValueError(f"the record nests deeper than {_MAX_RECORD_DEPTH} levels")
     record = json.loads(text)
     if not isinstance(record, dict):
         raise ValueError("a record must be an object")  # noqa: TRY004 - the data is invalid
-    if record.get("payload") is not None:  # Its exact text is kept.
+    if record.get("payload") is not None:
         limits = replace(conf().payload_limits(), max_depth=_MAX_RECORD_DEPTH)
         _value, payload_bytes = parse_members(text.encode(), limits=limits)["payload"]
         record["payload"] = RawJSON(payload_bytes.decode())
@@ -179,7 +214,10 @@ def _load(text: str) -> dict[str, Any]:
 
 
 def _find_id(text: str) -> str | None:
-    """Return the id of a record that has a value which cannot be parsed."""
+    """Return the `record_id` of a record that `_load` could not parse, or None if the ID is unreadable too.
+
+    Nested values are skipped, and integers are read as floats, because Python refuses very long integers.
+    """
     with suppress(ValueError, TypeError, KeyError):
         outline, _parts = fold_nested(text, depth=1)
         record_id = json.loads(outline, parse_int=float)["record_id"]

@@ -1,7 +1,18 @@
-"""Lease recoveries to the workers of a remote source, and record what became of them. See `remote.sql`.
+"""Lease recoveries to the workers of a remote source, and record whether the workers have published them.
 
-A recovery is an outbox row, so timeouts, pauses and the delivery log apply to it as to any other. A worker takes the
-place of the drainer. The functions run in the caller's transaction, and lock letters before messages.
+The dashboard cannot reach a remote service's broker, so the service's workers publish its recoveries:
+
+1. A recovery waits as an outbox row, which the local drainers skip. Timeouts, pauses and the delivery log apply to it
+   as to any other row.
+2. A worker calls `claim`, which leases some rows to it. `lease_token` is then the claim's ID, and `instance_id` the
+   worker's ID.
+3. The worker publishes the tasks, and reports each outcome to `acknowledge`.
+
+A recovery is *overtaken* if its task's receipt or new failure arrives before the acknowledgement. Its row is then
+simply deleted. A recovery whose lease has expired is never sent again, because the worker may have published it.
+
+Outcomes are written with the drainer's own `Delivery` and `Result` classes. All functions run in the caller's
+transaction, and lock letters before outbox rows. The SQL functions are in `lifecycle/sql/recovery/remote.sql`.
 """
 
 import json
@@ -48,7 +59,14 @@ OUTCOMES = ("published", "unconfirmed", "released", "refused")
 
 
 class Acknowledgement(NamedTuple):
-    """A worker's report of what it has done with a recovery. `outcome` is one of `OUTCOMES`."""
+    """A worker's report of whether it has published a recovery that it claimed.
+
+    Attributes:
+        recovery_id: The ID of the recovery's outbox row.
+        outcome: "published", "unconfirmed" (it may have been sent), "released" (not sent, so try again) or "refused"
+            (not sent, and another attempt would not help).
+        error: The worker's masked error message, or "".
+    """
 
     claim_id: UUID
     recovery_id: UUID
@@ -57,7 +75,7 @@ class Acknowledgement(NamedTuple):
 
     @classmethod
     def parse(cls, values: Mapping[str, Any]) -> Self:
-        """Read a record. Raises ValueError if it is invalid."""
+        """Build an acknowledgement from a record of an upload. Raises ValueError if the record is invalid."""
         fields = read_fields(values, {"record_id": str, "outcome": str, "error": str}, ("record_id", "outcome"))
         if fields["outcome"] not in OUTCOMES:
             raise ValueError(f'"outcome" must be one of {", ".join(OUTCOMES)}')
@@ -68,10 +86,22 @@ class Acknowledgement(NamedTuple):
 def claim(
     source: str, *, worker_id: UUID, claim_id: UUID, destinations: Sequence[str], brokers: Sequence[str], limit: int
 ) -> list[dict[str, Any]]:
-    """Lease recoveries for LEASE_SECONDS, and return them as the protocol describes them.
+    """Lease waiting recoveries to a worker for `LEASE_SECONDS`. Call this in a transaction.
 
-    A claim that already has recoveries gets the same ones again, with a new lease. Call this in a transaction.
+    Repeating a claim is safe: a `claim_id` that already has recoveries gets the same ones again, with a new lease.
+
+    Args:
+        source: The name of the remote source.
+        worker_id: The ID of the worker that is claiming.
+        claim_id: The ID that the worker has chosen for this request.
+        destinations: The queues for which the worker wants recoveries.
+        brokers: Identifies the brokers to which the worker can publish.
+        limit: The maximum number of recoveries. It is capped at `MAX_CLAIM_SIZE`.
+
+    Returns:
+        A dictionary for each recovery, in the format of `docs/reference/protocol.md`.
     """
+    # Maps each locked outbox row to whether an earlier claim's lease on it has expired.
     expired_by_id: dict[UUID, bool] = {}
     if _begin_claim(source, worker_id, claim_id, destinations, brokers):
         leased_rows = _get_rows(source).filter(lease_token=claim_id, instance_id=worker_id)
@@ -94,7 +124,7 @@ def claim(
     recoveries, results = [], []
     for delivery in deliveries:
         secret = secrets.get((delivery.row.dead_letter_id, delivery.row.cycle))
-        if secret is None or secret not in letters:  # A receipt or a new failure has overtaken the acknowledgement.
+        if secret is None or secret not in letters:  # The task's receipt or new failure has already arrived.
             results.append(_discard_overtaken(delivery))
             continue
         letter = letters[secret]
@@ -111,6 +141,7 @@ def claim(
                 "recovery_id": str(delivery.row.message_id),
                 "token": format_token(secret),
                 "type": letter.type,
+                # The identity is stored with JSON escapes.
                 "id": json.loads(f'"{letter.identity}"') if letter.identity else None,
                 "destination": letter.destination,
                 "body_base64": b64encode(letter.body).decode(),
@@ -128,7 +159,11 @@ def claim(
 def _begin_claim(
     source: str, worker_id: UUID, claim_id: UUID, destinations: Sequence[str], brokers: Sequence[str]
 ) -> bool:
-    """Wait for the worker's other claims, and record what no heartbeat has. Return True if the claim has recoveries."""
+    """Take a lock that serialises a worker's claims, and return True if this claim is a repeated request.
+
+    A claim is repeated if recoveries are already leased to `claim_id`. This also saves a heartbeat for the worker if
+    its last one is missing or old, or lists other destinations or brokers.
+    """
     status: dict[str, Any] = {"destinations": destinations}
     if brokers:
         status["brokers"] = brokers
@@ -145,9 +180,10 @@ def _begin_claim(
 
 
 def acknowledge(source: str, acknowledgements: Sequence[Acknowledgement]) -> None:
-    """Record the outcomes of a source's recoveries. One that is repeated, or is not about such a recovery, is ignored.
+    """Record whether the workers of a source have published the recoveries that they claimed.
 
-    "published" counts even if its claim has lost the recovery, which is then not handed out again.
+    An acknowledgement is ignored if its recovery has already ended, belongs to another source, or is no longer leased
+    to its claim. "published" is accepted even without the lease, so that the recovery is not handed out again.
     """
     rows = _get_rows(source).filter(pk__in=[acknowledgement.recovery_id for acknowledgement in acknowledgements])
     if not acknowledgements or not _lock(rows):
@@ -170,19 +206,23 @@ def acknowledge(source: str, acknowledgements: Sequence[Acknowledgement]) -> Non
     results = []
     for delivery in _lease(accepted, uuid4(), uuid4()):
         message_id = delivery.row.message_id
-        # An overtaken row that stayed in the queue would later count as possibly sent.
+        # Do not put an overtaken row back in the queue, where it would later be treated as possibly sent.
         can_wait = message_id not in overtaken and states[message_id].created_at >= cutoff
         results.append(_build_result(delivery, accepted[message_id], can_wait=can_wait))
     record.write(results)
 
 
 def _build_result(delivery: Delivery, acknowledgement: Acknowledgement, *, can_wait: bool) -> Result:
-    """Return the result of an acknowledged recovery. One that was released returns to the queue if it `can_wait`."""
+    """Convert a worker's acknowledgement to the `Result` that updates the recovery's outbox row.
+
+    A "released" recovery goes back in the queue if `can_wait` is True, and otherwise ends with an error.
+    """
     outcome, error = acknowledgement.outcome, acknowledgement.error
     if outcome == "published":
         return delivery.succeeded()
     failure = Failure(message=error or f'The worker reported "{outcome}" without an error.')
-    if outcome == "unconfirmed":  # The next claim holds the letter, unless a receipt arrives first.
+    if outcome == "unconfirmed":
+        # Unless a receipt arrives first, the next claim ends this recovery, and the letter is held for an operator.
         return Result(delivery, OutcomeKind.UNCONFIRMED, delivery.account(Event.FAILED).counters, failure=failure)
     if outcome == "refused":
         return _end(delivery, failure.message)
@@ -192,21 +232,32 @@ def _build_result(delivery: Delivery, acknowledgement: Acknowledgement, *, can_w
 
 
 def _discard_overtaken(delivery: Delivery) -> Result:
-    """Return the result that deletes a recovery whose outcome is already known, without counting an attempt."""
+    """Return a `Result` that deletes a recovery's outbox row without counting an attempt.
+
+    It is for an overtaken recovery, whose task has already reported a success or a new failure.
+    """
     return Result(delivery, OutcomeKind.SUCCESS, delivery.account(Event.NOT_CALLED).counters)
 
 
 def end_overtaken(source: str, tokens: Iterable[object]) -> None:
-    """Remove the recoveries whose receipt or new failure, with one of these tokens, came before the acknowledgement."""
+    """Delete the outbox rows of recoveries whose tasks have reported a result before the worker's acknowledgement.
+
+    `tokens` are the recovery tokens in the records that were just stored. Unknown tokens are ignored.
+    """
     if letter_ids := [token.dead_letter_id for token in find_tokens(tokens).values()]:
         _end_rows(_get_rows(source).filter(~_is_awaited(), dead_letter_id__in=letter_ids))
 
 
 def end_abandoned(limit: int) -> int:
-    """End up to `limit` recoveries that are overtaken or expired, or have lost their source. Return their number."""
+    """End up to `limit` recoveries that no worker will complete, and return their number.
+
+    A recovery is abandoned if its source was removed, its task has already reported a result, or its lease expired
+    without an acknowledgement.
+    """
     is_removed = ~Q(source__in=RemoteSource.objects.values("name"))
     is_overtaken = ~_is_awaited() & (Q(lease_expiry=None) | Q(lease_expiry__lte=Now()))
-    # The acknowledgement may be waiting for the dashboard, or behind the holder's other records.
+    # Allow extra time while the lease holder has unsent records in its spool, which may include the acknowledgement.
+    # `HEARD_UNTIL` is normally the current time, but stops while the dashboard is unreachable for the source.
     holder = SourceWorker.objects.live().filter(source=OuterRef("source"), worker_id=OuterRef("instance_id"))
     is_sending = Q(Exists(holder.filter(spooled__gt=0)), lease_expiry__gt=HEARD_UNTIL - pace.PATIENCE)
     is_expired = Q(lease_expiry__lte=HEARD_UNTIL - conf().lease) & ~is_sending
@@ -214,16 +265,24 @@ def end_abandoned(limit: int) -> int:
 
 
 def count_waiting(source: str | None = None) -> QuerySet[OutboxMessage, dict[str, Any]]:
-    """Return the recoveries that no worker holds, as rows of `source`, `queue`, `count` and `oldest_at`."""
+    """Count the recoveries that are waiting for a worker to claim them, for one source or for all (None).
+
+    Returns:
+        A queryset of dictionaries with `source`, `queue`, `count` and `oldest_at`, one for each source and queue.
+    """
     rows = _get_rows(source).filter(Q(lease_expiry=None) | Q(lease_expiry__lte=Now()))
-    rows = rows.filter(created_at__lte=Now())  # The others wait for their ETA, not for a worker.
+    rows = rows.filter(created_at__lte=Now())  # A later time means that the task is waiting for its ETA.
     groups = rows.values("source", queue=KT("event_data__destination")).order_by("source", "queue")
     counts: QuerySet[OutboxMessage, dict[str, Any]] = groups.annotate(count=Count("*"), oldest_at=Min("created_at"))
     return counts
 
 
 def _get_rows(source: str | None = None) -> QuerySet[Any]:
-    """Return the outbox rows of a source, or of all remote sources, in a way that uses the index of lanes."""
+    """Return the unprocessed outbox rows of one remote source's recoveries, or of all remote sources for None.
+
+    Each row is annotated with its `source`. The `lane` alias, which is the row's destination, repeats the expression of
+    an index on the outbox, so that PostgreSQL can use that index.
+    """
     rows = OutboxMessage.objects.alias(lane=Coalesce("destination", Value(""))).filter(
         stream_id=None, processed_at=None
     )
@@ -233,13 +292,17 @@ def _get_rows(source: str | None = None) -> QuerySet[Any]:
 
 
 def _is_awaited() -> Q:
-    """Match the rows whose letter has no outcome for their delivery cycle."""
+    """Return a filter for the outbox rows whose letter is still waiting for the result of that recovery.
+
+    `cycle` numbers the deliveries of a message. A recovery's row has the next number, and the letter catches up only
+    when an outcome is recorded.
+    """
     letters = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), cycle__lt=OuterRef("cycle"))
     return Q(Exists(letters.filter(recovery_status=RecoveryStatus.RECOVERING)))
 
 
 def _lock(rows: QuerySet[Any], limit: int | None = None) -> list[UUID]:
-    """Lock the letters of outbox rows and then the rows, and return the ids of those that still match."""
+    """Lock up to `limit` outbox rows, after locking their letters. Return the IDs of the rows that still match."""
     letter_ids = dict(rows.values_list("pk", "dead_letter_id")[:limit])
     if not letter_ids:
         return []
@@ -248,7 +311,10 @@ def _lock(rows: QuerySet[Any], limit: int | None = None) -> list[UUID]:
 
 
 def _lease(message_ids: Collection[UUID], token: UUID, worker_id: UUID) -> list[Delivery]:
-    """Put locked rows under a lease, which recording a result requires."""
+    """Lease outbox rows that are already locked, and return a `Delivery` for each.
+
+    `record.write` accepts a result only for a leased row. A caller that merely ends rows therefore passes random IDs.
+    """
     rows = OutboxMessage.objects.filter(pk__in=list(message_ids))
     rows.update(lease_token=token, instance_id=worker_id, lease_expiry=Now() + conf().lease)
     lease = Lease(Queue(OUTBOX), token)
@@ -259,7 +325,11 @@ def _lease(message_ids: Collection[UUID], token: UUID, worker_id: UUID) -> list[
 
 
 def _end_rows(rows: QuerySet[Any], limit: int | None = None) -> int:
-    """Delete the rows that have been overtaken, and hold the letters of the others."""
+    """End up to `limit` of the recoveries in `rows`, and return their number.
+
+    An overtaken recovery is deleted. Any other ends with an error: its lease has expired if it was claimed, and
+    otherwise its source was removed.
+    """
     if not (message_ids := _lock(rows, limit)):
         return 0
     awaited = OutboxMessage.objects.filter(_is_awaited(), pk__in=message_ids)
@@ -277,8 +347,12 @@ def _end_rows(rows: QuerySet[Any], limit: int | None = None) -> int:
 
 
 def _end(delivery: Delivery, message: str, *, cause: Cause = Cause.TERMINAL) -> Result:
-    """Return the result that ends a recovery. Its outcome is unknown if any claim may have published the message."""
+    """Return a `Result` that ends a recovery with the error `message`, without another attempt.
+
+    The outcome is UNCONFIRMED if a worker may have published the task, and TERMINAL if none can have.
+    """
     row = delivery.row
+    # `used` counts earlier attempts. `is_suspect` means that an earlier attempt may have been interrupted by a crash.
     may_be_sent = cause is Cause.WORKER_LOST or row.counters.used > 0 or row.counters.is_suspect
     return Result(
         delivery,

@@ -1,11 +1,15 @@
-"""The connector of a source that was added on the Sources page."""
+"""The connector for a remote source: a service that was added on the Sources page and reports over HTTP."""
 
 from deadletters.connectors.base import SourceKind
 from deadletters.connectors.celery.task_queues import WorkerConnector
 
 
 class RemoteConnector(WorkerConnector):
-    """Its workers report failures and claim recoveries over HTTP, so it neither fetches nor redelivers."""
+    """Represents a remote source to the code that stores letters.
+
+    It neither fetches nor redelivers messages, because the source's workers upload their failures and claim their
+    recoveries over HTTP.
+    """
 
     label = "Remote"
     kind = SourceKind.REMOTE_WORKER

@@ -1,7 +1,8 @@
-"""Commit the concurrent uploads of a source in one transaction.
+"""Commit several concurrent uploads from one remote source in a single transaction (group commit).
 
-In a large fleet, most uploads have one record, and the transaction costs several times as much as that record. The
-thread of a group's first upload commits for the whole group, and the others wait for the result.
+An upload is a worker's HTTP request with records, such as failures. With many workers, most uploads have one record,
+and a transaction costs several times as much as storing that record. Concurrent uploads are therefore collected in a
+group. The thread of the first upload commits the whole group, while the other threads wait for the result.
 """
 
 import threading
@@ -12,16 +13,25 @@ from deadletters.connectors.importing.records import ParsedRecord
 from deadletters.connectors.remote.admission import SourceBusy
 
 GATHER_SECONDS = 0.2
+"""How long the first upload of a group waits for others to join."""
 GATHER_UPLOADS = 8
-"""A group stops gathering at this size, because each upload holds a thread."""
+"""A group with this many uploads stops waiting for more, because each upload blocks a web thread."""
 MAX_RECORDS = 500
-"""A group holds its locks no longer than one full upload would."""
+"""The maximum number of records in a group, so that it holds its locks no longer than one full upload would."""
 WAIT_SECONDS = 10
 """The longest wait for another thread's commit. It is well below the client's timeout."""
 
 
 @dataclass
 class _Group:
+    """The uploads that are committed in one transaction.
+
+    Attributes:
+        gathered: Set when the group should stop waiting for more uploads.
+        ended: Set when the attempt to commit is over, whether or not it succeeded.
+        has_error: The shared transaction failed, so each upload must be stored separately.
+    """
+
     uploads: list[list[ParsedRecord]] = field(default_factory=list)
     gathered: threading.Event = field(default_factory=threading.Event)
     ended: threading.Event = field(default_factory=threading.Event)
@@ -30,23 +40,26 @@ class _Group:
 
 
 class GroupCommitter:
-    """Commits one group at a time. The uploads that arrive meanwhile form the next group."""
+    """Combines the concurrent uploads of one source into groups, and commits each group in one transaction.
+
+    Only one group is committed at a time. The uploads that arrive meanwhile form the next group.
+    """
 
     def __init__(self) -> None:
         self.next_group = _Group()
-        self._lock = threading.Lock()
-        self._turn = threading.Lock()
+        self._lock = threading.Lock()  # Protects `next_group`.
+        self._turn = threading.Lock()  # Held while a group is being committed.
 
     def commit(self, records: list[ParsedRecord], store: Callable[[list[ParsedRecord]], None], *, gather: bool) -> None:
-        """Return once the records have been committed.
+        """Commit the records of one upload together with any concurrent uploads, and block until that is done.
 
         Args:
             records: The records of one upload.
-            store: Commits records in a transaction. It may be given those of other uploads too.
+            store: A function that commits records in a transaction. It may receive other uploads' records too.
             gather: Whether these records may wait briefly for other uploads.
 
         Raises:
-            SourceBusy: The wait was too long. The records may still be committed, and repeating them is safe.
+            SourceBusy: The wait was too long. The records may still be committed, and sending them again is safe.
         """
         with self._lock:
             if sum(map(len, self.next_group.uploads)) + len(records) > MAX_RECORDS:
@@ -60,11 +73,12 @@ class GroupCommitter:
             self._commit_group(group, store)
         group.ended.wait(WAIT_SECONDS)
         if group.has_error:
-            store(records)  # Only the upload that has caused the error fails again.
+            store(records)  # Retry alone, so that only the upload that caused the error fails.
         elif not group.is_committed:
             raise SourceBusy
 
     def _commit_group(self, group: _Group, store: Callable[[list[ParsedRecord]], None]) -> None:
+        """Wait for more uploads and for the previous group's commit, then store the group and wake its threads."""
         group.gathered.wait(GATHER_SECONDS)
         has_turn = self._turn.acquire(timeout=WAIT_SECONDS)
         try:

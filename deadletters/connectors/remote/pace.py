@@ -1,6 +1,10 @@
-"""Decide how often the workers of a remote source claim, and how long a silence can be. See `pollers.sql`.
+"""Decide how often the workers of a remote source ask for recoveries and send heartbeats.
 
-A few workers poll. The others claim only when the response to a heartbeat tells them to.
+A worker asks for recoveries with a *claim* request. If every worker of a large service did so every few seconds, the
+requests would overload the dashboard. Only a few workers, the *pollers*, therefore claim regularly. The others claim
+only when the response to a heartbeat tells them to. `lifecycle/sql/recovery/pollers.sql` chooses the pollers.
+
+This module also defines how long a worker can be silent before its claimed recoveries count as lost.
 """
 
 from datetime import timedelta
@@ -11,43 +15,65 @@ from queues.db import fetch_all, fetch_value
 
 HEARTBEAT_INTERVAL = timedelta(seconds=20)
 WORKERS_PER_INTERVAL = 250
-"""Heartbeats cannot be batched, so each multiple of this many workers adds `HEARTBEAT_INTERVAL` between them."""
+"""To limit the load, every 250 live workers lengthen the time between heartbeats by another `HEARTBEAT_INTERVAL`."""
 MAX_HEARTBEAT_DELAY = timedelta(seconds=40)
-"""A crash is found this much later."""
+"""The most that is added to `HEARTBEAT_INTERVAL`. Any added delay also postpones the detection of a crash."""
 POLL_INTERVAL = timedelta(seconds=2)
 OVERDUE = timedelta(seconds=1)
-"""How long a recovery is left to the pollers. After that, they may be gone or too few, so heartbeats call for help."""
+"""Once a recovery has waited this long, other workers are told to claim, as the pollers may be gone or too few."""
 PATIENCE = timedelta(minutes=10)
-"""How long a recovery is left to a live worker that does not acknowledge it, or to the silent workers of its broker."""
+"""How long a recovery stays reserved for particular workers.
+
+A live worker has this long to acknowledge a recovery that it has claimed. Also, if the workers of a recovery's broker
+stop sending requests, the workers of other brokers can claim the recovery only after this time.
+"""
 
 
 def get_max_gap() -> timedelta:
-    """Return the longest time between a worker's recorded requests that counts as unbroken contact."""
+    """Return the longest gap between two requests of a worker for which the worker still counts as connected."""
     return max(HEARTBEAT_INTERVAL * 1.5, conf().lease / 2)
 
 
 def get_max_silence() -> timedelta:
-    """Return how long a holder can be silent. After an outage too short to break contact, half a lease remains."""
+    """Return how long a worker can be silent before the recoveries that it has claimed count as lost.
+
+    This is `get_max_gap()` plus half a lease, so that the worker still has time to acknowledge after a short outage.
+    """
     return get_max_gap() + conf().lease / 2
 
 
 def renew_poller(source: str, worker_id: UUID, *, has_broker: bool) -> bool:
-    """Return True if a worker should keep polling. Call this in the transaction of its claim."""
+    """Return True if the worker is chosen to keep polling for recoveries, and save that choice.
+
+    Call this in the transaction of the worker's claim. `has_broker` says whether the worker can reach its broker.
+    """
+    # The choice is saved once per heartbeat interval, and stays valid for three more polls.
     params = [source, worker_id, has_broker, HEARTBEAT_INTERVAL, 3 * POLL_INTERVAL]
     return bool(fetch_value("SELECT deadletters_renew_poller(%s, %s, %s, %s, %s)", params))
 
 
 def choose_heartbeat_delay(live_workers: int) -> timedelta:
-    """Return what to add to `HEARTBEAT_INTERVAL`, given the live workers of all remote sources."""
+    """Return the time to add to `HEARTBEAT_INTERVAL`, given the number of live workers of all remote sources."""
     return min(live_workers // WORKERS_PER_INTERVAL * HEARTBEAT_INTERVAL, MAX_HEARTBEAT_DELAY)
 
 
 def set_pace(source: str, worker_id: UUID, *, has_broker: bool, follows_pace: bool) -> tuple[bool, timedelta]:
-    """Return whether a worker should claim, and the interval of its heartbeats. Save its heartbeat first.
+    """Decide whether a worker should claim recoveries now, and when it should send its next heartbeat.
 
-    It should claim if it is needed as a poller, or for an overdue recovery.
+    Call this after saving the worker's heartbeat. Any delay that is added to the interval is saved in the worker's row.
+
+    Args:
+        source: The name of the remote source.
+        worker_id: The worker that sent the heartbeat.
+        has_broker: Whether the worker can reach its broker. If not, it is never told to claim.
+        follows_pace: Whether the worker obeys the returned interval. If not, the interval is never extended.
+
+    Returns:
+        Whether the worker should claim recoveries now, and the time until its next heartbeat. It should claim if it is
+        needed as a poller, or if a recovery has waited longer than `OVERDUE`.
     """
     waits = [conf().lease, get_max_silence(), PATIENCE, OVERDUE]
+    # MATERIALIZED evaluates the decision only once. A worker that should claim gets no heartbeat delay.
     ((should_claim, delay),) = fetch_all(
         """
         WITH decision AS MATERIALIZED (SELECT %s AND deadletters_should_claim(%s, %s, %s, %s, %s, %s) AS should_claim)

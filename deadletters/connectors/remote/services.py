@@ -1,8 +1,11 @@
-"""Add and remove remote sources, and rotate and revoke their tokens. Used by the dashboard and the CLI.
+"""Add and remove remote sources, and rotate and revoke their tokens.
 
-A token's holder receives the unmasked payloads of its source's recoveries. A token is returned once, and is never
-stored, logged or audited. The functions raise `PermissionDenied` unless the user may manage that source, and
-`ObjectDoesNotExist` for an unknown source or token.
+A remote source is a service whose workers report to the dashboard over HTTP, and authenticate with a token. Anyone who
+has the token can receive the unmasked payloads of that source's recoveries. A new token is therefore returned only
+once, and is never stored, logged or audited.
+
+Each function that makes a change takes the acting `user`, and a `reason` for the audit log. It raises
+`PermissionDenied` unless the user may manage the source, and `ObjectDoesNotExist` for an unknown source or token.
 """
 
 from datetime import timedelta
@@ -34,7 +37,7 @@ from deadletters.models import (
 GRACE_HOURS = 24
 MAX_GRACE_HOURS = 30 * 24
 MAX_REOPENED = 1_000
-"""The waiting recoveries that end together with their source. The timeout sweep ends any others."""
+"""How many waiting recoveries `remove_source` ends immediately. The periodic check for timeouts ends any others."""
 
 
 @sensitive_variables()
@@ -43,7 +46,8 @@ def add_source(*, user: Any, name: str, reason: str = "") -> str:
     """Add a source and return its first token. The source takes over any letters that already have its name.
 
     Raises:
-        ValidationError: The name is invalid or belongs to a connector, or, with the code "unique", to a remote source.
+        ValidationError: The name is invalid, or a connector or another remote source already has it. For another
+            remote source, the error code is "unique".
     """
     actor = log.authorize(user, permissions.ADD_SOURCE)
     if problem := find_name_problem(name):
@@ -67,7 +71,7 @@ def add_source(*, user: Any, name: str, reason: str = "") -> str:
 def rotate_token(
     *, user: Any, name: str, grace_hours: int = GRACE_HOURS, newest_token_id: int | None = None, reason: str = ""
 ) -> str:
-    """Return a new token. The source's other tokens work for at most `grace_hours`, while workers are redeployed.
+    """Issue and return a new token. The source's old tokens expire within `grace_hours`, to allow for a redeploy.
 
     Args:
         user: Needs the permission to change the source.
@@ -86,7 +90,7 @@ def rotate_token(
     source = _lock(name)
     if newest_token_id not in (None, get_newest_token_id(source)):
         raise StaleChange
-    # PostgreSQL's LEAST ignores NULL.
+    # Never extend a token's life. PostgreSQL's LEAST ignores NULL, so a token without an expiry gets the new one.
     source.tokens.update(expires_at=Least("expires_at", Now() + timedelta(hours=grace_hours)))
     log.record(actor=actor, action="source_rotate", after={"source": name, "grace_hours": grace_hours}, reason=reason)
     return issue_token(source)
@@ -94,7 +98,7 @@ def rotate_token(
 
 @transaction.atomic
 def revoke_tokens(*, user: Any, name: str, token_id: int | None = None, reason: str = "") -> int:
-    """End one of a source's tokens, or all of them, at once. Return their number."""
+    """Revoke the token `token_id` immediately, or all of the source's valid tokens if it is None. Return the count."""
     actor = log.authorize(user, permissions.CHANGE_SOURCE, sources=[name])
     tokens = _lock(name).tokens.valid()
     revoked = list(tokens.order_by("pk")) if token_id is None else [tokens.get(pk=token_id)]
@@ -110,7 +114,7 @@ def revoke_tokens(*, user: Any, name: str, token_id: int | None = None, reason: 
 def remove_source(*, user: Any, name: str, reason: str = "") -> None:
     """Delete a source with its tokens and workers. Its letters stay, and can be recovered if it is added again.
 
-    Its policies become manual, because the next source with this name may be another service.
+    The source's recovery policies become manual, because the next source with this name may be another service.
     """
     actor = log.authorize(user, permissions.REMOVE_SOURCE, sources=[name])
     _lock(name).delete()
@@ -128,7 +132,7 @@ def remove_source(*, user: Any, name: str, reason: str = "") -> None:
 
 
 def get_newest_token_id(source: RemoteSource) -> int:
-    """Return the id of the token that was issued last, even if it has ended, or 0."""
+    """Return the ID of the source's newest token, even if it has expired or was revoked, or 0 if there is none."""
     return int(source.tokens.aggregate(newest=Max("pk", default=0))["newest"])
 
 

@@ -1,6 +1,11 @@
-"""Refuse the requests of a worker that ignores the pace.
+"""Rate-limit a remote worker that sends requests far more often than the dashboard has told it to.
 
-Each web process keeps its own token buckets, so that a refusal writes nothing.
+This is a token bucket for each worker and endpoint. A request costs one unit of the bucket's balance, which refills at
+`REQUESTS_PER_SECOND` up to `BURST`. The buckets are in the memory of each web process, so refusing a request needs no
+database write.
+
+A worker may briefly ask for recoveries more often after it has reported the result of one. `allow_for_upload` adds to
+the balance for that.
 """
 
 import threading
@@ -10,19 +15,26 @@ from typing import NamedTuple
 from uuid import UUID
 
 REQUESTS_PER_SECOND = 3
-"""This allows a worker to claim after each upload of failures, twice a second."""
+"""Enough for a worker that uploads failures twice a second, and asks for recoveries after each upload."""
 BURST = 100
 REQUESTS_PER_UPLOAD = 25
-"""The claims with which a client slows down again after the outcome of a recovery."""
+"""The extra requests allowed after an upload of a recovery's result, while the client returns to its normal rate."""
 MAX_BUCKETS = 10_000
-"""The least recently used bucket is dropped first, which is never that of a worker that is too frequent."""
+"""Beyond this number, the least recently used bucket is dropped. A worker that sends too often keeps its bucket."""
 
 
 class TooFrequent(Exception):
-    """A worker has ignored the pace. This says nothing about the load on the dashboard."""
+    """One worker has exceeded its rate limit. This does not mean that the dashboard is overloaded."""
 
 
 class _Bucket(NamedTuple):
+    """The rate limit state of one worker at one endpoint.
+
+    Attributes:
+        balance: The number of requests that the worker had left at `updated_at`.
+        upload_count: The source's value in `_upload_counts` at `updated_at`. Later uploads have yet to be credited.
+    """
+
     balance: float
     updated_at: float
     upload_count: int
@@ -30,11 +42,15 @@ class _Bucket(NamedTuple):
 
 _lock = threading.Lock()
 _buckets: OrderedDict[tuple[str, UUID | str, str], _Bucket] = OrderedDict()
+# The number of uploads with a recovery's result, by source.
 _upload_counts: Counter[str] = Counter()
 
 
 def charge(source: str, worker: UUID | str, endpoint: str) -> None:
-    """Count a request, or raise TooFrequent. Each endpoint has a bucket, so that claims cannot silence heartbeats."""
+    """Count a request against a worker's rate limit, and raise `TooFrequent` if the limit is exceeded.
+
+    Each endpoint has its own limit, so that a worker that claims too often can still send heartbeats.
+    """
     key = (source, worker, endpoint)
     with _lock:
         now = time.monotonic()
@@ -52,15 +68,16 @@ def charge(source: str, worker: UUID | str, endpoint: str) -> None:
 
 
 def reset(source: str, worker_id: UUID, endpoint: str) -> None:
-    """Forget the requests of a worker that has a reason to make more."""
+    """Restore a worker's full allowance at an endpoint, for example because its last claim returned recoveries."""
     with _lock:
         _buckets.pop((source, worker_id, endpoint), None)
 
 
 def allow_for_upload(source: str, body: bytes) -> None:
-    """Allow the requests that follow an upload. It does not name its worker, so this applies to the whole source.
+    """Allow a source's workers `REQUESTS_PER_UPLOAD` extra requests if an upload has a recovery token ("dlr_...").
 
-    A client claims quickly after a record with a recovery's token.
+    After reporting the result of a recovery, a client asks for further recoveries more often for a while. An upload
+    need not name its worker, so every worker of the source gets the allowance.
     """
     if b'"dlr_' in body:
         with _lock:

@@ -1,4 +1,4 @@
-"""Issue and check the tokens of remote sources. Only the hash of a token is stored."""
+"""Issue and check the tokens with which the workers of a remote source authenticate. Only a token's hash is stored."""
 
 import secrets
 from hashlib import sha256
@@ -11,7 +11,8 @@ from deadletters.models import RemoteSource, SourceToken
 from deadletters.models.sources import USE_PRECISION
 from queues.db import fetch_all
 
-# Every request of a worker makes this query, which takes the ORM far longer to build than PostgreSQL to run.
+# This is raw SQL because every worker request runs it, and the ORM takes far longer to build the query than PostgreSQL
+# takes to run it. `was_refused` means that a use after the token's expiry has already been recorded.
 _FIND_SQL = """
 SELECT source_id, expires_at <= statement_timestamp() AS has_ended,
        last_used_at > statement_timestamp() - %s AS is_recent, last_used_at >= expires_at AS was_refused
@@ -20,7 +21,7 @@ SELECT source_id, expires_at <= statement_timestamp() AS has_ended,
 
 
 def issue_token(source: RemoteSource) -> str:
-    """Create a token and return the only copy of it. The caller checks the permission."""
+    """Create a token for a source and return it. Only its hash is stored. The caller must check the permission."""
     token = f"dls_{source.name}_{secrets.token_hex(24)}"
     SourceToken.objects.create(source=source, digest=_hash(token), suffix=token[-4:])
     return token
@@ -29,7 +30,8 @@ def issue_token(source: RemoteSource) -> str:
 def authenticate(token: str) -> RemoteSource | None:
     """Return the source of a token, or None if the token is unknown, expired or revoked.
 
-    Workers poll every few seconds, so this makes one query, and records the use only once a minute.
+    Workers poll every few seconds, so this normally makes one query. It updates `last_used_at` only once a minute, and
+    on the first use after the token has expired. Only the `name` field of the returned source is loaded.
     """
     if not SOURCE_TOKEN_PATTERN.fullmatch(token):
         return None

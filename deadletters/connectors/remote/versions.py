@@ -1,8 +1,10 @@
-"""Refuse the Python client if it is older than version 0.3.0.
+"""Report the workers that are refused because their Deadletters client is older than version 0.3.0.
 
-A client whose heartbeat is refused sends nothing else, so its records stay in its spool. It logs only the status, so
-the explanation goes to the dashboard's log and its Sources page. The worker is not saved, because the alert about a
-silent source must fire.
+The API refuses the heartbeats of such a worker. The worker then sends nothing else, so its failures stay in its spool
+directory. The old client logs only the HTTP status, so this module explains the problem in the dashboard's log and on
+the Sources page.
+
+The refused worker is deliberately not saved as live, so that the alert about a source without workers still fires.
 """
 
 from datetime import timedelta
@@ -17,7 +19,7 @@ from queues.masking.text import mask_and_truncate
 log = get_logger(__name__)
 
 USER_AGENT = "deadletters-client"
-"""Every version of the Python client sends this. Other workers may leave out any optional field."""
+"""Identifies the Python client. Only its requests are checked, because other clients may omit optional fields."""
 REPORT_INTERVAL = timedelta(minutes=1)
 ADVICE = (
     "A worker whose client is older than Deadletters 0.3.0 can neither report nor recover. Its failures wait in its "
@@ -26,11 +28,14 @@ ADVICE = (
 
 
 class ClientTooOld(Exception):
-    """A request of the Python client lacks a field that it has sent since version 0.3.0."""
+    """The Python client is older than version 0.3.0: its request lacks a field that newer versions always send."""
 
 
 def report_refusal(source: str, worker_name: str) -> None:
-    """Make a refused worker the source's last error. The workers retry every few seconds, so most calls do nothing."""
+    """Log that a worker's client is too old, and save the explanation as the source's last error.
+
+    Refused workers retry every few seconds, so nothing is reported if the last error is newer than `REPORT_INTERVAL`.
+    """
     text = f"The worker “{escape_controls(mask_and_truncate(worker_name, 200))}” was refused. {ADVICE}"
     ConnectorState.objects.bulk_create([ConnectorState(name=source)], ignore_conflicts=True)
     state = ConnectorState.objects.filter(name=source).exclude(last_error_at__gt=Now() - REPORT_INTERVAL)

@@ -1,4 +1,13 @@
-"""The Amazon SQS connector. See `docs/how-to/sqs.md`."""
+"""Import failed messages from Amazon SQS dead-letter queues, and send them again. See `docs/how-to/sqs.md`.
+
+Start with `connector`. It uses `envelopes` to unwrap the messages that some frameworks wrap for SQS.
+
+Terms:
+    Redrive policy: The setting with which SQS moves a message to a dead-letter queue after too many receives.
+    Source queue: A queue whose failed messages go to a given dead-letter queue.
+    Message attributes: SQS's equivalent of headers. *System attributes* are the metadata that SQS itself keeps.
+    Parked message: A message for which nothing shows that a redrive policy or a known framework dead-lettered it.
+"""
 
 from deadletters.connectors.sqs.connector import SQSConnector
 

@@ -1,4 +1,11 @@
-"""Import Amazon SQS dead-letter queues, and redeliver their messages to the source queues."""
+"""Import Amazon SQS dead-letter queues, and redeliver their messages to the queues where they failed.
+
+`fetch` receives messages, and deletes them from SQS once they are stored. Normally a queue's *redrive policy* has moved
+them to the dead-letter queue, and SQS names that *source queue*. Otherwise, `_find_route` infers it.
+
+`redeliver` sends a message with a recovery token as an extra attribute. If the message fails again, the token links the
+new failure to the existing letter. SQS limits a message's size and attributes, so the token does not always fit.
+"""
 
 import json
 import os
@@ -44,7 +51,7 @@ ASSUMED_MAX_BYTES = 256 * 1024
 """The size limit of a queue whose attributes cannot be read."""
 
 TOKEN_BYTES = 64
-"""The size of the token's attribute, including its name and type."""
+"""The size of the message attribute that carries a recovery token, including the attribute's name and type."""
 PARKED_WARNING = LetterWarning(
     WarningCode.MAY_NOT_RETURN,
     "Nothing shows that a redrive policy or a known framework moved this message to the dead-letter queue. If it fails "
@@ -58,14 +65,15 @@ NO_ROOM_WARNINGS = (
 )
 
 WAIT_SECONDS = 1
-"""A long poll asks all of a queue's servers, so an empty reply means that the queue is empty."""
+"""Enables long polling, which queries all of SQS's servers, so that an empty reply means that the queue is empty."""
 
+# AWS error codes.
 _MISSING_QUEUE = ("AWS.SimpleQueueService.NonExistentQueue", "QueueDoesNotExist")
 _TEMPORARY = ("RequestThrottled", "ThrottlingException", "KmsThrottled", "KMS.ThrottlingException", "ExpiredToken")
 
 
 class SQSConnector(BrokerConnector):
-    """Receives from dead-letter queues, standard or FIFO. Credentials come from boto3's usual sources.
+    """Imports standard or FIFO dead-letter queues from SQS. Credentials come from boto3's usual sources.
 
     Args:
         queues, destinations, known_queues: See `BrokerConnector`.
@@ -119,7 +127,8 @@ class SQSConnector(BrokerConnector):
         self.custom_format.load_reader()  # Fail before any message is received.
         errors = []
         readers = deque((queue, self._receive(queue)) for queue in self.queues)
-        readers.rotate(random.randrange(len(readers)))  # noqa: S311 - a slow import may end after one batch
+        # Start with a random queue, because a slow import may end after its first batch.
+        readers.rotate(random.randrange(len(readers)))  # noqa: S311 - not used for security
         while readers:  # The queues take turns, so that a backlog in one does not starve the others.
             queue, reader = readers.popleft()
             try:
@@ -135,7 +144,10 @@ class SQSConnector(BrokerConnector):
             raise ConnectorError(" ".join(errors))
 
     def peek(self, cursor: Any, count: int) -> Generator[Batch, None, None]:  # noqa: ARG002
-        """Receive a few messages without hiding them. SQS still counts the receive."""
+        """Yield a few messages from each queue for a dry run, without deleting them or hiding them from consumers.
+
+        SQS still increases their receive count, so a queue with a redrive policy of its own raises `ConnectorError`.
+        """
         self.custom_format.load_reader()
         for queue in self.queues:
             with _describe_errors(queue):
@@ -150,6 +162,7 @@ class SQSConnector(BrokerConnector):
             yield Batch(messages=messages)
 
     def _take(self, queue: str, count: int, visibility_timeout: int) -> list[dict[str, Any]]:
+        """Receive up to `count` messages, which SQS then hides for `visibility_timeout` seconds."""
         reply = self._get_client().receive_message(
             QueueUrl=self._get_url(queue),
             MaxNumberOfMessages=count,
@@ -161,6 +174,7 @@ class SQSConnector(BrokerConnector):
         return list(reply.get("Messages", ()))
 
     def _receive(self, queue: str) -> Iterator[Batch]:
+        """Yield batches from one dead-letter queue until it is empty. Acknowledging a batch deletes its messages."""
         client, url = self._get_client(), self._get_url(queue)
         state = client.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])["Attributes"]
         warnings = []
@@ -175,8 +189,8 @@ class SQSConnector(BrokerConnector):
             converted = [self._read(message, queue, list_sources, get_size_limit) for message in messages]
             yield Batch(messages=converted, warnings=warnings, acknowledge=partial(self._delete, queue, messages))
             is_empty = False
-        # An interrupted import or another consumer has these messages. The count lags behind our own deletions, so
-        # it means nothing while failures keep arriving.
+        # Invisible messages were received by an interrupted import or another consumer, so this import misses them.
+        # SQS's count lags behind our own deletions, so trust it only if this import has received nothing.
         is_incomplete = is_empty and int(state.get("ApproximateNumberOfMessagesNotVisible", 0)) > 0
         if warnings or is_incomplete:
             yield Batch(warnings=warnings, is_incomplete=is_incomplete)
@@ -188,6 +202,10 @@ class SQSConnector(BrokerConnector):
         list_sources: Callable[[str], list[str]],
         get_size_limit: Callable[[str | None], int],
     ) -> ImportedMessage:
+        """Convert a message that boto3 has received from the dead-letter queue `queue` to an `ImportedMessage`.
+
+        `list_sources` and `get_size_limit` are the methods of the same names, which the caller may have cached.
+        """
         key = _get_group(message["Attributes"])
         attributes = _read_attributes(message)
         reading = self.custom_format.read(message["Body"].encode(), key, [*attributes.items()])
@@ -207,7 +225,11 @@ class SQSConnector(BrokerConnector):
         queue: str,
         list_sources: Callable[[str], list[str]],
     ) -> tuple[Route, list[LetterWarning]]:
-        """Return the route of a message, and any warnings about it."""
+        """Work out in which queue a message failed. Return its `Route`, and warnings about recovering it.
+
+        The evidence is, in order: the source queue that SQS names, the queue that a framework recorded, the
+        `destinations` option, and the only queue whose redrive policy leads to the dead-letter queue `queue`.
+        """
         reported_queue = _get_source_queue(message["Attributes"]) or _find_framework_queue(contents.report, queue)
         sources = [reported_queue] if reported_queue else list_sources(queue)
         task = open_envelope(message["Body"])
@@ -219,9 +241,11 @@ class SQSConnector(BrokerConnector):
         route = self.apply_rules(route._replace(type=contents.report.type or route.type), queue, headers)
         destination = route.destination
         warnings = route.warnings
+        # A "parked" message may have been sent here by hand or by custom code, so a failed recovery may not return.
         is_parked = not self._was_moved(message["Attributes"], contents.report)
         if destination is None:
             return route, [PARKED_WARNING] if is_parked or not sources else []
+        # A single `destinations` rule cannot distinguish the messages of several source queues.
         if len(sources) > 1 and len(self.rules[queue]) == 1:
             text = f'Several queues use "{queue}", so it may not have failed in its destination.'
             warnings.append(LetterWarning(WarningCode.ROUTE, text))
@@ -239,29 +263,37 @@ class SQSConnector(BrokerConnector):
         return route, warnings
 
     def _was_moved(self, system_attributes: Mapping[str, Any], report: Report) -> bool:
-        """Return True if a redrive policy or a framework has dead-lettered a message, and so would again."""
+        """Return True if a redrive policy or a framework dead-lettered the message, and would do so again."""
         if _get_source_queue(system_attributes) or report.is_moved_by_framework:
             return True
-        # Only AWS names the source queue. For other servers, an earlier receive is the best evidence.
+        # Only AWS names the source queue. On other SQS-compatible servers, an earlier receive is the best evidence.
         is_aws = ".amazonaws.com" in self._get_client().meta.endpoint_url
         return not is_aws and system_attributes.get("ApproximateReceiveCount", "1") != "1"
 
     def _is_expected(self, name: str, queue: str, list_sources: Callable[[str], list[str]]) -> bool:
-        """Return False if only a message's attributes, which any sender can write, link a queue to this one."""
+        """Return True if messages from the queue `name` can be expected in the dead-letter queue `queue`.
+
+        `name` comes from a message's attributes, which any sender can write. It must be confirmed by the naming
+        convention ("orders" and "orders_error"), the connector's options or a redrive policy. An empty name passes.
+        """
         has_matching_name = queue.removesuffix(".fifo").rpartition("_")[0] == name.removesuffix(".fifo")
         return not name or has_matching_name or name in self.list_queues() or name in list_sources(queue)
 
     def _list_sources(self, queue: str) -> list[str]:
-        """Return the queues whose redrive policy names a queue, or none if that may not be asked."""
+        """Return the names of the queues whose redrive policy sends messages to the dead-letter queue `queue`.
+
+        Return [] if the queue does not exist, or if the credentials lack the permission for this request.
+        """
         try:
             reply = self._get_client().list_dead_letter_source_queues(QueueUrl=self._get_url(queue))
         except exceptions.ClientError as error:
             if "AccessDenied" in _get_code(error) or _get_code(error) in _MISSING_QUEUE:
                 return []
-            raise  # The letters would stay without a destination because of a passing error.
+            raise  # Otherwise a temporary error would leave the letters without a destination.
         return [url.rpartition("/")[2] for url in reply.get("queueUrls", [])]
 
     def _get_size_limit(self, queue: str | None) -> int:
+        """Return a queue's maximum message size in bytes, or `ASSUMED_MAX_BYTES` if it cannot be read."""
         if queue:
             with suppress(exceptions.ClientError, exceptions.BotoCoreError):
                 reply = self._get_client().get_queue_attributes(
@@ -278,7 +310,9 @@ class SQSConnector(BrokerConnector):
             raise ConnectorError(f'Imported messages could not be deleted from "{queue}": {failed[0].get("Code")}')
 
     def redeliver(self, message: Redelivery) -> None:
-        client = self._get_client(attempts=1)  # The outbox counts and limits the retries.
+        client = self._get_client(
+            attempts=1
+        )  # boto3 must not retry, because the caller counts and limits the attempts.
         message = self._read_letter(message)
         is_sending = False
         try:
@@ -290,7 +324,7 @@ class SQSConnector(BrokerConnector):
                 attributes = request["MessageAttributes"]
                 if _get_code(error) != "InvalidParameterValue" or not attributes.pop(TOKEN_HEADER, None):
                     raise
-                client.send_message(**request)  # The token may have made it too large.
+                client.send_message(**request)  # Retry without the token, which may have exceeded the size limit.
         except (UnicodeDecodeError, exceptions.ParamValidationError) as error:
             raise Terminal(f"SQS cannot carry this message: {error}") from error
         except exceptions.BotoCoreError as error:
@@ -301,9 +335,14 @@ class SQSConnector(BrokerConnector):
             raise _translate_send_error(error, message.destination, is_sending=is_sending) from error
 
     def _read_letter(self, message: Redelivery) -> Redelivery:
-        """Return a letter as the present options read it. Raises `Terminal`."""
+        """Return the letter with the current `header_names` and `envelope_reader` options applied.
+
+        Raises:
+            Terminal: The envelope reader failed, or the message names an unexpected original queue.
+        """
         properties = dict(message.properties)
-        if "envelope" in properties or envelopes.WRAPPER in properties:  # A framework's own envelope
+        # The import has already removed a Celery or other framework envelope, so skip the envelope reader.
+        if "envelope" in properties or envelopes.WRAPPER in properties:
             properties[UNWRAPPED] = True
         letter = replace(message, properties=properties)
         key = _get_group(properties)
@@ -318,7 +357,10 @@ class SQSConnector(BrokerConnector):
             client.close()
 
     def _get_client(self, attempts: int = 3) -> Any:
-        """Return a client for this process. Clients are thread-safe, but do not survive a fork."""
+        """Return this process's boto3 client that tries each request up to `attempts` times.
+
+        Clients are cached by process ID, because they are thread-safe but cannot be used after a fork.
+        """
         key = (os.getpid(), attempts)
         with self._lock:
             if key not in self._clients:
@@ -339,6 +381,10 @@ class SQSConnector(BrokerConnector):
 
 
 def _translate_send_error(error: exceptions.ClientError, queue: str, *, is_sending: bool) -> Exception:
+    """Convert an error response from SQS to the exception that `Connector.redeliver` must raise.
+
+    `is_sending` is True if the error came from `send_message`, and False if it came from looking up the queue.
+    """
     if _get_code(error) in _TEMPORARY:
         return NotReady(f"SQS is not accepting requests: {error}")
     if _get_code(error) in _MISSING_QUEUE:
@@ -351,11 +397,15 @@ def _translate_send_error(error: exceptions.ClientError, queue: str, *, is_sendi
 
 
 def _get_source_queue(system_attributes: Mapping[str, Any]) -> str:
+    """Return the name of the queue whose redrive policy dead-lettered a message, or "" if SQS does not say."""
     return str(system_attributes.get("DeadLetterQueueSourceArn", "")).rpartition(":")[2]
 
 
 def _find_framework_queue(report: Report, dead_letter_queue: str) -> str:
-    """Return the queue from which a framework has moved a message, or an empty string."""
+    """Return the queue from which a framework has moved a message, or "" if it is unknown.
+
+    A name that is derived from the dead-letter queue keeps its FIFO suffix: "orders_error.fifo" gives "orders.fifo".
+    """
     name = dead_letter_queue.removesuffix(".fifo")
     queue = report.find_queue(name)
     fifo_suffix = dead_letter_queue.removeprefix(name)
@@ -364,11 +414,13 @@ def _find_framework_queue(report: Report, dead_letter_queue: str) -> str:
 
 
 def _read_attributes(message: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the attributes of a boto3 message as `{name: text or bytes}`, without their SQS data types."""
     attributes = message.get("MessageAttributes", {})
     return {name: value.get("StringValue", value.get("BinaryValue")) for name, value in attributes.items()}
 
 
 def _get_group(system_attributes: Mapping[str, Any]) -> bytes | None:
+    """Return a message's `MessageGroupId`, by which a FIFO queue orders messages, as bytes. None if it has none."""
     return str(system_attributes.get("MessageGroupId") or "").encode(errors="replace") or None
 
 
@@ -377,7 +429,10 @@ def _describe_group(key: bytes | None) -> dict[str, str]:
 
 
 def _replace_contents(message: Mapping[str, Any], reading: Reading) -> dict[str, Any]:
-    """Return a received message as it was before its consumer added its error or wrapped it."""
+    """Return a copy of a boto3 message with the body, attributes and group ID of `reading`.
+
+    This restores the message as it was before its consumer added error attributes or wrapped it in an envelope.
+    """
     typed = message.get("MessageAttributes", {})
     values = _read_attributes(message)
     attributes = {
@@ -393,10 +448,15 @@ def _get_type(headers: Mapping[str, Any]) -> str:
 
 
 def _build_route(headers: Mapping[str, Any], failed_in: str, sources: Sequence[str]) -> Route:
+    """Return a `Route` that records `failed_in` as the queue where the message failed.
+
+    If `failed_in` is "" (unknown) and only one queue in `sources` leads to the dead-letter queue, guess that queue.
+    """
     route = Route(failed_in=failed_in, type=_get_type(headers) or str(headers.get("task", "")))
     if route.failed_in or len(sources) != 1:
         return route
-    # SNS or Lambda may have sent the message straight here. A failed import also raises the receive count.
+    # This is only a guess, because SNS or Lambda may have sent the message straight to the dead-letter queue. The
+    # receive count cannot rule that out, because a failed import also increases it.
     return route._replace(guess=sources[0], doubt=f'SQS did not say whether it failed in "{sources[0]}" or elsewhere.')
 
 
@@ -408,11 +468,15 @@ def _convert(
     warnings: list[LetterWarning],
     size_limit: int,
 ) -> ImportedMessage:
+    """Build the `ImportedMessage` from a boto3 message, its unwrapped `contents` and its route.
+
+    `queue` is the dead-letter queue, and `size_limit` is the destination's maximum message size in bytes.
+    """
     system = message["Attributes"]
     attributes = message.get("MessageAttributes", {})
     headers, report = contents.headers, contents.report
     destination = route.destination
-    attempts = int(system.get("ApproximateReceiveCount", 1)) - 1
+    attempts = int(system.get("ApproximateReceiveCount", 1)) - 1  # The count includes this import's receive.
     failure, reason = _describe_failure(contents, queue, destination, attempts)
     types = {name: item["DataType"] for name, item in attributes.items()}
     properties: dict[str, Any] = {**system, "MessageAttributeTypes": types}
@@ -438,7 +502,8 @@ def _convert(
         imported_from=queue,
         warnings=warnings,
     )
-    # With a token among its attributes, the message belongs to a letter that holds the unopened envelope.
+    # Unwrap a Celery task, unless the SQS attributes have a token. Such a message is a failed recovery of a letter that
+    # was stored with its envelope, so it must keep the envelope to match that letter.
     if imported.token is None and (task := open_envelope(message["Body"])):
         return _convert_task(imported, *task)
     if contents.has_token_in_wrapper or _has_room_for_token(imported, attributes, size_limit):
@@ -449,7 +514,10 @@ def _convert(
 def _describe_failure(
     contents: envelopes.Contents, queue: str, destination: str | None, attempts: int
 ) -> tuple[Failure, SourceReason]:
-    """Return the error that a framework or AWS has recorded, or else one that names the dead-letter queue."""
+    """Return the error that a framework or AWS has recorded, and the failure reason.
+
+    If none was recorded, return a generic error, whose `CUSTOM_KEY` groups the letters by queue.
+    """
     if failure := contents.report.failure or aws.read_attributes(contents.headers):
         return failure, SourceReason.DEAD_LETTER_QUEUE
     failure = Failure(
@@ -463,7 +531,10 @@ def _describe_failure(
 def _convert_task(
     imported: ImportedMessage, body: bytes, headers: dict[str, Any], properties: dict[str, Any]
 ) -> ImportedMessage:
-    """Replace kombu's envelope with the Celery task that `open_envelope` has found in it."""
+    """Return `imported` with the body, headers and properties of the Celery task that its SQS body wraps.
+
+    kombu, Celery's messaging library, wraps tasks because SQS has no headers. `open_envelope` extracts the three parts.
+    """
     routing = properties["envelope"]["properties"].get("delivery_info")
     return replace(
         imported,
@@ -471,13 +542,13 @@ def _convert_task(
         headers=headers,
         properties={**imported.properties, **properties, "MessageAttributes": imported.headers},
         token=get_own_token(headers, headers.get("id") or get_task_id(headers, body, properties)),
-        # The name of the SQS queue can have a prefix, and has no dots.
+        # Use Celery's own name for the queue. Its name in SQS can have a prefix, and has its dots replaced.
         consumer_queue=str(routing.get("routing_key") or "") if isinstance(routing, dict) else "",
     )
 
 
 def _has_room_for_token(imported: ImportedMessage, attributes: Mapping[str, Any], size_limit: int) -> bool:
-    """Return True if a recovery with a token stays within the limits on the number of attributes and on the size."""
+    """Return True if the recovery token can be added as an attribute without exceeding SQS's limits."""
     kept = {name: item for name, item in remove_failure_headers(attributes).items() if name != TOKEN_HEADER}
     size = len(imported.body) + TOKEN_BYTES
     for name, item in kept.items():
@@ -487,9 +558,10 @@ def _has_room_for_token(imported: ImportedMessage, attributes: Mapping[str, Any]
 
 
 def _build_request(message: Redelivery) -> dict[str, Any]:
-    """Return the arguments of `send_message`, except for the queue."""
+    """Return the arguments for boto3's `send_message` that recover a letter, except for `QueueUrl`."""
     if "envelope" in message.properties:
-        # A worker reads the token from the task's headers. It would log the arguments if it had no text for them.
+        # A Celery worker reads the token from the task's headers, inside the envelope. `restart_task` also fills in any
+        # missing `argsrepr` and `kwargsrepr`, without which the worker would log the real arguments.
         added = {TOKEN_HEADER: message.token}
         body = close_envelope(message.body, restart_task(message.headers) | added, message.properties)
         values = message.properties["MessageAttributes"]
@@ -526,6 +598,7 @@ def _get_code(error: Any) -> str:
 
 @contextmanager
 def _describe_errors(queue: str) -> Iterator[None]:
+    """Convert boto3's exceptions to a `ConnectorError` that names the queue."""
     try:
         yield
     except exceptions.ClientError as error:

@@ -1,7 +1,10 @@
-"""Unpack the messages that Dramatiq, NServiceBus and Lambda wrap for SQS, and pack them again for a recovery.
+"""Unwrap the messages that Dramatiq, NServiceBus and Lambda send over SQS, and wrap them again for a recovery.
 
-A letter holds the application's own body, so that it can be masked, searched, edited and read by subject rules.
-Celery's envelope is in `celery.broker_tasks`.
+SQS carries only text and up to ten attributes, so Dramatiq encodes its messages in Base64, and NServiceBus packs its
+headers into JSON. Lambda wraps a failed event in a record with the error, and a recovery sends only that event.
+
+`unpack` extracts the application's own body, so that a letter can be masked, searched, edited and read by subject
+rules. `pack` builds the message to send. Celery's envelope is handled in `connectors.celery.broker_tasks`.
 """
 
 import json
@@ -19,7 +22,7 @@ from deadletters.connectors.frameworks.reports import get_text
 from queues.core.outcomes import Terminal
 
 WRAPPER = "wrapper"
-"""The property that says how the message was wrapped. Without it, as in a file import, it may still be wrapped."""
+"""The letter property that stores `Contents.wrapper`. Without it, as after a file import, the body may be wrapped."""
 NO_EVENT_REASON = "Lambda's record does not contain the event. For a stream, it gives only the position of the batch."
 
 _HEADERS_ATTRIBUTE = "NServiceBus.AmazonSQS.Headers"
@@ -28,11 +31,14 @@ _S3_KEY = "S3BodyKey"
 
 @dataclass(frozen=True, kw_only=True)
 class Contents:
-    """A message without its wrapper.
+    """An SQS message after any framework's wrapper has been removed.
 
     Attributes:
-        wrapper: What `pack` needs to wrap it again, with the name of its `format`. Empty if it had no wrapper.
-        identity: The framework's own ID, if the body differs from one failure to the next.
+        report: The failure details that the framework has recorded.
+        wrapper: The framework's name under the key "format", and any values that `pack` needs to wrap the message
+            again. Empty if the message had no wrapper.
+        identity: The framework's own message ID if its body changes with each failure, as in Dramatiq. Otherwise "".
+        unrecoverable_reason: Why the message can never be sent again, or "".
     """
 
     body: bytes
@@ -44,16 +50,17 @@ class Contents:
 
     @property
     def has_token_in_wrapper(self) -> bool:
-        """True if a recovery's token needs no message attribute."""
+        """True if the recovery token is sent inside the framework's wrapper, so that it needs no SQS attribute."""
         return self.wrapper.get("format") in ("dramatiq", "nservicebus")
 
 
 def unpack(body: bytes, attributes: Mapping[str, Any], system_attributes: Mapping[str, Any]) -> Contents:
-    """Return the contents of any message."""
+    """Remove the NServiceBus, Dramatiq or Lambda wrapper from an SQS message. Other messages keep their body."""
     if contents := _unpack_nservicebus(body, attributes) or _unpack_dramatiq(body, attributes):
         return contents
     contents = Contents(body=body, headers=attributes, report=read_report(attributes, body) or Report())
-    # A record that SQS has moved here failed in a consumer of such records, which expects all of it.
+    # Do not unwrap a Lambda failure record that SQS itself has dead-lettered. It failed in a consumer of such records,
+    # which expects the whole record.
     if "DeadLetterQueueSourceArn" in system_attributes or not (record := aws.find_record(body)):
         return contents
     if "requestPayload" not in record:
@@ -64,6 +71,7 @@ def unpack(body: bytes, attributes: Mapping[str, Any], system_attributes: Mappin
 
 
 def _unpack_dramatiq(body: bytes, attributes: Mapping[str, Any]) -> Contents | None:
+    """Decode a Dramatiq message from Base64. Return None for any other message."""
     try:
         decoded = b64decode(body, validate=True)
     except ValueError:
@@ -80,7 +88,11 @@ def _unpack_dramatiq(body: bytes, attributes: Mapping[str, Any]) -> Contents | N
 
 
 def _unpack_nservicebus(body: bytes, attributes: Mapping[str, Any]) -> Contents | None:
-    """Its headers are JSON, either in one attribute or in an envelope, whose `Body` is Base64."""
+    """Extract the body and headers of an NServiceBus message. Return None for any other message.
+
+    NServiceBus has two formats. Either one SQS attribute holds all headers as JSON, or the SQS body is a JSON envelope
+    with `Headers` and a Base64 `Body`.
+    """
     envelope = None
     headers: Any = load_object(get_text(attributes, _HEADERS_ATTRIBUTE))
     if headers:
@@ -91,7 +103,7 @@ def _unpack_nservicebus(body: bytes, attributes: Mapping[str, Any]) -> Contents 
         if not isinstance(headers, dict) or nservicebus.ID_HEADER not in headers or "Body" not in envelope:
             return None
         body = b""
-        with suppress(ValueError):  # An empty body, or one that is stored in S3, has a placeholder.
+        with suppress(ValueError):  # If the body is empty or stored in S3, `Body` is a placeholder, not Base64.
             body = b64decode(get_text(envelope, "Body"), validate=True)
         if body:
             del envelope["Body"]
@@ -107,10 +119,16 @@ def _unpack_nservicebus(body: bytes, attributes: Mapping[str, Any]) -> Contents 
 
 
 def pack(message: Redelivery) -> tuple[bytes, dict[str, Any]]:
-    """Return the body and attributes of a recovery, without the record of earlier failures. Raises `Terminal`."""
+    """Return the SQS body and attributes for a recovery, in the wrapper that the message's framework expects.
+
+    Headers that describe earlier failures are removed.
+
+    Raises:
+        Terminal: The letter has no event to send, or the framework would mishandle its edit or its new destination.
+    """
     body, headers = message.body, message.headers
     wrapper = message.properties.get(WRAPPER)
-    if not isinstance(wrapper, Mapping):
+    if not isinstance(wrapper, Mapping):  # The letter may still be wrapped, for example if it came from a file.
         contents = unpack(body, headers, message.properties)
         if contents.unrecoverable_reason:
             raise Terminal(contents.unrecoverable_reason)
@@ -118,14 +136,16 @@ def pack(message: Redelivery) -> tuple[bytes, dict[str, Any]]:
     kept = {name: value for name, value in remove_failure_headers(headers).items() if name != TOKEN_HEADER}
 
     if wrapper.get("format") == "dramatiq" and (actor_message := dramatiq.parse_message(body)):
-        # The name in SQS may begin with the broker's namespace, so the body cannot be rewritten as it is for RabbitMQ.
+        # Dramatiq acknowledges a message in the queue that its body names. That name cannot be derived from the
+        # destination, which may start with a namespace, so the message cannot go to another queue.
         queue = actor_message.queue
         if message.is_rerouted and message.destination != queue and not message.destination.endswith(f"_{queue}"):
             raise Terminal(f'Dramatiq would acknowledge this message in its own queue. Send it to "{queue}".')
         return b64encode(actor_message.restart(message.token)), kept
     if wrapper.get("format") == "nservicebus":
         body, kept = _pack_nservicebus(message, body, kept, wrapper)
-    # PostgreSQL can reorder an edit's keys after the edit was checked, and so change how it decodes.
+    # An edit must not turn a payload into a Dramatiq message, which could run any actor. Check again here, because
+    # PostgreSQL can reorder the keys of a saved edit, and so change how it decodes as Base64.
     if message.is_edited and dramatiq.is_encoded_message(body):
         raise Terminal("The edited payload would be read as a Dramatiq message.")
     return body, kept
@@ -134,6 +154,7 @@ def pack(message: Redelivery) -> tuple[bytes, dict[str, Any]]:
 def _pack_nservicebus(
     message: Redelivery, body: bytes, headers: dict[str, Any], wrapper: Mapping[str, Any]
 ) -> tuple[bytes, dict[str, Any]]:
+    """Return the SQS body and attributes of an NServiceBus recovery, in the format that `wrapper` records."""
     envelope = wrapper["envelope"]
     if message.is_edited:
         if get_text(envelope, _S3_KEY) or get_text(headers, _S3_KEY):

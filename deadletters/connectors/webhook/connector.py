@@ -1,4 +1,8 @@
-"""A connector for letters that are reported through the REST API. See `docs/how-to/webhook.md`."""
+"""Recover letters by sending them to a service's URL in a signed POST request.
+
+This connector fetches nothing: the service reports its failures through the REST API. The HTTP status of the response
+decides whether a recovery counts as sent, is retried or has failed. See `docs/how-to/webhook.md`.
+"""
 
 import hmac
 import json
@@ -51,6 +55,15 @@ class WebhookConnector(Connector):
         self.timeout = timeout
 
     def redeliver(self, message: Redelivery) -> None:
+        """POST the letter as signed JSON, and return if the response has a 2xx status.
+
+        Raises:
+            NotReady: The connection failed, or the status is 429 or 503. The letter is sent again later.
+            PublishUnconfirmed: There was no response, or the status is 502 or above 503. The service may have the
+                letter, so it is not sent again.
+            ConnectorError: The status is 408, 500 or 501. This counts as a failed attempt.
+            Terminal: Any other status.
+        """
         try:
             body = {"body": message.body.decode()}
         except UnicodeDecodeError:
@@ -89,7 +102,10 @@ class WebhookConnector(Connector):
         raise Terminal(problem)
 
     def _post(self, content: bytes, headers: dict[str, str]) -> tuple[int, str]:
-        """Return the response's status and, for a refusal, the start of its body. Errors omit the secret URL."""
+        """Send the request. Return the HTTP status and, for a status of 400 or more, the masked start of the body.
+
+        Exception messages never include the URL, because it may contain a secret.
+        """
         connection_class = HTTPSConnection if self.url.scheme == "https" else HTTPConnection
         with closing(connection_class(self.url.hostname or "", self.port, timeout=self.timeout)) as connection:
             try:

@@ -1,4 +1,18 @@
-"""Import the dead letters of a Whizbang database, and recover them with Whizbang's own function."""
+"""Import the dead letters of Whizbang, a .NET messaging library that keeps its queues in PostgreSQL.
+
+An import makes one *pass* through Whizbang's table `wh_dead_letters`, in batches ordered by ID. A recovery calls
+Whizbang's SQL function `recover_dead_letter()`, which queues the message again.
+
+Rows can commit in a different order from their timestamps and IDs, so neither shows which rows are new. The import uses
+PostgreSQL's transaction IDs instead. Each pass notes the oldest transaction that is still running (the snapshot's
+xmin), and the next pass reads the rows that were written by that transaction or a later one.
+
+The cursor that is saved between imports has these keys:
+
+- `xmin`: the transaction ID that the previous pass noted, or None to read every row.
+- `next_xmin`: the transaction ID that the current pass noted. It becomes `xmin` when the pass ends.
+- `after`: the last `dead_letter_id` that the current pass has read, so that an interrupted pass can continue.
+"""
 
 import json
 from collections.abc import Generator, Iterator, Mapping
@@ -25,12 +39,12 @@ FETCH_ROWS = 10
 STATEMENT_TIMEOUT = "30s"
 
 _HELD, _RECOVERED, _PERMANENTLY_FAILED = 2, 3, 4  # Whizbang's DeadLetterRecoveryStatus.
-_HOLD_INDEFINITELY, _MARK_PERMANENTLY_FAILED = 2, 3  # Its DeadLetterDisposition.
+_HOLD_INDEFINITELY, _MARK_PERMANENTLY_FAILED = 2, 3  # Whizbang's DeadLetterDisposition.
 _XID_RANGE = 2**31
 """How far apart two 32-bit transaction ids can be and still be compared."""
 
-# Rows can commit in a different order from their timestamps and ids, so the cursor is a transaction id: every row that
-# an earlier pass could not see was written by a transaction at or after that pass's snapshot xmin.
+# The system column `xmin` is the transaction that last wrote a row. The comparison uses `age()`, because 32-bit
+# transaction IDs wrap around. A smaller age means a later transaction.
 _NEW_ROWS = """
   FROM wh_dead_letters
  WHERE recovered_at IS NULL AND dead_letter_id > %(after)s
@@ -47,7 +61,7 @@ SELECT dead_letter_id, source_table, source_id, stream_id, message_type, destina
 
 
 class WhizbangConnector(Connector):
-    """Reads `wh_dead_letters` in Whizbang's database. Importing changes nothing there.
+    """Imports the table `wh_dead_letters` from Whizbang's database. Importing changes nothing in that database.
 
     Args:
         url: The database, as a PostgreSQL URL or connection string.
@@ -90,7 +104,13 @@ class WhizbangConnector(Connector):
         yield Batch(cursor={"xmin": position["next_xmin"]})
 
     def _start_pass(self, connection: psycopg.Connection[Any], cursor: Any) -> dict[str, Any]:
-        """Return the position of an unfinished pass through the table, or the start of a new one."""
+        """Return the position (`xmin`, `next_xmin` and `after`) from which to read the dead-letter table.
+
+        This continues an interrupted pass through the table if `cursor` has one, and otherwise starts a new pass.
+
+        Raises:
+            ConnectorError: The schema belongs to Deadletters, which also has a table called `wh_dead_letters`.
+        """
         self._prepare_transaction(connection)
         (row,) = connection.execute(
             "SELECT pg_snapshot_xmin(pg_current_snapshot())::text::bigint AS xmin,"
@@ -99,7 +119,8 @@ class WhizbangConnector(Connector):
         if row["is_ours"]:
             raise ConnectorError(f'The schema "{self.schema}" belongs to Deadletters, not to Whizbang.')
         position = {"xmin": None, "after": str(UUID(int=0)), "next_xmin": row["xmin"], **(cursor or {})}
-        # After a restore or a very long pause, the saved ids mean nothing. Reading everything again is safe.
+        # After a restore or a very long pause, the saved transaction IDs cannot be compared with current ones. Start
+        # again without a cursor, which is safe because rows that were already imported are ignored.
         saved_xids = (position["xmin"], position["next_xmin"])
         if any(xid and not 0 <= row["xmin"] - xid < _XID_RANGE for xid in saved_xids):
             return self._start_pass(connection, None)
@@ -109,7 +130,8 @@ class WhizbangConnector(Connector):
         metadata: Any = row["metadata"]
         with suppress(ValueError, RecursionError):
             metadata = json.loads(metadata)
-        # Whizbang recovers a broker letter into the inbox, so it fails again from there.
+        # If a message failed at a broker, Whizbang's recovery puts it in the table `wh_inbox`. Use that name from the
+        # start, so that a second failure has the same identity as the first.
         table = "wh_inbox" if row["source_table"] == "broker" else row["source_table"]
         properties = ("dead_letter_id", "source_table", "source_id", "stream_id", "destination", "perspective_name")
         is_held = row["recovery_status"] in (_HELD, _PERMANENTLY_FAILED)
@@ -127,6 +149,7 @@ class WhizbangConnector(Connector):
             failed_at=row["failed_at"],
             attempts=row["attempts_when_dlq"],
             build=row["generation"],
+            # An all-zero UUID also means that the message has no stream.
             stream=str(row["stream_id"]) if row["stream_id"] and row["stream_id"].int else None,
             imported_from=f"{self.schema}.wh_dead_letters",
             triage=Triage(is_held, note=row["operator_notes"] or "", actor=row["operator_actor"] or ""),
@@ -169,7 +192,7 @@ class WhizbangConnector(Connector):
         return connection
 
     def _prepare_transaction(self, connection: psycopg.Connection[Any]) -> None:
-        """Apply settings to the current transaction only, which also works behind PgBouncer."""
+        """Set the schema and statement timeout for the current transaction only, which also works behind PgBouncer."""
         connection.execute(
             "SELECT set_config('search_path', %s, true), set_config('statement_timeout', %s, true)",
             [Identifier(self.schema).as_string(connection), STATEMENT_TIMEOUT],
@@ -187,7 +210,10 @@ class WhizbangConnector(Connector):
 
 
 def _read_batch(connection: psycopg.Connection[Any], position: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Return the next rows. A server-side cursor leaves those beyond `BATCH_BYTES` in the database."""
+    """Return up to `BATCH_SIZE` rows after `position`, stopping once their text has reached `BATCH_BYTES`.
+
+    A server-side cursor fetches a few rows at a time, so that the rest of an oversized batch is not transferred.
+    """
     rows: list[dict[str, Any]] = []
     size = 0
     with connection.cursor("dead_letters") as cursor:
