@@ -194,9 +194,10 @@ class KafkaConnector(BrokerConnector):
         application_headers = get_application_headers(headers)
         properties |= _describe_order(names, application_headers)
 
+        _timestamp_type, timestamp = record.timestamp()
         position = f"{topic}/{record.partition()}/{record.offset()}"
         # A recreated topic reuses offsets, so add the topic's ID and the record's timestamp to make this unique.
-        occurrence = f"{reader.topics[topic]['id']} {position} {record.timestamp()[1]}"
+        occurrence = f"{reader.topics[topic]['id']} {position} {timestamp}"
         consumer = self._find_consumer(properties)
         original = _identify_original(record, diagnosis, application_headers, consumer)
         identity, variant = original or (position, occurrence)
@@ -218,7 +219,7 @@ class KafkaConnector(BrokerConnector):
             failure=diagnosis.failure or Failure(message=f"A record without an error was found in {topic}."),
             reason=SourceReason.DEAD_LETTER_QUEUE,
             failed_at=_choose_failure_time(record, diagnosis, reader),
-            sent_at=parse_epoch(record.timestamp()[1]),
+            sent_at=parse_epoch(timestamp),
             attempts=diagnosis.attempts,
             stream=None if key is None else f"{consumer_queue} {key.hex()}",
             imported_from=topic,

@@ -107,12 +107,13 @@ def claim(
         leased_rows = _get_rows(source).filter(lease_token=claim_id, instance_id=worker_id)
         expired_by_id = dict.fromkeys(_lock(leased_rows), False)
     if not expired_by_id:
-        destinations_and_brokers = [list(filter(is_storable_text, values)) for values in (destinations, brokers)]
+        queue_names = list(filter(is_storable_text, destinations))
+        broker_names = list(filter(is_storable_text, brokers))
         waits = [conf().lease, pace.get_max_silence(), pace.PATIENCE]
         expired_by_id = dict(
             fetch_all(
                 "SELECT * FROM deadletters_lock_claimable(%s, %s, %s::text[], %s::text[], %s, %s, %s, %s, %s)",
-                [source, worker_id, *destinations_and_brokers, min(limit, MAX_CLAIM_SIZE), MAX_CLAIM_BYTES, *waits],
+                [source, worker_id, queue_names, broker_names, min(limit, MAX_CLAIM_SIZE), MAX_CLAIM_BYTES, *waits],
             )
         )
     if not expired_by_id:

@@ -232,8 +232,9 @@ class SQSConnector(BrokerConnector):
         """
         reported_queue = _get_source_queue(message["Attributes"]) or _find_framework_queue(contents.report, queue)
         sources = [reported_queue] if reported_queue else list_sources(queue)
-        task = open_envelope(message["Body"])
-        headers = task[1] if task else contents.headers
+        headers = contents.headers
+        if celery_task := open_envelope(message["Body"]):
+            _body, headers, _properties = celery_task
         route = _build_route(headers, reported_queue, sources)
         if not _get_source_queue(message["Attributes"]) and not self._is_expected(reported_queue, queue, list_sources):
             doubt = f'Only the message itself says that it failed in "{reported_queue}", which is not in known_queues.'
@@ -433,10 +434,10 @@ def _replace_contents(message: Mapping[str, Any], reading: Reading) -> dict[str,
 
     This restores the message as it was before its consumer added error attributes or wrapped it in an envelope.
     """
-    typed = message.get("MessageAttributes", {})
+    typed_attributes = message.get("MessageAttributes", {})
     values = _read_attributes(message)
     attributes = {
-        name: typed[name] if name in values and values[name] == value else _build_attribute(value)
+        name: typed_attributes[name] if name in values and values[name] == value else _build_attribute(value)
         for name, value in reading.headers
     }
     system = {**message["Attributes"], **_describe_group(reading.key)}
