@@ -81,7 +81,7 @@ def list_work() -> list[periodic.PeriodicJob]:
         PeriodicJob(name="check builds", function=builds.check, is_needed=_has_new_workers),
         PeriodicJob(name="dispatch runs", function=advance_runs, is_needed=_has_due_runs, only_if_needed=True),
         PeriodicJob(name="sweep recoveries", function=timeouts.sweep),
-        *progress.WORK,
+        *progress.JOBS,
         PeriodicJob(name="apply retention", function=apply_retention),
         PeriodicJob(name="check alerts", function=check_alerts, seconds=get_check_interval(), is_urgent=True),
         PeriodicJob(name="index letters", function=update_index, is_needed=search.is_waiting, only_if_needed=True),

@@ -72,10 +72,13 @@ def count_by_type(
 
     With `is_page_section`, the query has less time, and reads every letter only of a group or a run.
     """
-    seconds = conf().section_timeout_seconds if is_page_section else conf().page_timeout_seconds / 2
-    if is_page_section and not (filters.group or filters.fingerprint or filters.run):
+    if not is_page_section:
+        seconds = conf().page_timeout_seconds / 2
+    elif filters.group or filters.fingerprint or filters.run:
+        seconds = conf().section_timeout_seconds
+    else:
         seconds = 0
-    counts, caveats = _query(filters, _COUNT_BY_TYPE, [MAX_TYPES + 1], now=now, seconds=seconds)
+    counts, caveats = _query_letters(filters, _COUNT_BY_TYPE, [MAX_TYPES + 1], now=now, seconds=seconds)
     if len(counts) > MAX_TYPES:
         caveats.append(_("Only %(limit)s types of subject are shown.") % {"limit": MAX_TYPES})
     return counts[:MAX_TYPES], caveats
@@ -83,9 +86,11 @@ def count_by_type(
 
 def get_page(filters: AffectedFilter, *, now: datetime) -> tuple[CursorPage[SubjectRow], list[str]]:
     """Return a page of subjects, most open letters first, and why subjects may be missing."""
-    matches, caveats = _list(filters, filters.size + 1, now)
-    last = matches[filters.size - 1] if len(matches) > filters.size else None
-    cursor = CountCursor(count=last.n, id=last.sort_key) if last else None
+    matches, caveats = _list_subjects(filters, filters.size + 1, now)
+    cursor = None
+    if len(matches) > filters.size:
+        last = matches[filters.size - 1]
+        cursor = CountCursor(count=last.n, id=last.sort_key)
     total = matches[0].total if matches else 0
     return CursorPage(rows=_build_rows(matches[: filters.size]), next=cursor, total=total), caveats
 
@@ -102,11 +107,12 @@ def export_subjects(*, filters: AffectedFilter, user: Any, now: datetime) -> tup
         raise ValidationError(_("An export starts with the first subject. Remove “after”."), code="unexpected_cursor")
     with translation.override(None):
         description = mask_text(filters.describe())
-        matches, caveats = _list(filters, MAX_EXPORTED, now)
+        matches, caveats = _list_subjects(filters, MAX_EXPORTED, now)
     total = matches[0].total if matches else 0
     log.record(actor=actor, action="export", after={"format": "csv", "filter": description, "subjects": len(matches)})
+    chunks = (_serialize(matches[start : start + PAGE_SIZE]) for start in range(0, len(matches), PAGE_SIZE))
     export = stream_export(
-        (_serialize(matches[start : start + PAGE_SIZE]) for start in range(0, len(matches), PAGE_SIZE)),
+        chunks,
         ExportFormat.CSV,
         noun="subjects",
         description=description,
@@ -115,7 +121,8 @@ def export_subjects(*, filters: AffectedFilter, user: Any, now: datetime) -> tup
         limit=MAX_EXPORTED,
         skipped={"letters": " ".join(caveats)} if caveats else {},
     )
-    return export, total == len(matches) and not caveats
+    is_complete = total == len(matches) and not caveats
+    return export, is_complete
 
 
 def add_latest_letters(rows: Sequence[SubjectRow]) -> list[SubjectRow]:
@@ -125,13 +132,14 @@ def add_latest_letters(rows: Sequence[SubjectRow]) -> list[SubjectRow]:
     return [replace(row, latest=letters.get(letter_ids[row.key])) if row.key in letter_ids else row for row in rows]
 
 
-def _list(filters: AffectedFilter, limit: int, now: datetime) -> tuple[list[Row], list[str]]:
-    count, key = (filters.after.count, filters.after.id) if filters.after else (None, None)
-    params = [get_sort_salt(), filters.subject_type, filters.subject_type, key, count, key, limit]
-    return _query(filters, _LIST, params, now=now, seconds=conf().page_timeout_seconds / 2)
+def _list_subjects(filters: AffectedFilter, limit: int, now: datetime) -> tuple[list[Row], list[str]]:
+    after_count = filters.after.count if filters.after else None
+    after_key = filters.after.id if filters.after else None
+    params = [get_sort_salt(), filters.subject_type, filters.subject_type, after_key, after_count, after_key, limit]
+    return _query_letters(filters, _LIST, params, now=now, seconds=conf().page_timeout_seconds / 2)
 
 
-def _query(
+def _query_letters(
     filters: AffectedFilter, sql: str, params: Sequence[Any], *, now: datetime, seconds: float
 ) -> tuple[list[Row], list[str]]:
     """Run `sql` over all matching letters or, if that takes more than `seconds`, over the newest `SAMPLE_SIZE`."""

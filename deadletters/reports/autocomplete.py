@@ -35,8 +35,9 @@ def suggest_values(key: str, term: str) -> Sequence[str]:
             ]
         case "perspective":
             subscriptions = PerspectiveSubscription.objects.order_by("perspective_name")
+            perspectives = Perspective.objects.order_by("key")[:SAMPLE_SIZE]
             values = [
-                *(name for each in Perspective.objects.order_by("key")[:SAMPLE_SIZE] for name in each.names),
+                *(name for perspective in perspectives for name in perspective.names),
                 *subscriptions.values_list("perspective_name", flat=True)[:SAMPLE_SIZE],
             ]
         case "source":

@@ -83,7 +83,9 @@ class BacklogRow:
 
     @property
     def by_status(self) -> Counter[int]:
-        return Counter(self.all_sources.by_source.get(self.source, {}) if self.source else self.all_sources.by_status)
+        if self.source:
+            return Counter(self.all_sources.by_source.get(self.source, {}))
+        return Counter(self.all_sources.by_status)
 
     @property
     def open(self) -> int:
@@ -95,7 +97,7 @@ class BacklogRow:
 
     @property
     def type_names(self) -> list[str]:
-        return list(dict.fromkeys(each.name for each in self.types))
+        return list(dict.fromkeys(group_type.name for group_type in self.types))
 
 
 class Backlog(NamedTuple):
@@ -126,7 +128,7 @@ def get_backlog(
         BacklogRow(
             group=groups[share.group_id],
             share=read_share(share),
-            types=[each for each in types[share.group_id] if each.source in share.sources],
+            types=[group_type for group_type in types[share.group_id] if group_type.source in share.sources],
             source=source,
             all_sources=letter_counts[share.group_id],
             is_unread=share.group_id in unread,

@@ -70,7 +70,8 @@ class CommonAttribute:
     @property
     def effect(self) -> float:
         """The difference between the shares. It is halved for builds, which differ between any two periods."""
-        return (self.share - self.baseline_share) / (2 if self.field == "build" else 1)
+        difference = self.share - self.baseline_share
+        return difference / 2 if self.field == "build" else difference
 
     @property
     def terms(self) -> dict[str, str]:
@@ -80,7 +81,8 @@ class CommonAttribute:
 
     def get_p_value(self) -> float:
         """Return the probability of a count this high by chance (Fisher's exact test, one-sided)."""
-        letters, matches = self.total + self.baseline_total, self.count + self.baseline_count
+        letters = self.total + self.baseline_total
+        matches = self.count + self.baseline_count
         outcomes = range(self.count, min(self.total, matches) + 1)
         ways = sum(comb(matches, count) * comb(letters - matches, self.total - count) for count in outcomes)
         return ways / comb(letters, self.total)
@@ -121,7 +123,7 @@ def get_report(filters: LetterFilter, *, now: datetime) -> AttributeComparison:
         return AttributeComparison()
     # Types have different fields, so comparing a mixture would mostly find differences between the types.
     types = Counter(message_type for _, message_type in matches)
-    ((message_type, _),) = types.most_common(1)
+    message_type, _count = types.most_common(1)[0]
     sample_ids = [pk for pk, letter_type in matches if letter_type == message_type][:SAMPLE_SIZE]
     sample = _load_attributes(sample_ids)
     report = AttributeComparison(
@@ -144,17 +146,16 @@ def get_report(filters: LetterFilter, *, now: datetime) -> AttributeComparison:
         newest = _get_newest([DeadLetter.objects.newest_first()])
         candidates = [pk for pk, letter_type in newest if letter_type != message_type]
         baseline = _load_attributes(_exclude(candidates, querysets))
-        baseline = baseline if len(baseline) >= MIN_BASELINE_SIZE else []
+        if len(baseline) < MIN_BASELINE_SIZE:
+            baseline = []
 
     findings, shared = compare(sample, baseline, is_same_type=is_same_type)
     if "header.task" in sample[0]:  # All Celery tasks share these headers and their many nulls.
         protocol = {f"header.{name}" for name in PROTOCOL_HEADERS}
-        shared = [each for each in shared if each.field.removesuffix("[]") not in protocol and each.value != "null"]
+        shared = [row for row in shared if row.field.removesuffix("[]") not in protocol and row.value != "null"]
     # Every match has the attributes that the filter itself selects.
-    findings, shared = (
-        [finding for finding in group if not finding.terms.items() <= filters.terms.items()][:MAX_FINDINGS]
-        for group in (findings, shared)
-    )
+    findings = [row for row in findings if not row.terms.items() <= filters.terms.items()][:MAX_FINDINGS]
+    shared = [row for row in shared if not row.terms.items() <= filters.terms.items()][:MAX_FINDINGS]
     return replace(report, baseline_size=len(baseline), is_same_type=is_same_type, findings=findings, shared=shared)
 
 
@@ -173,8 +174,9 @@ def compare(
 
     tested, shared = [], []
     for attribute, count in counts.items():
-        field, is_value, _value = attribute.partition("=")
-        if not is_value and (not is_same_type or field in ("build", "subject")):
+        field = attribute.partition("=")[0]
+        has_value = "=" in attribute
+        if not has_value and (not is_same_type or field in ("build", "subject")):
             continue
         baseline_total = len(baseline) if is_same_type else baseline_counts[field]
         finding = CommonAttribute(attribute=attribute, count=count, total=len(sample))
@@ -197,9 +199,11 @@ def _count_attributes(
     sample: Sequence[Collection[str]], baseline: Sequence[Collection[str]], *, is_same_type: bool
 ) -> tuple[Counter[str], Counter[str]]:
     """Count the letters with each attribute on both sides. Within one type, a missing field is an attribute too."""
-    counts, baseline_counts = (Counter(name for letter in group for name in letter) for group in (sample, baseline))
+    counts = Counter(attribute for attributes in sample for attribute in attributes)
+    baseline_counts = Counter(attribute for attributes in baseline for attribute in attributes)
     if is_same_type:
-        for field in [name for name in baseline_counts if "=" not in name and name not in ("build", "subject")]:
+        fields = [name for name in baseline_counts if "=" not in name and name not in ("build", "subject")]
+        for field in fields:
             counts[MISSING + field] = len(sample) - counts[field]
             baseline_counts[MISSING + field] = len(baseline) - baseline_counts[field]
     return counts, baseline_counts
@@ -226,7 +230,8 @@ def _get_newest(querysets: Sequence[QuerySet[DeadLetter]]) -> list[tuple[UUID, s
 def _exclude(letter_ids: Sequence[UUID], querysets: Iterable[QuerySet[DeadLetter]]) -> list[UUID]:
     """Return the first `SAMPLE_SIZE` IDs that are in none of the querysets."""
     first, *others = (letters.filter(pk__in=letter_ids).values_list("pk", flat=True) for letters in querysets)
-    excluded = set(first.union(*others, all=True) if others else first)
+    matching_ids = first.union(*others, all=True) if others else first
+    excluded = set(matching_ids)
     return [pk for pk in letter_ids if pk not in excluded][:SAMPLE_SIZE]
 
 
@@ -236,14 +241,14 @@ def _load_attributes(letter_ids: Sequence[UUID]) -> list[set[str]]:
     # A letter whose payload is hidden altogether can still be compared by its headers, build and subjects.
     entries = get_current_entries().filter(Q(is_incomplete=False) | Q(payload=""), pk__in=letter_ids)
     by_letter = {pk: set(attributes or ()) - ROOTS for pk, attributes in entries.values_list("pk", "attributes")}
-    values = [(pk, "build", build) for pk, build in letters.values_list("pk", "generation")]
+    field_values = [(pk, "build", build) for pk, build in letters.values_list("pk", "generation")]
     subjects = DeadLetterSubject.objects.filter(IS_AMONG_FIRST, dead_letter__in=letter_ids)
-    values += [
+    field_values += [
         (pk, "subject", f"{subject_type}:{subject_id}")
         for pk, subject_type, subject_id in subjects.values_list("dead_letter_id", "type", "id")
         if ":" not in subject_type and mask_subject(subject_type, subject_id) == subject_id
     ]
-    for pk, field, value in values:
+    for pk, field, value in field_values:
         fits_filter = 0 < len(value) <= MAX_ATTRIBUTE_LENGTH and value == value.strip()
         if pk in by_letter and fits_filter and mask_text(value) == value:
             by_letter[pk] |= {field, f"{field}={value}"}

@@ -89,10 +89,10 @@ def get_grace() -> timedelta:
     return SLACK + timedelta(seconds=conf().poll_interval_seconds)
 
 
-def get_activity(work: periodic.PeriodicJob) -> Activity:
-    if work.name.startswith(IMPORT_PREFIX):
+def get_activity(job: periodic.PeriodicJob) -> Activity:
+    if job.name.startswith(IMPORT_PREFIX):
         return Activity.IMPORTS
-    return ACTIVITIES.get(work.name, Activity.MAINTENANCE)
+    return ACTIVITIES.get(job.name, Activity.MAINTENANCE)
 
 
 def _get_oldest_success(states: Sequence[periodic.PeriodicJobState]) -> datetime | None:
@@ -104,22 +104,26 @@ class Health:
     """The state of the periodic work. It reads the due times and the recovery schedule. Its properties read more."""
 
     def __init__(self) -> None:
-        # Without `is_needed`, the query reads only the few rows of the due times.
-        works = [replace(work, is_needed=None) for work in periodic.get_periodic_jobs()]
-        # Every page asks whether a source is behind and whether recovery is paused, so both share the query.
-        works[0] = replace(works[0], is_needed=lambda: models.Q(models.Exists(Reception.objects.behind())))
-        works[1] = replace(works[1], is_needed=lambda: models.Q(models.Exists(get_recovery_pauses())))
-        states = periodic.get_states(works)
-        answers = {state.job.name: state.is_needed for state in states}
-        self._is_behind = answers.get(works[0].name, False)
-        self._may_be_paused = answers.get(works[1].name, True)
+        # Drop the jobs' own `is_needed` conditions, so that `get_states` reads only the small `DueWork` table.
+        jobs = [replace(job, is_needed=None) for job in periodic.get_periodic_jobs()]
+        # Every page also needs to know whether a source is behind and whether recovery is paused. To save two queries,
+        # these conditions are passed as the `is_needed` of two arbitrary jobs, which `get_states` evaluates.
+        behind_job = replace(jobs[0], is_needed=lambda: models.Q(models.Exists(Reception.objects.behind())))
+        paused_job = replace(jobs[1], is_needed=lambda: models.Q(models.Exists(get_recovery_pauses())))
+        jobs[:2] = [behind_job, paused_job]
+        states = periodic.get_states(jobs)
+        is_needed_by_name = {state.job.name: state.is_needed for state in states}
+        self._is_behind = is_needed_by_name.get(behind_job.name, False)
+        self._may_be_paused = is_needed_by_name.get(paused_job.name, True)
+
         self.now = states[0].now if states else timezone.now()
-        known = {state.job.name for state in states}
-        for work in works:
-            if work.name not in known:  # Neither `migrate` nor a worker has seen this work, so it is reported at once.
-                row = DueWork(name=work.name, created_at=self.now - 2 * get_grace(), interruptions=0, error="")
+        names_with_rows = {state.job.name for state in states}
+        for job in jobs:
+            if job.name not in names_with_rows:
+                # Neither `migrate` nor a worker has created the job's row. A backdated row makes it overdue at once.
+                row = DueWork(name=job.name, created_at=self.now - 2 * get_grace(), interruptions=0, error="")
                 states.append(
-                    periodic.PeriodicJobState(job=work, row=row, now=self.now, is_needed=False, timetable=None)
+                    periodic.PeriodicJobState(job=job, row=row, now=self.now, is_needed=False, timetable=None)
                 )
         self.is_recovery_enabled = all(state.is_enabled for state in states if state.job.entry == RECOVERY_SCHEDULE)
         self.has_ever_run = any(state.row.started_at or state.row.succeeded_at for state in states)
@@ -165,15 +169,17 @@ class Health:
         ]
 
     def _find_cause(self, state: periodic.PeriodicJobState) -> tuple[OverdueCause, str]:
-        row, recently = state.row, self.now - get_grace()
-        if state.is_running and row.started_at and row.started_at < recently:
+        row = state.row
+        cutoff = self.now - get_grace()
+        if state.is_running and row.started_at and row.started_at < cutoff:
             return OverdueCause.HANGING, ""
         # The result of the last run explains nothing if no worker has come back for the next one.
-        if row.started_at and max(row.lease_expiry or recently, state.due_at or recently) > recently:
+        if row.started_at and max(row.lease_expiry or cutoff, state.due_at or cutoff) > cutoff:
             if state.interruptions:
                 return OverdueCause.INTERRUPTED, ""
             if row.error:
-                return OverdueCause.STALLED if state.job in progress.WORK else OverdueCause.FAILING, row.error
+                cause = OverdueCause.STALLED if state.job in progress.JOBS else OverdueCause.FAILING
+                return cause, row.error
         return self._explain_not_started(state)
 
     def _explain_not_started(self, state: periodic.PeriodicJobState) -> tuple[OverdueCause, str]:
@@ -182,15 +188,17 @@ class Health:
         consumers = [worker for worker in self._workers if queue in worker["celery_queues"]]
         if not consumers:
             uses_cron = self.has_ever_run and not self._last_tick and not self._workers
-            return OverdueCause.NO_CRON if uses_cron else OverdueCause.NO_WORKER, queue
+            cause = OverdueCause.NO_CRON if uses_cron else OverdueCause.NO_WORKER
+            return cause, queue
         if not any(worker["has_broker"] for worker in consumers):
             return OverdueCause.NO_BROKER, ""
         if self._is_tick_disabled:
             return OverdueCause.TICK_DISABLED, schedule.get_tick().name
         if all(worker["is_busy"] or not worker["has_broker"] for worker in consumers):
             return OverdueCause.BUSY, queue
-        has_ticks = self._last_tick and self._last_tick > self.now - get_grace() / 2 - ticks.TICK_PRECISION
-        return OverdueCause.NOT_STARTED if has_ticks else OverdueCause.NO_BEAT, queue
+        has_recent_tick = self._last_tick and self._last_tick > self.now - get_grace() / 2 - ticks.TICK_PRECISION
+        cause = OverdueCause.NOT_STARTED if has_recent_tick else OverdueCause.NO_BEAT
+        return cause, queue
 
     @cached_property
     def _workers(self) -> Sequence[Any]:

@@ -117,11 +117,13 @@ class LoggedErrors:
 
     def _format_option(self, choice: str) -> OptionLine:
         """Return the masked line that names exactly the listed tasks, and keeps the workers' other patterns."""
-        added = dict.fromkeys(sorted(glob.escape(mask_text(row.task)) for row in self.tasks), choice)
+        new_patterns = sorted(glob.escape(mask_text(row.task)) for row in self.tasks)
+        current_option = {mask_text(pattern): setting for pattern, setting in self.option.items()}
         name = "logged_errors"
-        value = logged_errors.merge(added, {mask_text(pattern): each for pattern, each in self.option.items()})
-        if (options := getattr(settings, "OPTIONS_FROM_ENVIRONMENT", {}).get(self.source)) is not None:
-            text = shlex.quote(json.dumps(options | {name: value}))
+        value = logged_errors.merge(dict.fromkeys(new_patterns, choice), current_option)
+        environment_options = getattr(settings, "OPTIONS_FROM_ENVIRONMENT", {}).get(self.source)
+        if environment_options is not None:
+            text = shlex.quote(json.dumps(environment_options | {name: value}))
             return OptionLine(f"DEADLETTERS_CAPTURE_OPTIONS={text}", "environment")
         # repr() escapes invisible characters, so the pasted code is the code that the reader saw.
         if self.source in get_connectors():

@@ -36,7 +36,8 @@ class DatabaseCollector(Collector):
     """Collects every metric in `docs/how-to/metrics.md`, without scanning the letters."""
 
     def collect(self) -> Iterator[Metric]:
-        now, connectors = database_now(), load_all_connectors()
+        now = database_now()
+        connectors = load_all_connectors()
         yield from _collect_letters(now, connectors)
         yield from _collect_queues(now)
         yield from _collect_perspectives(now)
@@ -106,7 +107,7 @@ def _collect_perspectives(now: datetime) -> Iterator[Metric]:
     done = create_gauge("progress_done", "What a catch-up or rebuild has finished.", "unit")
     summary = perspectives.summarize(now)
     # Series must be unique. A perspective whose names another has taken over counts only as a missing subscription.
-    by_name = {mask_text(each.perspective.name): each for each in summary.statuses if each.perspective.names}
+    by_name = {mask_text(status.perspective.name): status for status in summary.statuses if status.perspective.names}
     for name, status in by_name.items():
         for state in State:
             states.add_metric([name, state.value], state in status.states)
@@ -166,7 +167,9 @@ def _collect_source_workers(connectors: Mapping[str, Connector]) -> Iterator[Met
     )
     behind_sources = set(Reception.objects.behind().values_list("source", flat=True))
     summaries = summarize_workers()
-    for name in (name for name, connector in connectors.items() if has_workers(connector)):
+    for name, connector in connectors.items():
+        if not has_workers(connector):
+            continue
         workers = summaries[name]
         behind.add_metric([name], name in behind_sources)
         live.add_metric([name], workers.live)

@@ -93,10 +93,10 @@ def get_summary(*, now: datetime, source: str | None = None) -> Summary:
     sample = recent_letters.values_list("recovery_status", "duplicate_of")[:RECENT_SAMPLE_SIZE]
     # A duplicate is closed only when the same call has succeeded.
     recent = Counter(RecoveryStatus.RECOVERED if duplicate_of else status for status, duplicate_of in sample)
-    rows = get_sources(now, only=source, counts=by_source)
-    own = rows[0].summary if source and rows else None
-    if own:
-        workers: dict[str, Any] = {"alive": own.live, "newest": own.last_seen_at}
+    source_rows = get_sources(now, only=source, counts=by_source)
+    own_workers = source_rows[0].summary if source and source_rows else None
+    if own_workers:
+        workers: dict[str, Any] = {"alive": own_workers.live, "newest": own_workers.last_seen_at}
     else:
         alive = Q(pk__in=ServiceInstance.objects.workers().live())
         workers = ServiceInstance.objects.aggregate(alive=Count("pk", filter=alive), newest=Max("last_heartbeat_at"))
@@ -112,8 +112,8 @@ def get_summary(*, now: datetime, source: str | None = None) -> Summary:
         unconfirmed=recent[RecoveryStatus.REDELIVERED],
         workers=workers["alive"],
         last_heartbeat_at=workers["newest"],
-        has_own_workers=own is not None,
-        sources_with_problems=sum(row.has_problem for row in rows),
+        has_own_workers=own_workers is not None,
+        sources_with_problems=sum(row.has_problem for row in source_rows),
         failing_channels=list_failing_channels(),
     )
 

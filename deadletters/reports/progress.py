@@ -30,7 +30,8 @@ def check_runs() -> None:
 
 def check_queues() -> None:
     """Raise NoProgress if messages wait and no process drains their source. A backlog alone is not a problem."""
-    now, stalled = database_now(), []
+    now = database_now()
+    stalled: list[str] = []
     drainers = ServiceInstance.objects.filter(last_heartbeat_at__gt=now - PATIENCE)
     for source in sorted(polling.find_due_sources()):
         if not drainers.filter(Q(metadata__sources__contains=[source]) | Q(metadata__isnull=True)).exists():
@@ -47,7 +48,7 @@ def check_beat() -> None:
         raise NoProgress("Celery beat has stopped. Workers do the periodic work until you start it again.")
 
 
-WORK = (
+JOBS = (
     periodic.PeriodicJob(name="watch runs", function=check_runs, seconds=30, is_urgent=True),
     periodic.PeriodicJob(name="watch queues", function=check_queues, seconds=30, is_urgent=True),
     periodic.PeriodicJob(name="watch beat", function=check_beat, seconds=30, is_urgent=True),

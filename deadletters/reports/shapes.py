@@ -26,7 +26,9 @@ class Field:
     """
 
     def __init__(self, source: Source = "", *, null: bool = False, help_text: str | None = None) -> None:
-        self.source, self.null, self.help_text = source, null, help_text
+        self.source = source
+        self.null = null
+        self.help_text = help_text
 
     def convert(self, value: Any) -> Any:
         return value
@@ -36,9 +38,10 @@ class Shape:
     """A JSON object, with its name in the schema. The order of the fields is that of the columns in a CSV export."""
 
     def __init__(self, name: str, /, **fields: Field) -> None:
-        self.name, self.fields = name, fields
+        self.name = name
+        self.fields = fields
 
-    def serialize(self, instance: Any = None, /, **values: Any) -> dict[str, Any]:
+    def serialize(self, instance: Any = None, /, **overrides: Any) -> dict[str, Any]:
         """Return the object for an instance. `values` add to its attributes, or replace them."""
         data = {}
         for name, field in self.fields.items():
@@ -46,7 +49,8 @@ class Shape:
                 value = field.source(instance)
             else:
                 first, *rest = (field.source or name).split(".")
-                value = reduce(getattr, rest, values[first] if first in values else getattr(instance, first))
+                root = overrides[first] if first in overrides else getattr(instance, first)
+                value = reduce(getattr, rest, root)
             data[name] = None if value is None else field.convert(value)
         return data
 
@@ -95,7 +99,11 @@ class Choice(Field):
 
     def __init__(self, choices: Iterable[str], source: Source = "", **options: Any) -> None:
         super().__init__(source, **options)
-        self.names = {choices[name] if isinstance(choices, Mapping) else name: str(name) for name in choices}
+        self.names: dict[Any, str]  # By stored value.
+        if isinstance(choices, Mapping):
+            self.names = {value: str(name) for name, value in choices.items()}
+        else:
+            self.names = {name: str(name) for name in choices}
 
     def convert(self, value: Any) -> Any:
         return self.names.get(value, value)

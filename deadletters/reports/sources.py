@@ -65,7 +65,8 @@ class SourceRow:
     def is_connected(self) -> bool:
         """True if a worker is live, and the newest token has been used. A worker with an older token proves nothing."""
         valid = [token for token in self.tokens if not token.is_refused]
-        return bool(self.summary and self.summary.live and valid and valid[0].last_used_at)
+        is_newest_used = valid and valid[0].last_used_at
+        return bool(self.summary and self.summary.live and is_newest_used)
 
     @property
     def warnings(self) -> list[str]:
@@ -116,7 +117,9 @@ class SourceRow:
         It is "ok", "failing", "waiting" (no import yet), "silent", "behind", "warning", "listening" (the source pushes
         its failures), "unconfigured", "connecting" (no worker yet) or "offline" (no live worker).
         """
-        connector, state, cutoff = self.connector, self.state, self.now - SILENT_AFTER
+        connector = self.connector
+        state = self.state
+        cutoff = self.now - SILENT_AFTER
         if connector is None:
             return "unconfigured"
         if state.is_failing and not self.is_remote:

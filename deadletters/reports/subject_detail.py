@@ -297,7 +297,7 @@ def get_timeline(rows: Sequence[LetterRow], notes: Sequence[Note]) -> Timeline:
     )[: MAX_EVENTS + 1]
     # The rows already have the error of each letter's latest occurrence, so only the earlier errors are loaded.
     latest_errors = {(row.letter.pk, row.letter.occurrence_count): row.letter.error_line for row in rows}
-    earlier = [each for each in occurrences if (each.dead_letter_id, each.number) not in latest_errors]
+    earlier = [row for row in occurrences if (row.dead_letter_id, row.number) not in latest_errors]
     earlier_errors = _get_error_lines(earlier)
     for occurrence in occurrences:
         letter_id = occurrence.dead_letter_id
@@ -323,7 +323,7 @@ def get_timeline(rows: Sequence[LetterRow], notes: Sequence[Note]) -> Timeline:
 
 def _get_error_lines(occurrences: Sequence[Any]) -> dict[Any, str]:
     """Return the masked error line by the ID of each occurrence. They are annotated with `error_prefix`."""
-    keys = {each.pk: (each.dead_letter_id, each.error_prefix or "") for each in occurrences}
+    keys = {occurrence.pk: (occurrence.dead_letter_id, occurrence.error_prefix or "") for occurrence in occurrences}
     errors = hide_in_letter_errors(set(keys.values()))
     return {pk: mask_error_line(errors[key])[:SHOWN_ERROR_LENGTH] for pk, key in keys.items()}
 

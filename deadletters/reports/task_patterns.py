@@ -35,7 +35,9 @@ def match_names(names: Collection[str], patterns: Iterable[str]) -> Matches:
             return Matches(matched, is_complete=False)
         if names and literal != pattern and literal in all_names:
             expressions.append((literal, re.compile(translate(pattern))))
-    for name in names if expressions else ():
+    if not expressions:
+        return Matches(matched, is_complete=True)
+    for name in names:
         if thread_time() > deadline:
             return Matches(matched, is_complete=False)
         if any(literal in name and regex.match(name) for literal, regex in expressions):

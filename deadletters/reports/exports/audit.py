@@ -80,4 +80,7 @@ def _describe_in_english(action: OperatorAction) -> str:
 
 
 def _mask_values(text: str | None) -> RawJSON | None:
-    return RawJSON(mask_json(text, is_complete=len(text) <= queries.MAX_JSON_LENGTH).text) if text else None
+    if not text:
+        return None
+    is_complete = len(text) <= queries.MAX_JSON_LENGTH
+    return RawJSON(mask_json(text, is_complete=is_complete).text)

@@ -60,10 +60,15 @@ def stream_export(
         count += len(records)
 
     summary = f"{description}: {count:,} {noun} as of {started_at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC."
-    if total > limit or total < count == limit:  # A search can reach its deadline before it has counted every match.
+    # A search can reach its deadline before it has counted every match, so `total` may be too low.
+    is_undercounted = count == limit and total < count
+    if total > limit or is_undercounted:
         summary += f" Truncated to the first {limit:,}. Narrow the filter to export the rest."
     summary = " ".join([summary, *skipped.values()])
-    yield format_csv([[f"# {summary}"]]) if is_csv else dump_json({"end": {noun: count, "summary": summary}}) + "\n"
+    if is_csv:
+        yield format_csv([[f"# {summary}"]])
+    else:
+        yield dump_json({"end": {noun: count, "summary": summary}}) + "\n"
 
 
 def format_csv(rows: Iterable[Iterable[Any]]) -> str:

@@ -268,14 +268,16 @@ def serialize_row(letter: Any, *, with_payload: bool) -> dict[str, Any]:
     row = LETTER_ROW.serialize(letter)
     if not with_payload:
         return row
-    if (payload := queries.mask_listed_payload(letter)) is None:
+    payload = queries.mask_listed_payload(letter)
+    if payload is None:
         return row | {"payload": None, "payload_omitted": "The payload is too large. Export this letter separately."}
     return row | _PAYLOAD.serialize(masked_payload=payload, payload_hidden=payload.hidden_reason or None)
 
 
 def serialize_detail(letter: DeadLetter) -> dict[str, Any]:
     """Serialize a letter loaded by `detail.get_letter`."""
-    contents, budget = mask_letter(letter), Budget()
+    contents = mask_letter(letter)
+    budget = Budget()  # Limits the masking work for the errors of all occurrences together.
     sent_at, event_id, event_version = detail.get_delivery(letter)
     task = describe_task(letter.message_type, contents)
     occurrences = [

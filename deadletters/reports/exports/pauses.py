@@ -38,5 +38,5 @@ RECOVERY_PAUSE_CHANGE = Shape(
 
 def list_pauses(now: datetime) -> list[SourcePause]:
     """Return up to `MAX_PAUSES` + 1 active pauses: those of recovery, and then the newest of the queues."""
-    of_queues = get_active(now).order_by("-paused_at", "-id")
-    return [*get_recovery_pauses()[:MAX_PAUSES], *of_queues[: MAX_PAUSES + 1]][: MAX_PAUSES + 1]
+    queue_pauses = get_active(now).order_by("-paused_at", "-id")
+    return [*get_recovery_pauses()[:MAX_PAUSES], *queue_pauses[: MAX_PAUSES + 1]][: MAX_PAUSES + 1]

@@ -68,9 +68,9 @@ def load_chunk(rows: Sequence[LetterRow], *, with_payload: bool) -> list[DeadLet
         .annotate(own_stream_id=OWN_STREAM_ID)  # type: ignore[no-redef]  # Fills the cached property.
         .prefetch_related(Prefetch("subjects", subjects, to_attr="first_subjects"))
     )
+    by_id = queryset.in_bulk([row.letter.pk for row in rows])
     # SQL writers may not record a size. The stored size is compressed, so `with_contents` truncates as well.
     size = Coalesce("envelope_bytes", Func("envelope", function="pg_column_size", output_field=IntegerField()))
-    by_id = queryset.in_bulk([row.letter.pk for row in rows])
     small = (
         DeadLetter.objects.alias(size=size).filter(size__lte=MAX_LISTED_PAYLOAD).only("source_table", "message_type")
     )
@@ -79,7 +79,7 @@ def load_chunk(rows: Sequence[LetterRow], *, with_payload: bool) -> list[DeadLet
     for row in rows:
         if letter := by_id.get(row.letter.pk):  # It may have been purged in the meantime.
             letter.error_line = row.letter.error_line
-            letter.subject_count = row.more_subjects + bool(row.subject)
+            letter.subject_count = row.more_subjects + 1 if row.subject else row.more_subjects
             letter.contents = contents.get(letter.pk)
             letters.append(letter)
     return letters

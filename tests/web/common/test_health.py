@@ -114,7 +114,7 @@ def old_run():
 
 def watch(page):
     """Return the causes and the activities that are reported once the checks for progress have failed for a while."""
-    pass_time(LATE, *(work.name for work in progress.WORK))
+    pass_time(LATE, *(job.name for job in progress.JOBS))
     with transaction.atomic():  # The work then runs on this thread.
         runner.start_due_work(celery_queues=[])
     return get_causes(page), get_overdue_metrics(page)
