@@ -7,9 +7,7 @@ from uuid import UUID
 
 from deadletters.contents.payloads.patches import set_arguments
 from deadletters.management.subcommands.base import SUCCESS, Context, UsageError, add_subcommand
-from deadletters.management.subcommands.options import (
-    add_comment_option,
-)
+from deadletters.management.subcommands.options import add_comment_option
 from deadletters.triage.letters.services.edit import edit_payload, get_draft, restore_payload
 
 
@@ -40,7 +38,9 @@ def handle_edit(context: Context) -> int:
 
     row_version = draft.row_version if options.row_version is None else options.row_version
     if options.set:
-        text = set_arguments(draft.text, draft.parameters, dict(item.partition("=")[::2] for item in options.set))
+        assignments = (item.partition("=") for item in options.set)
+        new_arguments = {name: value for name, _equals, value in assignments}
+        text = set_arguments(draft.text, draft.parameters, new_arguments)
         version = edit_payload(
             dead_letter_id=options.id, user=context.user, row_version=row_version, text=text, reason=options.comment
         )

@@ -51,7 +51,8 @@ def handle_erase(context: Context) -> int:
                     report = erase_subject(**arguments, reason=options.comment, count=count, restart=restart)
                     progress.update(report.letters - progress.n)
     except ValidationError as error:
-        if any(errors[0].code in CONFLICTS for errors in getattr(error, "error_dict", {}).values()):
+        errors_by_field = getattr(error, "error_dict", {})
+        if any(errors[0].code in CONFLICTS for errors in errors_by_field.values()):
             raise CommandError(error_message(error)) from error
         raise
     context.write_result(report.as_json(), "\n".join(_describe(report)))
@@ -67,8 +68,8 @@ def _describe(report: ErasureReport) -> Iterator[str]:
         yield from f"With --unblock-streams, {report.released.describe_with_urls()}".splitlines()
     if report.other_subjects:
         yield "Other subjects also lose these letters, including:"
-    for other in report.other_subjects:
-        yield escape_controls(f"{other['letters']:>9,}  {other['type']}:{other['id']}")
+    for subject in report.other_subjects:
+        yield escape_controls(f"{subject['letters']:>9,}  {subject['type']}:{subject['id']}")
     yield "Will keep:" if report.state == "preview" else "Kept:"
     for kept in report.kept:
         count_text = "-" if kept.count is None else f"{kept.count:,}"

@@ -66,7 +66,7 @@ def handle_import(context: Context) -> int:
     path = context.options.file
     connectors = _choose_connectors(context)
     if context.options.dry_run:
-        return _run_dry(context, connectors)
+        return _dry_run(context, connectors)
 
     actor = log.authorize(context.user, permissions.TRIAGE, sources=[connector.name for connector in connectors])
     exit_code = SUCCESS
@@ -99,8 +99,8 @@ def _choose_connectors(context: Context) -> list[Connector]:
             # The user can write anything in the file, so it must not reach the letters of other sources.
             connectors = [copy(connectors[0])]
             connectors[0].kind = connectors[0].kind.without_trust()
-    elif pushed := [connector.name for connector in connectors if not connector.polls]:
-        raise UsageError(f"{pushed[0]} reports its own failures, so there is nothing to fetch.")
+    elif not_polling := [connector.name for connector in connectors if not connector.polls]:
+        raise UsageError(f"{not_polling[0]} reports its own failures, so there is nothing to fetch.")
     elif not connectors:
         connectors = [connector for connector in get_connectors().values() if connector.polls]
         if not connectors:
@@ -108,7 +108,7 @@ def _choose_connectors(context: Context) -> list[Connector]:
     return connectors
 
 
-def _run_dry(context: Context, connectors: list[Connector]) -> int:
+def _dry_run(context: Context, connectors: list[Connector]) -> int:
     """Store a few messages in a transaction that is rolled back, so that they are read and masked as real letters."""
     if context.options.file or len(connectors) != 1:
         raise UsageError("--dry-run needs the name of one connector, and no file.")
@@ -123,8 +123,8 @@ def _run_dry(context: Context, connectors: list[Connector]) -> int:
         return FAILURE
     with transaction.atomic():
         stored = store_or_salvage(connector, messages)
-        kept = DeadLetter.objects.only("pk").in_bulk([each.dead_letter_id for each in stored])
-        letter_ids = [each.dead_letter_id for each in stored if each.dead_letter_id in kept]
+        kept = DeadLetter.objects.only("pk").in_bulk([result.dead_letter_id for result in stored])
+        letter_ids = [result.dead_letter_id for result in stored if result.dead_letter_id in kept]
         letters = [show_letter(dead_letter_id=pk, user=context.user) for pk in letter_ids]
         transaction.set_rollback(True)
     for letter in letters:
@@ -153,7 +153,8 @@ def _import_file(connector: Connector, path: str, bar: Any) -> Counter[ImportOut
     with ExitStack() as stack:
         file: IO[bytes] = sys.stdin.buffer if path == "-" else stack.enter_context(Path(path).open("rb"))
         if not file.seekable():  # The file is read twice, so that an invalid line stops the import before it starts.
-            pipe, file = file, stack.enter_context(TemporaryFile())
+            pipe = file
+            file = stack.enter_context(TemporaryFile())
             shutil.copyfileobj(pipe, file)
         bar.reset(total=jsonlines.validate_file(file))
         for batch in jsonlines.read_batches(file, file_name=Path(path).name, connector=connector):

@@ -89,7 +89,7 @@ def get_selection_filter(options: Namespace) -> LetterFilter | None:
         UsageError: The selection is missing or ambiguous.
     """
     filters = get_filter(options, LetterFilter)
-    if sum([bool(options.ids), options.all, options.everything]) != 1:
+    if [bool(options.ids), bool(options.all), bool(options.everything)].count(True) != 1:
         raise UsageError("Specify exactly one of: letter IDs, --all with filters, or --everything.")
     if options.all and filters.is_empty:
         raise UsageError("--all requires a filter. Use --everything to select every letter.")
@@ -161,10 +161,10 @@ def has_plan_options(options: Namespace) -> bool:
 
 def get_plan(options: Namespace) -> Plan:
     """Build a recovery plan from the options. Raises ValidationError for invalid values."""
-    values = {name: value for name in _PLAN_OPTIONS if (value := getattr(options, name)) is not None}
-    if values.get("stop_failures") == "never":
-        values["stop_failures"] = None
-    return Plan.from_json(values)
+    plan_options = {name: getattr(options, name) for name in _PLAN_OPTIONS if getattr(options, name) is not None}
+    if plan_options.get("stop_failures") == "never":
+        plan_options["stop_failures"] = None
+    return Plan.from_json(plan_options)
 
 
 def _parse_failure_count(text: str) -> int | str:

@@ -24,7 +24,7 @@ from deadletters.triage.queues.queries.pauses import get_kind
 from queues.store.controls import database_now
 
 Handler = Callable[[Context], int]
-LANES = {"inbox": "message type", "outbox": "destination", "perspectives": "perspective"}
+SCOPE_NOUNS = {"inbox": "message type", "outbox": "destination", "perspectives": "perspective"}
 
 
 def register(subparsers: Any) -> None:
@@ -47,9 +47,9 @@ def _add_targets(subparsers: Any, verb: str, for_recovery: Handler, for_queue: H
     recovery.add_argument("--source", action="append", type=parse_non_empty, help="only this source; can be repeated")
     add_comment_option(recovery)
     parsers = [recovery]
-    for queue, lane in LANES.items():
-        parser = add_subcommand(targets, queue, for_queue, f"{verb} the {queue}, or one {lane}")
-        parser.add_argument("name", nargs="?", type=parse_non_empty, help=f"the {lane} (default: all)")
+    for queue, noun in SCOPE_NOUNS.items():
+        parser = add_subcommand(targets, queue, for_queue, f"{verb} the {queue}, or one {noun}")
+        parser.add_argument("name", nargs="?", type=parse_non_empty, help=f"the {noun} (default: all)")
         parser.set_defaults(queue=QUEUES[queue])
         add_comment_option(parser)
         parsers.append(parser)
@@ -86,7 +86,8 @@ def handle_resume_recovery(context: Context) -> int:
 
 
 def handle_pause_queue(context: Context) -> int:
-    options, name = context.options, context.options.name or ""
+    options = context.options
+    name = options.name or ""
     try:
         pauses.pause(
             user=context.user,
@@ -100,7 +101,7 @@ def handle_pause_queue(context: Context) -> int:
     except AlreadyPaused:
         return _write_change(context, "This is already paused. The existing pause was not changed.", is_changed=False)
     except ValidationError as error:
-        if any(each.code == pauses.UNKNOWN_NAME for each in error.error_dict.get("value", ())):
+        if any(field_error.code == pauses.UNKNOWN_NAME for field_error in error.error_dict.get("value", ())):
             raise UsageError(f"{error_message(error)} Pass --allow-unknown to pause it anyway.") from error
         raise
     return _write_change(context, "Paused. Messages that are being handled will finish.", is_changed=True)

@@ -55,11 +55,11 @@ def handle_purge(context: Context) -> int:
     selection = matching.letters if matching else [DeadLetter.objects.filter(pk__in=options.ids)]
     authorize_selection(context.user, permissions.PURGE, *selection)
     sources = get_allowed_sources(context.user, permissions.PURGE)
-    left_out = [] if sources.is_all else [letters.exclude(sources.as_filter()) for letters in selection]
+    not_permitted = [] if sources.is_all else [letters.exclude(sources.as_filter()) for letters in selection]
     # Both iterators are lazy: nothing is deleted before the user confirms.
     results: Iterator[PurgeResult]
     if matching is None:
-        refused = {pk for letters in left_out for pk in letters.values_list("pk", flat=True)}
+        refused = {pk for letters in not_permitted for pk in letters.values_list("pk", flat=True)}
         ids = [pk for pk in options.ids if pk not in refused]
         count = len(ids)
         batches = (ids[start : start + MAX_PURGED] for start in range(0, count, MAX_PURGED))
@@ -71,10 +71,10 @@ def handle_purge(context: Context) -> int:
         if matching.unresolved and (kept := listing.count_capped(matching.unresolved, COUNT_CAP)):
             advice = "To purge those, use --all with --status=open or --status=held."
             context.write_message(f"Keeping {kept:,} unresolved letter{pluralize(kept)}. {advice}")
-    skipped = listing.count_capped(left_out, COUNT_CAP) if left_out else 0
+    skipped = listing.count_capped(not_permitted, COUNT_CAP) if not_permitted else 0
     if skipped:
-        limit = describe_sources(sources.names or ())
-        context.write_message(f"Leaving out {skipped:,}, because your permission is limited to: {limit}.")
+        source_names = describe_sources(sources.names or ())
+        context.write_message(f"Leaving out {skipped:,}, because your permission is limited to: {source_names}.")
     released = _announce_released(context, selection)
     context.confirm(f"Permanently delete {count:,} dead letter{pluralize(count)}?")
 

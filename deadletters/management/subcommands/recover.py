@@ -90,7 +90,8 @@ def handle_recover(context: Context) -> int:
         raise UsageError(
             "--edited-file requires exactly one letter ID, and no --patch-file, --dry-run or plan options."
         )
-    return _recover_as_run(context, Letters(ids=ids) if filters is None else Matching(filters=filters))
+    scope: Scope = Letters(ids=ids) if filters is None else Matching(filters=filters)
+    return _recover_as_run(context, scope)
 
 
 def _recover_letter(context: Context, letter_id: UUID) -> int:
@@ -112,12 +113,13 @@ def _recover_letter(context: Context, letter_id: UUID) -> int:
     if recovery.is_sent and context.options.wait:
         return wait_for_letter(context, letter_id, occurrence)
 
-    outcome, actor = str(recovery.result), recovery.by or None
+    outcome = str(recovery.result)
+    actor = recovery.by or None
     timestamp = recovery.at.isoformat() if recovery.at else None
-    context.write_result(
-        {"dead_letter_id": str(letter_id), "outcome": outcome, "by": actor, "at": timestamp},
-        f"{letter_id}  {outcome.replace('_', ' ')}" + (f", by {actor} at {timestamp}" if actor else ""),
-    )
+    line = f"{letter_id}  {outcome.replace('_', ' ')}"
+    if actor:
+        line += f", by {actor} at {timestamp}"
+    context.write_result({"dead_letter_id": str(letter_id), "outcome": outcome, "by": actor, "at": timestamp}, line)
     return SUCCESS if recovery.is_sent else FAILURE
 
 
@@ -138,7 +140,8 @@ def _write_notices(context: Context, letter_id: UUID) -> None:
     letter = DeadLetter.objects.defer("envelope", "envelope_raw").get(pk=letter_id)
     for notice in [*get_masked_warnings(letter), *destinations.get_notices(letter)]:
         context.write_message(f"Warning: {notice}")
-    if not context.options.ignore_eta and (eta := get_eta(letter)):
+    eta = None if context.options.ignore_eta else get_eta(letter)
+    if eta:
         context.write_message(f"The task is sent at its ETA, {eta.isoformat()}. Pass --ignore-eta to send it now.")
 
 
@@ -163,7 +166,7 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
         if refusal := explain_refusal(context.user, permissions.EDIT_PAYLOAD, run.sources):
             services.stop(user=context.user, run_id=run_id, reason="not permitted to edit")
             raise SourceDenied(refusal)
-        context.write_message("\n".join(_format_dry_run(patching.dry_run(run, patch))))
+        context.write_message("\n".join(_format_patch_dry_run(patching.dry_run(run, patch))))
     if options.dry_run:
         services.stop(user=context.user, run_id=run_id, reason="dry run")
         if options.json:
@@ -221,10 +224,10 @@ def _format_preview(run: RecoveryRun, plan: Plan) -> Iterator[str]:
 def _format_contents(preview: Preview, plan: Plan) -> Iterator[str]:
     """Yield the lines that break the letters of a run down, and count their streams and identical calls."""
     for breakdown in preview.breakdowns or ():
-        shares = ", ".join(f"{name} {count:,}" for name, count in breakdown.rows)
+        counts = ", ".join(f"{name} {count:,}" for name, count in breakdown.rows)
         if breakdown.other_letters:
-            shares += f" and {breakdown.other_letters:,} in {breakdown.other_values:,} others"
-        yield f"  {breakdown.title}: {shares}"
+            counts += f" and {breakdown.other_letters:,} in {breakdown.other_values:,} others"
+        yield f"  {breakdown.title}: {counts}"
     if preview.ages is not None:
         yield "  Age: " + ", ".join(f"{count:,} {label}" for label, count in preview.ages.buckets if count)
     if preview.order:
@@ -248,7 +251,9 @@ def _format_notes(run: RecoveryRun) -> Iterator[str]:
         yield f"  Letters with notes: {notes.total:,}, of which {len(notes.letters)} follow."
         yield "  --skip-noted skips them all, and holds them for inspection."
     for row in notes.letters:
-        names = "".join(f" ({mask_text(each.type)} {mask_subject(each.type, each.id)})" for each in row.subjects)
+        names = "".join(
+            f" ({mask_text(subject.type)} {mask_subject(subject.type, subject.id)})" for subject in row.subjects
+        )
         yield f"    {row.letter.pk}{names}"
         yield from (f"      {format_note(note)}" for thread in row.threads for note in thread.notes)
         if older := sum(thread.older for thread in row.threads):
@@ -260,7 +265,7 @@ def _format_choice(choice: CallChoice) -> str:
     return f"  --by-name:     {choice.by_name}{remark}\n  --by-position: {choice.by_position}"
 
 
-def _format_dry_run(result: patching.DryRun) -> Iterator[str]:
+def _format_patch_dry_run(result: patching.DryRun) -> Iterator[str]:
     yield f"  Patch, tried on {result.checked:,}: {result.changed:,} changed, {result.unchanged:,} unchanged"
     for reason, count in result.skipped:
         yield f"    {count:,} skipped: {reason}"

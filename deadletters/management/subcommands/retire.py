@@ -26,10 +26,12 @@ def handle_retire(context: Context) -> int:
     options = context.options
     if options.hook and options.type:
         raise UsageError("--type requires --perspective.")
-    key, message_type = options.perspective or "", options.hook or options.type or ""
+    key = options.perspective or ""
+    message_type = options.hook or options.type or ""
     authorize(context.user, permissions.TRIAGE, sources=subscriptions.get_affected_sources(key))
     # Look up the key first. After a late declaration of a rename, the name can lead to another perspective.
-    if perspective := Perspective.objects.exclude(stage=Stage.RETIRED).filter(key=key).first() or find_perspective(key):
+    perspective = Perspective.objects.exclude(stage=Stage.RETIRED).filter(key=key).first() or find_perspective(key)
+    if perspective:
         key = perspective.key
     for effect in subscriptions.describe_effects(subscriptions.get_missing(key, message_type)):
         context.write_message(effect)

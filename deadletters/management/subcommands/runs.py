@@ -76,7 +76,8 @@ def handle_list(context: Context) -> int:
     authorize(context.user, permissions.VIEW)
     rows = _iter_rows(runs.list_runs, get_filter(context.options, RunFilter))
     for row in islice(rows, get_limit(context.options)):
-        run, progress = row.run, describe_progress(row.run, row.totals)
+        run = row.run
+        progress = describe_progress(run, row.totals)
         line = f"{run.run_id}  {run.created_at:%Y-%m-%d %H:%M:%S}  {run.state:<8}  {run.scope_label}: {progress}"
         context.write_result(RUN.serialize(run, totals=row.totals), line)
     return SUCCESS
@@ -85,8 +86,10 @@ def handle_list(context: Context) -> int:
 def handle_show(context: Context) -> int:
     authorize(context.user, permissions.VIEW)
     run = runs.get_run(context.options.run_id)
-    totals, wait = runs.count_items(run.run_id), get_wait(run)
-    lines, reasons = [_format_run(run, totals, wait)], []
+    totals = runs.count_items(run.run_id)
+    wait = get_wait(run)
+    lines = [_format_run(run, totals, wait)]
+    reasons: list[dict[str, Any]] = []
     for state, reason, count in runs.count_reasons(run.run_id):
         reasons.append({"state": state, "reason": reason, "count": count})
         lines.append(f"  {count:,} {get_label(state)}: {reason}")
@@ -134,9 +137,11 @@ def handle_state_change(context: Context, *, service: Callable[..., Cancellation
 
 def write_run(context: Context, run_id: UUID, cancellation: Cancellation | None = None) -> None:
     """Print the current state of a run."""
-    run, totals = runs.get_run(run_id), runs.count_items(run_id)
+    run = runs.get_run(run_id)
+    totals = runs.count_items(run_id)
     wait = get_wait(run)
-    result, text = RUN_STATUS.serialize(run, totals=totals, waiting_for=wait), _format_run(run, totals, wait)
+    result = RUN_STATUS.serialize(run, totals=totals, waiting_for=wait)
+    text = _format_run(run, totals, wait)
     if cancellation:
         result |= cancellation.as_json()
         text += f"\n  {cancellation.describe()}"

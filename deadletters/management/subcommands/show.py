@@ -35,13 +35,18 @@ def handle_list(context: Context) -> int:
     now = timezone.now()
     limit = get_limit(context.options)
     filters = get_filter(context.options, LetterFilter, after=context.options.after)
-    skipped, cursor = {}, None
+    skipped: dict[str, str] = {}
+    cursor = None
     for page, rows in letters.list_letters(filters=filters, user=context.user, limit=limit, now=now):
         skipped.update(page.skipped_messages)
         cursor = page.next
         for row in rows:
             failed_at = f"{datetime.fromisoformat(row['dead_lettered_at']):%Y-%m-%d %H:%M:%S}"
-            error = "(no error recorded)" if row["error"] is None else row["error"] or "(empty error)"
+            error = row["error"]
+            if error is None:
+                error = "(no error recorded)"
+            elif not error:
+                error = "(empty error)"
             context.write_result(
                 row, f"{row['dead_letter_id']}  {failed_at}  {row['status']:<10}  {row['type']}  {error}"
             )
@@ -61,7 +66,8 @@ def handle_show(context: Context) -> int:
 
 def format_tree(data: Any, indent: str = "") -> Iterator[str]:
     """Yield `name: value` lines for a mapping or list, indenting nested values."""
-    for name, value in data.items() if isinstance(data, Mapping) else enumerate(data, 1):
+    items = data.items() if isinstance(data, Mapping) else enumerate(data, 1)
+    for name, value in items:
         if isinstance(value, Mapping | list | tuple) and value:
             yield f"{indent}{name}:"
             yield from format_tree(value, f"{indent}  ")

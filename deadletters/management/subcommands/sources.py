@@ -44,10 +44,12 @@ def handle_revoke(context: Context) -> int:
     name = context.options.name
     if context.options.hold_letters:
         count, held = revoke_and_hold(user=context.user, name=name, reason=context.options.comment)
-        result, text = {"held": held}, f"Held {held} letter(s)."
+        result = {"held": held}
+        text = f"Held {held} letter(s)."
     else:
         count = services.revoke_tokens(user=context.user, name=name, reason=context.options.comment)
-        result, text = {}, "If one was stolen, repeat this with --hold-letters."
+        result = {}
+        text = "If one was stolen, repeat this with --hold-letters."
     context.write_result({"source": name, "revoked": count, **result}, f"Revoked {count} token(s) of {name}. {text}")
     return SUCCESS
 

@@ -62,7 +62,8 @@ def handle_action(context: Context, *, action: str) -> int:
                 changes=_get_changes(context.options),
                 reason=context.options.comment,
             )
-            success, message = True, "updated" if changed else "unchanged"
+            success = True
+            message = "updated" if changed else "unchanged"
         except ValidationError as exc:
             success, message = False, _describe_error(exc)
         except SourceDenied as exc:
@@ -117,7 +118,7 @@ def _add_field_options(parser: ArgumentParser, columns: Iterable[str]) -> None:
 
 def _get_changes(options: Namespace) -> dict[str, Any]:
     """Return the given options by column. The service validates the values."""
-    changes = {column: value for column in FIELDS if (value := getattr(options, column, None)) is not None}
+    changes = {column: getattr(options, column) for column in FIELDS if getattr(options, column, None) is not None}
     if "operator_disposition" in changes:
         name = changes["operator_disposition"] or "none"
         if name not in DISPOSITIONS:
@@ -126,8 +127,10 @@ def _get_changes(options: Namespace) -> dict[str, Any]:
     return changes
 
 
-def _describe_change(column: str, *values: object) -> str:
-    return f"{column.replace('_', ' ')}: " + " → ".join("-" if value is None else str(value) for value in values)
+def _describe_change(column: str, before: object, after: object) -> str:
+    before_text = "-" if before is None else str(before)
+    after_text = "-" if after is None else str(after)
+    return f"{column.replace('_', ' ')}: {before_text} → {after_text}"
 
 
 def _describe_error(error: ValidationError) -> str:

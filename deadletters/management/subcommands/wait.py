@@ -40,7 +40,8 @@ def wait_for_run(context: Context, run_id: UUID) -> int:
     """Print progress until the run pauses itself, or has ended with nothing in flight. Succeeds if all recovered."""
     last_progress = ""
     for _ in _poll(context, context.options.timeout):
-        run, totals = runs.get_run(run_id), runs.count_items(run_id)
+        run = runs.get_run(run_id)
+        totals = runs.count_items(run_id)
         progress = describe_progress(run, totals)
         if wait := get_wait(run):
             progress = f"{progress}. {wait.describe()}"
@@ -52,7 +53,8 @@ def wait_for_run(context: Context, run_id: UUID) -> int:
     write_run(context, run_id)
     totals = runs.count_items(run_id)
     settled = totals["recovered"] + runs.get_run(run_id).count_closed_duplicates()
-    return SUCCESS if settled == sum(totals.values()) > 0 else FAILURE
+    total = sum(totals.values())
+    return SUCCESS if total > 0 and settled == total else FAILURE
 
 
 def wait_for_letter(context: Context, letter_id: UUID, occurrence: int) -> int:
