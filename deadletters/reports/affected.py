@@ -1,6 +1,7 @@
-"""Count, list and export the subjects of the letters that match a filter.
+"""Count, list and export the subjects (such as orders or customers) of the letters that match a filter.
 
-A subject's counts cover only the matching letters. A result that may lack subjects comes with caveats that say why.
+A subject's counts cover only the matching letters. If reading all those letters takes too long, only the newest are
+read. Results therefore come with *caveats*: sentences that tell the user why subjects may be missing.
 """
 
 from collections import Counter
@@ -34,10 +35,12 @@ from queues.masking.text import mask_subject, mask_text
 
 MAX_EXPORTED = 100_000
 SAMPLE_SIZE = listing.COUNT_CAP
-"""The newest letters that are read if reading all of them takes too long."""
+"""How many of the newest letters are read if reading all matching letters takes too long."""
 RECENT_LETTERS = 50
-"""Without a filter, a subject's latest error is taken from this many letters: those with the highest IDs."""
+"""How many of a subject's letters `add_latest_letters` compares. It takes the letters with the highest IDs."""
 
+# The prefix of `_COUNT_BY_TYPE` and `_LIST`. It defines `letters` as the letters that match the filter. The column
+# `affects_subjects` is the result of `_affects_subjects`.
 _WITH_LETTERS = "WITH letters (id, status, failed_at, affects_subjects) AS ({})"
 _COUNT_BY_TYPE = """
 SELECT type, count(*)
@@ -45,6 +48,13 @@ SELECT type, count(*)
           FROM letters l JOIN deadletters_subjects s ON s.dead_letter_id = l.id WHERE l.affects_subjects) subjects
  GROUP BY type ORDER BY count(*) DESC, type LIMIT %s
 """
+# One row for each subject, with the most open letters first. The columns are:
+# - n: The number of open letters.
+# - sort_key: A hash that breaks ties. It is salted, because it appears in cursors and a subject's ID may be secret.
+# - statuses: The status of each matching letter.
+# - latest_id: The letter that failed last. Letters with `affects_subjects` take precedence.
+# - total: The number of subjects on all pages.
+# The last WHERE clause skips the rows up to the cursor, which is a pair of `n` and `sort_key`.
 _LIST = f"""
 SELECT * FROM (
        SELECT count(*) FILTER (WHERE l.status = {RecoveryStatus.PENDING}) AS n,
@@ -56,6 +66,7 @@ SELECT * FROM (
  WHERE %s::uuid IS NULL OR (-n, sort_key) > (-%s::bigint, %s::uuid)
  ORDER BY n DESC, sort_key LIMIT %s
 """  # noqa: S608 - built from constants
+# For each subject key, the letter that failed last among the `RECENT_LETTERS` with the highest IDs.
 _LATEST_LETTERS = """
 SELECT DISTINCT ON (key) key, l.dead_letter_id
   FROM unnest(%s::uuid[]) key
@@ -68,9 +79,17 @@ SELECT DISTINCT ON (key) key, l.dead_letter_id
 def count_by_type(
     filters: AffectedFilter, *, now: datetime, is_page_section: bool = False
 ) -> tuple[list[tuple[str, int]], list[str]]:
-    """Return the number of subjects of each unmasked type, largest first, and why subjects may be missing.
+    """Count the subjects of the matching letters by subject type.
 
-    With `is_page_section`, the query has less time, and reads every letter only of a group or a run.
+    Args:
+        filters: Selects the letters.
+        now: The time to which relative times in the filter refer.
+        is_page_section: The counts are only one section of a page, so the query has a shorter timeout. Unless the
+            filter names a group, a fingerprint or a run, only the newest `SAMPLE_SIZE` letters are read.
+
+    Returns:
+        Up to `MAX_TYPES` pairs of (unmasked type, number of subjects), largest first, and sentences that say why
+        subjects may be missing.
     """
     if not is_page_section:
         seconds = conf().page_timeout_seconds / 2
@@ -85,7 +104,7 @@ def count_by_type(
 
 
 def get_page(filters: AffectedFilter, *, now: datetime) -> tuple[CursorPage[SubjectRow], list[str]]:
-    """Return a page of subjects, most open letters first, and why subjects may be missing."""
+    """Return a page of subjects, most open letters first, and sentences that say why subjects may be missing."""
     matches, caveats = _list_subjects(filters, filters.size + 1, now)
     cursor = None
     if len(matches) > filters.size:
@@ -96,11 +115,14 @@ def get_page(filters: AffectedFilter, *, now: datetime) -> tuple[CursorPage[Subj
 
 
 def export_subjects(*, filters: AffectedFilter, user: Any, now: datetime) -> tuple[Iterator[str], bool]:
-    """Return a lazy, masked CSV export of up to `MAX_EXPORTED` subjects, and whether it is complete. It is audited.
+    """Export up to `MAX_EXPORTED` subjects of the matching letters as masked CSV, and write an audit entry.
+
+    Returns:
+        A lazy iterator over the text of the file, and whether the file contains every matching subject.
 
     Raises:
         PermissionDenied: The user lacks the view permission.
-        ValidationError: The filter has a cursor.
+        ValidationError: The filter has a pagination cursor (`after`).
     """
     actor = log.authorize(user, permissions.VIEW)
     if filters.after is not None:
@@ -126,13 +148,17 @@ def export_subjects(*, filters: AffectedFilter, user: Any, now: datetime) -> tup
 
 
 def add_latest_letters(rows: Sequence[SubjectRow]) -> list[SubjectRow]:
-    """Set `latest` on rows from `subjects.listing`, which are not limited by a letter filter."""
+    """Return copies of the subject rows in which `latest` is the subject's most recently failed letter.
+
+    No letter filter applies here, so this is for the rows of the general subject list (`subjects.listing`).
+    """
     letter_ids = dict(fetch_all(_LATEST_LETTERS, [[row.key for row in rows], RECENT_LETTERS]))
     letters = listing.get_summaries(letter_ids.values())
     return [replace(row, latest=letters.get(letter_ids[row.key])) if row.key in letter_ids else row for row in rows]
 
 
 def _list_subjects(filters: AffectedFilter, limit: int, now: datetime) -> tuple[list[Row], list[str]]:
+    """Run the `_LIST` query. Return up to `limit` subjects after the filter's cursor, and why some may be missing."""
     after_count = filters.after.count if filters.after else None
     after_key = filters.after.id if filters.after else None
     params = [get_sort_salt(), filters.subject_type, filters.subject_type, after_key, after_count, after_key, limit]
@@ -142,10 +168,15 @@ def _list_subjects(filters: AffectedFilter, limit: int, now: datetime) -> tuple[
 def _query_letters(
     filters: AffectedFilter, sql: str, params: Sequence[Any], *, now: datetime, seconds: float
 ) -> tuple[list[Row], list[str]]:
-    """Run `sql` over all matching letters or, if that takes more than `seconds`, over the newest `SAMPLE_SIZE`."""
+    """Run `sql` over the letters that match the filter. Return its rows, and the caveats for the user.
+
+    `sql` reads the letters from a table named `letters` (see `_WITH_LETTERS`). If the query takes more than `seconds`,
+    it is repeated with only the newest `SAMPLE_SIZE` letters. If `seconds` is 0, only that sample is read.
+    """
     in_run = Q(pk__in=_select_run_items(filters).values("dead_letter_id")) if filters.run else Q()
     caveats = [str(omission.label) for omission in listing.find_omissions(filters, now)]
     version = load_rules().version
+    # Subject rules extract subjects from letters. A background scan applies changed rules to the existing letters.
     if scan.list_unseen(version, 1):
         caveats.append(_("The subject rules have not been applied to every letter yet."))
 
@@ -177,14 +208,17 @@ def _select_run_items(filters: AffectedFilter) -> QuerySet[RecoveryItem]:
 
 
 def _affects_subjects(filters: AffectedFilter) -> Expression:
-    """Return the condition under which a matching letter's subjects are listed."""
-    # A letter that was given up as a duplicate has had its call made by another letter.
+    """Return an SQL expression that is true for the letters whose subjects should be listed.
+
+    It is true for every letter, unless the filter has `unrecovered`, which asks for subjects that are still affected.
+    """
+    # A letter that was given up as a duplicate counts as recovered, because an identical letter did its work.
     is_unrecovered = ~Q(recovery_status=RecoveryStatus.RECOVERED) & Q(duplicate_of=None)
     return ExpressionWrapper(is_unrecovered if filters.unrecovered else Value(True), BooleanField())
 
 
 def _find_gaps(filters: AffectedFilter, querysets: Sequence[QuerySet[DeadLetter]], rules_version: str) -> list[str]:
-    """Return why subjects may be missing although every letter in `querysets` was read."""
+    """Return sentences that say why subjects may be missing, even though every matching letter was read."""
     gaps = []
     failed = LetterSearchEntry.objects.filter(subjects_version=rules_version + scan.FAILED).values("pk")
     affects_subjects = _affects_subjects(filters)
@@ -199,7 +233,10 @@ def _find_gaps(filters: AffectedFilter, querysets: Sequence[QuerySet[DeadLetter]
 
 
 def _build_rows(matches: Sequence[Row]) -> list[SubjectRow]:
-    """Load the names and latest letters for rows of `_LIST`. A subject that has just been erased is left out."""
+    """Convert rows of the `_LIST` query to `SubjectRow`s, loading each subject's type, ID and latest letter.
+
+    A subject that has been erased since that query is left out.
+    """
     letters = listing.get_summaries(match.latest_id for match in matches)
     keys = [match.subject_key for match in matches]
     links = DeadLetterSubject.objects.filter(dead_letter__in=letters, subject_key__in=keys)
@@ -218,6 +255,7 @@ def _build_rows(matches: Sequence[Row]) -> list[SubjectRow]:
 
 
 def _serialize(matches: Sequence[Row]) -> list[dict[str, Any]]:
+    """Convert rows of the `_LIST` query to masked, untranslated records for the CSV export."""
     with translation.override(None):
         return [
             {

@@ -1,4 +1,7 @@
-"""Suggest values for search filters, from small tables, indexes and samples of the newest letters."""
+"""Suggest values while a user types a search filter, such as `type:` or `owner:`.
+
+To stay fast, the queries read only small tables, indexes and samples of the newest letters.
+"""
 
 from collections.abc import Iterable, Sequence
 
@@ -13,11 +16,17 @@ SAMPLE_SIZE = 1_000
 MAX_DISTINCT_VALUES = 500
 MAX_VALUES = 12
 INDEXED_LENGTH = 200
-"""Characters that the type and owner indexes store. A value this long may be truncated and is not suggested."""
+"""The indexes on a letter's type and owner store only this many characters.
+
+A value of this length may have been truncated, so it is not suggested.
+"""
 
 
 def suggest_values(key: str, term: str) -> Sequence[str]:
-    """Return suggestions for the filter parameter `key`, or an empty list if it has none."""
+    """Return values for the filter parameter `key` (such as "owner") that contain the typed text `term`.
+
+    The list is empty for a parameter that has no suggestions.
+    """
     letters = DeadLetter.objects.newest_first()
     values: Iterable[str | None] = []
     match key:
@@ -52,7 +61,8 @@ def suggest_values(key: str, term: str) -> Sequence[str]:
 def rank_matches(values: Iterable[str | None], term: str) -> Sequence[str]:
     """Return up to `MAX_VALUES` distinct values that contain `term` and no secret, prefix matches first."""
     term = term.casefold()
-    # Secrets are left out first. Otherwise the time would show whether one contains the term.
+    # Drop the values with secrets before matching. Otherwise the response time would reveal whether a secret contains
+    # `term`.
     safe = [
         value
         for value in dict.fromkeys(values)
@@ -63,5 +73,6 @@ def rank_matches(values: Iterable[str | None], term: str) -> Sequence[str]:
 
 
 def _get_distinct_values(column: str) -> list[str]:
+    """Return distinct values of a `DeadLetter` column, cut to `INDEXED_LENGTH`, using a skip scan of its index."""
     prefix = f"left({column}, {INDEXED_LENGTH})"
     return fetch_distinct("wh_dead_letters", prefix, where=f"{prefix} >= ''", limit=MAX_DISTINCT_VALUES)

@@ -1,4 +1,12 @@
-"""The overview's lists of groups: those that need attention, those that automation handles, and those recovered."""
+"""Queries for the overview page's three lists of groups.
+
+`get_backlog` returns the groups that need attention, and the groups that are being recovered automatically.
+`get_recoveries` returns the groups whose letters were recently recovered.
+
+The first two lists are made of shares. A *share* (`Share`) is the part of a group's unfinished (open, held or
+recovering) letters that has one `DecisionKind`. For example, if 3 letters of a group need attention and 40 will be
+recovered automatically, the group has two shares and appears in both lists.
+"""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -19,10 +27,13 @@ MAX_GROUPS = 200
 """The length of each list, if the user asks for more than `TOP_GROUPS`."""
 RECENT_PERIOD = timedelta(hours=24)
 TOP_RECOVERIES = 1_000
-"""The number of latest recoveries among which the successful ones are counted. It also limits given-up letters."""
+"""How many of the latest recoveries, and of the latest given-up letters, `get_recoveries` reads by default."""
 MAX_RECOVERIES = 10_000
-"""The same limit, if the user asks for more."""
+"""Replaces `TOP_RECOVERIES` if the user asks to count more."""
 
+# One row for each share, up to `limit` for each `kind`. `group_count` is the number of groups of that kind before the
+# limit. Groups that have failed since `since` come first, because false sorts before true. 'set_aside' is the stored
+# value of `DecisionKind.SUSPENDED` (held, muted or paused), which is in neither list.
 _UNFINISHED_SQL = """
 SELECT *
   FROM (SELECT *, count(*) OVER (PARTITION BY kind) AS group_count, row_number() OVER (
@@ -32,7 +43,12 @@ SELECT *
  WHERE number <= %(limit)s ORDER BY number
 """
 
-# Returns at least one row, which has no group if nothing was recovered.
+# One row for each of the groups with the most recovered letters. Every row also has the totals of all groups, so if
+# nothing was recovered, there is still one row, whose `group_id` is NULL.
+# - ended: The latest recoveries that have ended, with any outcome.
+# - by_group: The letters of the successful recoveries, if they are still recovered or unconfirmed ("redelivered").
+# - given_up: The counts of the letters that were recently given up.
+# `scanned` and `given_up_scanned` count the rows that were read, which shows whether `limit` was reached.
 _RECOVERED_SQL = f"""
 WITH ended AS MATERIALIZED (
     SELECT dead_letter_id, outcome, recovery_ended_at FROM deadletters_occurrences
@@ -66,11 +82,14 @@ SELECT *
 
 @dataclass(frozen=True, kw_only=True)
 class BacklogRow:
-    """The letters of a group that need attention, or those that automation handles.
+    """One group in the overview's list of groups that need attention, or in its list of automatic recoveries.
 
     Attributes:
-        types: The message types of all the group's letters in the share's sources, most recently seen first.
-        source: The only source that is counted, or None for all. `all_sources` counts the whole group.
+        share: The part of the group's unfinished letters that has this list's `DecisionKind`, which is either
+            NEEDS_ATTENTION or AUTOMATIC.
+        types: The group's message types in the sources of those letters, most recently seen first.
+        source: The source to which the overview is limited, or None for all sources.
+        all_sources: The counts of all the group's letters, regardless of `source`.
         is_unread: The group appeared or regressed after the user's previous visit.
     """
 
@@ -83,6 +102,7 @@ class BacklogRow:
 
     @property
     def by_status(self) -> Counter[int]:
+        """The number of the group's letters in each status, limited to `source` if that is set."""
         if self.source:
             return Counter(self.all_sources.by_source.get(self.source, {}))
         return Counter(self.all_sources.by_status)
@@ -101,7 +121,13 @@ class BacklogRow:
 
 
 class Backlog(NamedTuple):
-    """The first rows of each list, and the number of all its groups by `DecisionKind`. A group can be in both."""
+    """The overview's two lists of groups with unfinished letters. A group can be in both lists.
+
+    Attributes:
+        needing_attention: The top groups with letters that need an operator.
+        automatic: The top groups with letters that are being recovered, or will be, without further action.
+        group_counts: The full length of each list, by `DecisionKind`.
+    """
 
     needing_attention: Sequence[BacklogRow]
     automatic: Sequence[BacklogRow]
@@ -111,7 +137,11 @@ class Backlog(NamedTuple):
 def get_backlog(
     *, now: datetime, source: str | None = None, previous_visit: datetime | None = None, limit: int = TOP_GROUPS
 ) -> Backlog:
-    """Return `limit` groups of each list: first those that failed within `RECENT_PERIOD`, and then the largest."""
+    """Return the groups that need attention and the groups that are being recovered, up to `limit` of each.
+
+    Groups that have failed within `RECENT_PERIOD` come first. Apart from that, groups are ordered by their number
+    of letters. `source` limits the lists to one source, and `previous_visit` decides which rows are unread.
+    """
     params = {"source": source or "", "now": now, "since": now - RECENT_PERIOD, "limit": limit}
     shares = fetch_all(_UNFINISHED_SQL, params | {"is_enabled": is_recovery_enabled()})
     group_ids = [share.group_id for share in shares]
@@ -144,7 +174,13 @@ def get_backlog(
 
 
 class RecoveredGroup(NamedTuple):
-    """The letters of a group whose recovery has ended recently. The first of them failed at `failed_since`."""
+    """A group with the number of its letters that were recently recovered.
+
+    Attributes:
+        redelivered: The number of unconfirmed letters, which were sent again without a confirmation of success.
+        failed_since: The earliest failure time of the counted letters.
+        ended_at: When the latest of their recoveries ended.
+    """
 
     group: FailureGroup
     recovered: int
@@ -154,11 +190,18 @@ class RecoveredGroup(NamedTuple):
 
 
 class Recoveries(NamedTuple):
-    """The totals of all groups, and the largest groups. `is_partial` if not all recoveries were read.
+    """The letters that were recovered or given up within `RECENT_PERIOD`.
 
     Attributes:
-        given_up: The letters given up within `RECENT_PERIOD`. The first of them failed at `given_up_failed_since`.
-        limit: The most recoveries, and the most given-up letters, that were read.
+        recovered: The number of recovered letters in all groups.
+        redelivered: The number of unconfirmed letters, which were sent again without a confirmation of success.
+        rows: The groups with the most recovered and unconfirmed letters.
+        other_groups: The number of further groups that are not in `rows`.
+        is_partial: `limit` was reached, so the counts above may be too low.
+        given_up: The number of letters that were given up.
+        given_up_failed_since: The earliest failure time of the given-up letters.
+        is_given_up_partial: `limit` was reached, so `given_up` may be too low.
+        limit: The maximum number of recoveries, and of given-up letters, that the query reads.
     """
 
     recovered: int
@@ -177,7 +220,10 @@ class Recoveries(NamedTuple):
 
 
 def get_recoveries(*, now: datetime, source: str | None = None, check_all: bool = False) -> Recoveries:
-    """Count the letters recovered or given up within `RECENT_PERIOD`, unless they have been reopened since."""
+    """Count the letters recovered or given up within `RECENT_PERIOD`, unless they have been reopened since.
+
+    `check_all` raises the number of recoveries that are read from `TOP_RECOVERIES` to `MAX_RECOVERIES`.
+    """
     limit = MAX_RECOVERIES if check_all else TOP_RECOVERIES
     params = {"source": source or "", "since": now - RECENT_PERIOD, "limit": limit, "groups": TOP_GROUPS}
     rows = fetch_all(_RECOVERED_SQL, params)

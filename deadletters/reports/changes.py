@@ -1,4 +1,8 @@
-"""Values that tell a poll whether to render its page again. Each takes one query, whatever the number of letters."""
+"""Detect cheaply whether the data on a page has changed, so that a polling request can skip rendering the page.
+
+Each function returns an opaque value, which is only compared with the value from an earlier request. It makes one
+query, whose cost does not depend on the number of letters.
+"""
 
 from collections.abc import Sequence
 from uuid import UUID
@@ -7,6 +11,8 @@ from queues.db import fetch_all, uuid_array
 
 _LATEST_ACTION = "(SELECT max(id) FROM deadletters_operator_actions), (SELECT max(id) FROM deadletters_notes)"
 
+# The "deltas" tables queue the changes to the letter counts of groups and subjects. `c::text` is a whole row as text,
+# so the hash changes if any count does.
 _LETTERS = f"""
 SELECT {_LATEST_ACTION},
        (SELECT max(dead_lettered_at) FROM wh_dead_letters),
@@ -37,12 +43,12 @@ def get_actions_state() -> object:
 
 
 def get_letters_state() -> object:
-    """Like `get_actions_state`, but the value also changes when a letter fails, changes status or is grouped."""
+    """Return a value that changes when a letter fails, changes status or is grouped, and with each action or note."""
     return fetch_all(_LETTERS, [])
 
 
 def get_groups_state(group_ids: Sequence[UUID]) -> object:
-    """Like `get_actions_state`, but the value also changes with these groups and the counts of their letters."""
+    """Return a value that changes when these groups or their letter counts change, and with each action or note."""
     return fetch_all(_GROUPS, {"ids": uuid_array(group_ids)})
 
 

@@ -1,6 +1,15 @@
-"""Find the payload fields, headers, subjects and builds that set some letters apart from other letters.
+"""Find out what a set of letters has in common, such as one country, tenant or build, as a clue to the cause.
 
-Successful messages are deleted from their queue, so the baseline is always other dead letters.
+`get_report` takes a *sample* of the letters that match a filter, and compares it with a *baseline* of letters that do
+not match. The baseline consists of other dead letters, because successful messages are deleted from their queue.
+
+Each letter is described by a set of *attributes* (see `contents.payloads.attributes`). These are strings:
+
+- `payload.country=CH`: The field has this value. Headers, the build and the subjects are fields too.
+- `payload.country`: The field is present.
+- `!payload.country`: The field is missing.
+
+A *finding* is an attribute that is significantly more frequent in the sample than in the baseline.
 """
 
 from collections import Counter
@@ -29,16 +38,20 @@ SCAN_LIMIT = 2_000
 MAX_FINDINGS = 5
 
 SIGNIFICANCE = 0.001
-"""The highest probability that unrelated data yields any finding."""
+"""The accepted probability that a comparison reports a finding that is due to chance alone."""
 MIN_EFFECT = 0.2
 """The smallest `CommonAttribute.effect` that is reported."""
 MIN_SHARED = 0.9
-"""The share of the sample that must have a value for it to be listed without a baseline."""
+"""If a value cannot be compared with a baseline, it is listed only if this fraction of the sample has it."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class CommonAttribute:
-    """An attribute that `count` of `total` sampled letters have, against `baseline_count` of `baseline_total`."""
+    """An attribute, such as `payload.country=CH`, and how frequent it is in the sample and in the baseline.
+
+    `count` of the `total` sampled letters have the attribute, and so do `baseline_count` of the `baseline_total`
+    letters that they were compared with.
+    """
 
     attribute: str
     count: int
@@ -61,6 +74,7 @@ class CommonAttribute:
 
     @property
     def share(self) -> float:
+        """The fraction of the sampled letters that have the attribute."""
         return self.count / self.total
 
     @property
@@ -69,7 +83,10 @@ class CommonAttribute:
 
     @property
     def effect(self) -> float:
-        """The difference between the shares. It is halved for builds, which differ between any two periods."""
+        """The fraction of the sample that has the attribute, minus the fraction of the baseline that has it.
+
+        The result is halved for builds, because letters from different periods have different builds anyway.
+        """
         difference = self.share - self.baseline_share
         return difference / 2 if self.field == "build" else difference
 
@@ -80,7 +97,7 @@ class CommonAttribute:
         return {name: self.value} if name else {"attribute": self.attribute}
 
     def get_p_value(self) -> float:
-        """Return the probability of a count this high by chance (Fisher's exact test, one-sided)."""
+        """Return the probability that the sample's `count` is this high by chance (Fisher's exact test, one-sided)."""
         letters = self.total + self.baseline_total
         matches = self.count + self.baseline_count
         outcomes = range(self.count, min(self.total, matches) + 1)
@@ -90,15 +107,16 @@ class CommonAttribute:
 
 @dataclass(frozen=True, kw_only=True)
 class AttributeComparison:
-    """The result of comparing a sample of letters with a baseline.
+    """The result of comparing a sample of the letters that match a filter with a baseline of other letters.
 
     Attributes:
-        message_type: The type of the sampled letters, which is the most common one among the matches.
+        message_type: The type of the sampled letters, which is the most common type among the matching letters.
         has_other_types: Letters of other types matched too, and were left out.
-        skipped: Letters that were left out of the sample because they are too large or not indexed yet.
-        is_same_type: The baseline has the type of the sample. Otherwise it has any other type.
-        findings: Significant differences, largest first.
-        shared: Values that nearly all sampled letters have, in fields that the baseline lacks. They were not tested.
+        skipped: The number of letters left out of the sample because they are too large or not indexed yet.
+        is_same_type: True if the baseline letters have `message_type` too. False if they have other types.
+        findings: The attributes that are significantly more frequent in the sample, largest difference first.
+        shared: Values that nearly all sampled letters have, but that could not be tested, because too few baseline
+            letters have the field.
     """
 
     message_type: str = ""
@@ -135,7 +153,9 @@ def get_report(filters: LetterFilter, *, now: datetime) -> AttributeComparison:
     if report.is_too_small:
         return report
 
-    # Letters that differ only in their status, such as a group's recovered letters, failed for the same reason.
+    # Choose the baseline. Keep out the letters that match everything but the filter's status, such as a group's
+    # recovered letters, because they failed for the same reason. Prefer letters of the sample's type, and fall back to
+    # other types if there are too few.
     if filters.status and len(filters.terms) > 1:
         querysets = listing.get_querysets(replace(filters, status=""), now)
     same_type = _get_newest(listing.get_querysets(LetterFilter(type=message_type), now))
@@ -150,10 +170,11 @@ def get_report(filters: LetterFilter, *, now: datetime) -> AttributeComparison:
             baseline = []
 
     findings, shared = compare(sample, baseline, is_same_type=is_same_type)
-    if "header.task" in sample[0]:  # All Celery tasks share these headers and their many nulls.
+    if "header.task" in sample[0]:
+        # These are Celery tasks, which all have Celery's own headers and many null values. Neither is a clue.
         protocol = {f"header.{name}" for name in PROTOCOL_HEADERS}
         shared = [row for row in shared if row.field.removesuffix("[]") not in protocol and row.value != "null"]
-    # Every match has the attributes that the filter itself selects.
+    # Drop the attributes that the filter itself asks for, because every matching letter has them.
     findings = [row for row in findings if not row.terms.items() <= filters.terms.items()][:MAX_FINDINGS]
     shared = [row for row in shared if not row.terms.items() <= filters.terms.items()][:MAX_FINDINGS]
     return replace(report, baseline_size=len(baseline), is_same_type=is_same_type, findings=findings, shared=shared)
@@ -162,13 +183,16 @@ def get_report(filters: LetterFilter, *, now: datetime) -> AttributeComparison:
 def compare(
     sample: Sequence[Collection[str]], baseline: Sequence[Collection[str]], *, is_same_type: bool
 ) -> tuple[list[CommonAttribute], list[CommonAttribute]]:
-    """Return the significant findings and the untested shared values, both ranked.
+    """Find the attributes that are more frequent in a sample of letters than in a baseline.
 
     Args:
         sample: The attributes of each letter under investigation.
         baseline: The attributes of each letter to compare with.
         is_same_type: If False, the letters are not expected to have the same fields. A value is then compared only
             with the baseline letters that have its field.
+
+    Returns:
+        The `findings` and the `shared` values of an `AttributeComparison`, each with the strongest first.
     """
     counts, baseline_counts = _count_attributes(sample, baseline, is_same_type=is_same_type)
 
@@ -176,6 +200,7 @@ def compare(
     for attribute, count in counts.items():
         field = attribute.partition("=")[0]
         has_value = "=" in attribute
+        # Whether a field is present is compared only within one message type, and never for builds and subjects.
         if not has_value and (not is_same_type or field in ("build", "subject")):
             continue
         baseline_total = len(baseline) if is_same_type else baseline_counts[field]
@@ -183,13 +208,14 @@ def compare(
         if baseline_total < MIN_BASELINE_SIZE:
             if finding.share >= MIN_SHARED:
                 shared.append(finding)
+        # An attribute that very few letters have is not tested.
         elif count + baseline_counts[attribute] >= MIN_SAMPLE_SIZE:
             tested.append(replace(finding, baseline_count=baseline_counts[attribute], baseline_total=baseline_total))
 
     # Bonferroni correction: among hundreds of attributes, some differ by chance.
     threshold = SIGNIFICANCE / max(len(tested), 1)
     findings = [finding for finding in tested if finding.effect >= MIN_EFFECT and finding.get_p_value() < threshold]
-    # On a tie, a value says more than its field's presence, and a missing object more than its missing members.
+    # On a tie, the more informative attribute comes first: `a=1` before `a`, and `!address` before `!address.city`.
     findings.sort(key=lambda row: (-row.effect, not row.value, len(row.field), row.attribute))
     shared.sort(key=lambda row: (-row.count, row.field == "build", row.attribute))
     return _prefer_arguments(findings), _prefer_arguments(shared)
@@ -198,7 +224,10 @@ def compare(
 def _count_attributes(
     sample: Sequence[Collection[str]], baseline: Sequence[Collection[str]], *, is_same_type: bool
 ) -> tuple[Counter[str], Counter[str]]:
-    """Count the letters with each attribute on both sides. Within one type, a missing field is an attribute too."""
+    """Return how many letters have each attribute, for the sample and for the baseline.
+
+    If `is_same_type`, the letters that lack one of the baseline's fields are counted too, as the attribute `!field`.
+    """
     counts = Counter(attribute for attributes in sample for attribute in attributes)
     baseline_counts = Counter(attribute for attributes in baseline for attribute in attributes)
     if is_same_type:
@@ -210,7 +239,11 @@ def _count_attributes(
 
 
 def _prefer_arguments(findings: list[CommonAttribute]) -> list[CommonAttribute]:
-    """Leave out the findings about a task's payload that repeat one about a named argument."""
+    """Drop each finding about a task's raw payload that duplicates a finding about a named argument.
+
+    A task's argument appears twice, for example as `arguments.order_id=42` and as `payload.kwargs.order_id=42`. Two
+    findings count as duplicates if they have the same value and the same counts.
+    """
     named = {(row.value, row.count, row.baseline_count) for row in findings if row.field.startswith("arguments.")}
     return [
         row
@@ -236,7 +269,10 @@ def _exclude(letter_ids: Sequence[UUID], querysets: Iterable[QuerySet[DeadLetter
 
 
 def _load_attributes(letter_ids: Sequence[UUID]) -> list[set[str]]:
-    """Return the attributes of each letter, with its build and subjects unless they are masked."""
+    """Return one set of attributes for each letter, including its build and subjects unless those are masked.
+
+    The attributes come from the search index. Letters that are not indexed yet, or only in part, are left out.
+    """
     letters = DeadLetter.objects.filter(pk__in=letter_ids)
     # A letter whose payload is hidden altogether can still be compared by its headers, build and subjects.
     entries = get_current_entries().filter(Q(is_incomplete=False) | Q(payload=""), pk__in=letter_ids)

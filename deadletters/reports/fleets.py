@@ -1,4 +1,11 @@
-"""Describe each source's workers for the Sources page. Only a search loads more rows as the fleet grows."""
+"""Describe each source's *fleet*, meaning all its Celery workers, for the Sources page.
+
+A fleet can be large, so the database groups the workers and returns at most `MAX_LISTED` rows for each list. Only a
+search loads a row for every worker name.
+
+A worker's *spool* is the directory in which its failure records wait until the dashboard has stored them. `spooled` is
+the number of waiting records.
+"""
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
@@ -14,14 +21,23 @@ from queues.db import Row, fetch_all
 from queues.masking.text import mask_text
 
 MAX_LISTED = 20
-"""The most rows in each of a source's lists."""
+"""The maximum number of rows in each list of a `Fleet`."""
 MAX_EXPANDED = 3_000
-"""How many queues, and how many warnings, are read from a source's workers. Workers that are alike count once."""
+"""The maximum number of queues, and of warnings, that a query unnests from the arrays of one source's workers.
 
-# Workers that are alike are combined before their queues are expanded. Those that share a spool report the same
-# records, which count once. Celery's worker_direct gives each worker a queue whose name ends in ".dq2".
-# The shortest lists of queues are expanded first. The workers with the others are listed without a queue.
-# Each build gets a row before any gets a second, because one worker on an old build keeps letters waiting.
+Workers with identical arrays are combined first, so their elements count only once.
+"""
+
+# Counts the live workers by source, build and queue. `destinations` is the array of a worker's queues. The steps are:
+# - alike: Combines the workers that have the same build and queues. Celery's `worker_direct` setting gives each worker
+#   a private queue, "NAME.dq2", which is renamed to "*.dq2" so that such workers can be combined too. Workers with
+#   waiting records are kept apart by `spool`.
+# - counted: Chooses the arrays to unnest (`is_expanded`), shortest first, up to `MAX_EXPANDED` queues in total.
+# - spools: Makes one row for each queue and spool. Workers whose array is not unnested get the queue "". Workers that
+#   share a spool report the same records, so `spooled` is their maximum and not their sum.
+# - groups: Adds up the spools of each build and queue.
+# - numbered: Ranks the rows so that every build gets one row before any build gets a second. No build should be cut
+#   off, because a single worker on an old build can keep letters waiting.
 _GROUPS_SQL = f"""
 WITH alike AS (
     SELECT source, build, array_replace(destinations, name || '.dq2', '*.dq2') AS destinations,
@@ -54,6 +70,8 @@ WITH alike AS (
 SELECT * FROM numbered WHERE number <= %(limit)s ORDER BY workers DESC, build, queue
 """  # noqa: S608 - built from constants
 
+# Counts the live workers that report each warning. Workers with the same array of warnings are combined first, and the
+# most common arrays are unnested, up to `MAX_EXPANDED` warnings in total.
 _WARNINGS_SQL = f"""
 WITH alike AS (
     SELECT source, warnings, count(*) AS workers, min(name) AS name,
@@ -73,13 +91,16 @@ SELECT * FROM texts WHERE number <= %(limit)s ORDER BY number
 
 @dataclass(frozen=True)
 class Fleet:
-    """The workers of one source. Each row has `total`, which is the length of its list without `MAX_LISTED`.
+    """The workers of one source, as three lists of at most `MAX_LISTED` rows.
+
+    Every row has the attribute `total`, which is the length that its list would have without that limit.
 
     Attributes:
-        groups: For each `build` and `queue`: the number of live `workers`, the `name` of one, `spooled` and
-            `last_seen_at`. The largest come first.
-        warnings: For each `text`: the number of live `workers` that report it, and the `name` of one.
-        workers: Those that need attention, or that a search has found. Each has `is_live`.
+        groups: One row for each `build` and `queue`, largest first. It has the number of live `workers`, the `name` of
+            one worker, the number of unsent records (`spooled`) and `last_seen_at`.
+        warnings: One row for each warning `text`, with the number of live `workers` that report it and the `name` of
+            one worker.
+        workers: The workers that need attention, or that a search has found. They are annotated with `is_live`.
     """
 
     groups: list[Row] = field(default_factory=list)
@@ -88,7 +109,11 @@ class Fleet:
 
 
 def describe_fleets(sources: Sequence[str], search: str = "") -> Mapping[str, Fleet]:
-    """Return a mapping that has a fleet for any source name. With `search`, it has only the matching workers."""
+    """Return a description of each source's workers, by source name. Any other name gives an empty `Fleet`.
+
+    With `search`, each `Fleet` lists only the workers whose name, queue or build matches, and has no groups or
+    warnings.
+    """
     fleets: dict[str, Fleet] = defaultdict(Fleet)
     for worker in _list_workers(sources, search):
         fleets[worker.source].workers.append(worker)
@@ -103,14 +128,19 @@ def describe_fleets(sources: Sequence[str], search: str = "") -> Mapping[str, Fl
 
 
 def _list_workers(sources: Sequence[str], search: str) -> QuerySet[SourceWorker]:
+    """Return up to `MAX_LISTED` workers of each source that match `search`.
+
+    If `search` is empty, return the workers that have warnings, or whose records were dropped, refused or abandoned.
+    """
     shown = ("source", "name", "build", "destinations", "warnings", "spooled", "refused", "dropped")
     workers = SourceWorker.objects.filter(source__in=sources).only(*shown, "is_stopped", "last_seen_at")
-    if mask_text(search) != search:  # A match would confirm a guess at a masked queue or build.
+    if mask_text(search) != search:
+        # The search term looks like a secret. A match would let the user confirm a guess at a masked queue or build.
         return workers.none()
     if search:
         has_queue_or_build = (Q(destinations__contains=[search]) | Q(build=search)) & IS_LIVE
         condition = has_queue_or_build | Q(name__in=_find_names(workers, search))
-        # Among names, the shortest is the closest match.
+        # Exact matches of a queue or build come first. Among matching names, the shortest is the closest match.
         distance = Case(When(has_queue_or_build, then=0), default=Length("name"))
         number = Window(RowNumber(), partition_by="source", order_by=[distance, "-is_live", "-spooled", "name", "-pk"])
     else:
@@ -126,10 +156,10 @@ def _list_workers(sources: Sequence[str], search: str) -> QuerySet[SourceWorker]
 
 
 def _find_names(workers: QuerySet[SourceWorker], search: str) -> list[str]:
-    """Return the names whose masked text contains the search term, in any case.
+    """Return the names of the workers whose masked name contains `search`, ignoring case.
 
-    SQL would compare the stored names, so a secret in a name could be guessed one character at a time. The number of
-    names is limited by `heartbeats.MAX_WORKERS`.
+    The comparison is in Python because SQL would compare the unmasked names, which would let a user guess a secret in a
+    name one character at a time. `heartbeats.MAX_WORKERS` limits the number of names.
     """
     names = workers.order_by().values_list("name", flat=True).distinct()
     return [name for name in names if search.casefold() in mask_text(name).casefold()]

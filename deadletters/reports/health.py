@@ -1,4 +1,9 @@
-"""Decide whether periodic work is overdue, and why. The pages, the admin and the metrics all ask this module."""
+"""Find the periodic jobs that are overdue, and diagnose the likely cause. Start with `Health`.
+
+A periodic job (see `queues.maintenance.periodic`) is overdue if it has not succeeded when it should have. Normally,
+Celery beat sends a regular task called the *tick*, and the worker that receives the tick starts the jobs that are due.
+Without Celery, cron can run `dead_letters run-scheduled` instead. `OverdueCause` lists the ways in which this can fail.
+"""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -25,10 +30,12 @@ from queues.workers import schedule
 
 IMPORT_PREFIX = "import "
 SLACK = timedelta(minutes=2)
-"""Allows for a `run-scheduled` that cron starts once a minute, and for a restart of the workers."""
+"""Extra time before a job is reported. It allows for a cron job that runs once a minute, and for worker restarts."""
 
 
 class Activity(models.TextChoices):
+    """A category of periodic jobs, shown to users instead of the job names. The members are in order of importance."""
+
     GROUPING = "grouping", _("grouping")
     ALERTS = "alerts", _("alert checks")
     IMPORTS = "imports", _("imports")
@@ -48,33 +55,34 @@ ACTIVITIES = {
     "watch runs": Activity.RECOVERY,
     "watch queues": Activity.DELIVERY,
 }
-"""By the name of the work. Apart from imports, any other work is maintenance."""
+"""The activity of each periodic job, by job name. `get_activity` handles the jobs that are not listed."""
 
 
 class OverdueCause(StrEnum):
-    """The likely reason why work is overdue. `components/health.html` explains each."""
+    """The likely reason why a periodic job is overdue. `components/health_problems.html` has the text for each."""
 
-    FAILING = "failing"
-    STALLED = "stalled"
-    INTERRUPTED = "interrupted"
-    HANGING = "hanging"
-    NO_WORKER = "no_worker"
-    NO_CRON = "no_cron"
-    NO_BROKER = "no_broker"
-    TICK_DISABLED = "tick_disabled"
-    BUSY = "busy"
-    NO_BEAT = "no_beat"
-    NOT_STARTED = "not_started"
+    FAILING = "failing"  # The last run raised an exception.
+    STALLED = "stalled"  # A check in `progress` has found that a run, a queue or beat is stuck.
+    INTERRUPTED = "interrupted"  # The last run hung, or its process was killed.
+    HANGING = "hanging"  # The current run has taken too long.
+    NO_WORKER = "no_worker"  # No live worker consumes the job's Celery queue.
+    NO_CRON = "no_cron"  # The installation seems to rely on cron, which has stopped running the jobs.
+    NO_BROKER = "no_broker"  # The workers have lost their connection to the broker.
+    TICK_DISABLED = "tick_disabled"  # Beat's entry for the tick is disabled or missing.
+    BUSY = "busy"  # Every connected worker for the job's Celery queue is busy.
+    NO_BEAT = "no_beat"  # A worker is free, but no tick has arrived recently.
+    NOT_STARTED = "not_started"  # A worker is free and ticks arrive, but the job does not start.
 
 
 @dataclass(frozen=True, kw_only=True)
 class Problem:
-    """Overdue work that has one cause.
+    """The overdue periodic jobs that have the same cause.
 
     Attributes:
-        detail: The masked error for FAILING and STALLED, or the Celery queue for a cause that lies with the workers.
-        connectors: Those whose imports are affected.
-        succeeded_at: The oldest of the last successes, or None if some of the work has never succeeded.
+        detail: The masked error for FAILING and STALLED, the name of the beat entry for TICK_DISABLED, "" for HANGING,
+            INTERRUPTED and NO_BROKER, and otherwise the name of the Celery queue.
+        connectors: The names of the connectors whose imports are overdue.
+        succeeded_at: The earliest of the jobs' last successes, or None if one of the jobs has never succeeded.
     """
 
     cause: OverdueCause
@@ -85,7 +93,7 @@ class Problem:
 
 
 def get_grace() -> timedelta:
-    """Return how late periodic work may be before it is reported."""
+    """Return how late a periodic job may be before it is reported as overdue."""
     return SLACK + timedelta(seconds=conf().poll_interval_seconds)
 
 
@@ -101,7 +109,17 @@ def _get_oldest_success(states: Sequence[periodic.PeriodicJobState]) -> datetime
 
 
 class Health:
-    """The state of the periodic work. It reads the due times and the recovery schedule. Its properties read more."""
+    """A snapshot of whether the periodic jobs run on time, and whether recovery is paused or disabled.
+
+    Creating an instance reads the jobs' due times and the recovery schedule. The properties make further queries only
+    if there is something to report.
+
+    Attributes:
+        now: The time of the snapshot, normally from the database clock.
+        is_recovery_enabled: False if the beat schedule of automatic recovery is disabled.
+        has_ever_run: At least one job has started since the installation.
+        overdue: The states of the jobs that are late by more than the grace period.
+    """
 
     def __init__(self) -> None:
         # Drop the jobs' own `is_needed` conditions, so that `get_states` reads only the small `DueWork` table.
@@ -127,29 +145,29 @@ class Health:
                 )
         self.is_recovery_enabled = all(state.is_enabled for state in states if state.job.entry == RECOVERY_SCHEDULE)
         self.has_ever_run = any(state.row.started_at or state.row.succeeded_at for state in states)
-        # A new installation gets no grace, because nothing shows that it works.
+        # If no job has ever run, there is no sign that the installation works, so it gets no grace period.
         grace = get_grace() if self.has_ever_run else timedelta(0)
         self.overdue = [state for state in states if state.overdue > grace]
 
     def get_delay(self, activity: Activity) -> timedelta:
-        """Return for how long an activity has been overdue, or zero if it is not reported."""
+        """Return how long the activity's most delayed job has been overdue, or zero within the grace period."""
         delays = (state.overdue for state in self.overdue if get_activity(state.job) == activity)
         return max(delays, default=timedelta(0))
 
     @cached_property
     def behind_sources(self) -> Sequence[str]:
-        """The remote sources whose reports are delayed by the dashboard."""
+        """The remote sources whose failure reports are delayed because the dashboard is overloaded or was down."""
         return sorted(Reception.objects.behind().values_list("source", flat=True)) if self._is_behind else []
 
     @cached_property
     def recovery_pauses(self) -> Sequence[Sequence[SourcePause]]:
-        """The pauses of recovery, oldest first. Each has a row for every source that was paused with it."""
+        """The active pauses of recovery, oldest first. Each is a list of the rows for the sources paused together."""
         rows = get_recovery_pauses() if self._may_be_paused else ()
         return [list(pause) for _at, pause in groupby(rows, attrgetter("paused_at"))]
 
     @cached_property
     def problems(self) -> Sequence[Problem]:
-        """The overdue work by cause, with the most important activities first."""
+        """The overdue jobs, grouped by cause, with the most important activities first."""
         by_cause = defaultdict(list)
         for state in sorted(self.overdue, key=lambda state: list(Activity).index(get_activity(state.job))):
             by_cause[self._find_cause(state)].append(state)
@@ -169,11 +187,13 @@ class Health:
         ]
 
     def _find_cause(self, state: periodic.PeriodicJobState) -> tuple[OverdueCause, str]:
+        """Return why a job is overdue, and the text for `Problem.detail`."""
         row = state.row
         cutoff = self.now - get_grace()
         if state.is_running and row.started_at and row.started_at < cutoff:
             return OverdueCause.HANGING, ""
-        # The result of the last run explains nothing if no worker has come back for the next one.
+        # Blame the last run only if its lease expiry or the next due time is after `cutoff`. If both are older, a
+        # worker should have started the job again by now, and the real problem is that none has.
         if row.started_at and max(row.lease_expiry or cutoff, state.due_at or cutoff) > cutoff:
             if state.interruptions:
                 return OverdueCause.INTERRUPTED, ""
@@ -183,10 +203,11 @@ class Health:
         return self._explain_not_started(state)
 
     def _explain_not_started(self, state: periodic.PeriodicJobState) -> tuple[OverdueCause, str]:
-        """Return why no worker has started the work, and the detail of that cause."""
+        """Return why no worker has started a job, and the text for `Problem.detail`."""
         queue = conf().get_celery_queue(state.job.role or schedule.get_tick().role)
         consumers = [worker for worker in self._workers if queue in worker["celery_queues"]]
         if not consumers:
+            # Jobs that have run without any tick or live Celery worker were probably started by cron.
             uses_cron = self.has_ever_run and not self._last_tick and not self._workers
             cause = OverdueCause.NO_CRON if uses_cron else OverdueCause.NO_WORKER
             return cause, queue
@@ -196,12 +217,14 @@ class Health:
             return OverdueCause.TICK_DISABLED, schedule.get_tick().name
         if all(worker["is_busy"] or not worker["has_broker"] for worker in consumers):
             return OverdueCause.BUSY, queue
+        # Not every tick is recorded, so the last recorded tick can be up to `TICK_PRECISION` too old.
         has_recent_tick = self._last_tick and self._last_tick > self.now - get_grace() / 2 - ticks.TICK_PRECISION
         cause = OverdueCause.NOT_STARTED if has_recent_tick else OverdueCause.NO_BEAT
         return cause, queue
 
     @cached_property
     def _workers(self) -> Sequence[Any]:
+        """The distinct states of the live Celery workers, as dicts of `celery_queues`, `is_busy` and `has_broker`."""
         workers = ServiceInstance.objects.live().filter(metadata__has_key="celery_queues")
         keys = ("celery_queues", "is_busy", "has_broker")
         return list(workers.values(**{key: models.F(f"metadata__{key}") for key in keys}).distinct())

@@ -1,4 +1,9 @@
-"""The tasks that log an error and return without getting a letter, and the lines that opt a task in or out."""
+"""Report the Celery tasks that log an error and then return normally, so that their failures produce no letter.
+
+The workers' option `logged_errors` maps task name patterns to "all", "exceptions" or "none". It decides which logged
+errors do produce a letter. For each source, this module lists the tasks that no pattern covers. It also generates a
+line of configuration that an operator can paste to opt those tasks in ("all") or out ("none").
+"""
 
 import glob
 import json
@@ -23,7 +28,12 @@ from queues.masking.text import mask_text
 
 MAX_LISTED_TASKS = 20
 
-# A source's options are those of its live workers, and of the newest one in case none is live.
+# One row for each source, from two subqueries:
+# - o: The `logged_errors` option of the live workers and of the newest worker, which is included in case none is live.
+#   `pairs` is an array of [pattern, value], in which the newest worker's patterns come first, in their original order.
+#   Only clients that predate `logged_errors` report `fail_on_logged_exception`.
+# - t: The tasks that most often logged an error and returned, as three parallel arrays, which are NULL if there are
+#   none.
 _SOURCES_SQL = f"""
 WITH sources AS (
     SELECT * FROM (SELECT name FROM deadletters_remote_sources UNION SELECT unnest(%(connectors)s::text[])) s
@@ -59,7 +69,7 @@ SELECT s.name AS source, o.*, t.*
 
 
 class LoggingTask(NamedTuple):
-    """How often a task has returned after logging an error, within `RETENTION`. Its name is not masked."""
+    """A task that logged an error and then returned, `returns` times within `RETENTION`. `task` is not masked."""
 
     task: str
     returns: int
@@ -67,7 +77,10 @@ class LoggingTask(NamedTuple):
 
 
 class OptionLine(NamedTuple):
-    """A line that sets an option of a source's workers, and the place where it belongs."""
+    """A line of configuration for a source's workers, for an operator to copy.
+
+    `place` says where the line belongs: in the client's `connect()` call, the Django settings or the environment.
+    """
 
     text: str
     place: Literal["connect", "settings", "environment"]
@@ -75,12 +88,12 @@ class OptionLine(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class LoggedErrors:
-    """What the workers of one source do with logged errors.
+    """How one source's workers are configured to treat logged errors, and which tasks log errors but get no letter.
 
     Attributes:
-        option: Their `logged_errors`. Where they differ, the newest worker comes first.
-        has_old_clients: Some have a client that would refuse that option.
-        has_more_patterns: The workers have over `MAX_VARIANTS` sets of patterns, so `option` is incomplete.
+        option: The workers' `logged_errors` options, merged. Where they differ, the newest worker takes precedence.
+        has_old_clients: Some workers have an old version of the client, which would reject that option.
+        has_more_patterns: The workers have over `MAX_VARIANTS` different options, so `option` is incomplete.
         counts: The tasks whose logged errors got no letters, most frequent first.
     """
 
@@ -96,7 +109,7 @@ class LoggedErrors:
 
     @cached_property
     def undecided_tasks(self) -> list[LoggingTask]:
-        """Those of `counts` that are not known to be opted in or out."""
+        """The tasks in `counts` that are not opted in or out, because no pattern in `option` was found to match."""
         return [row for row in self.counts if row.task not in self.matches.names]
 
     @property
@@ -116,11 +129,15 @@ class LoggedErrors:
         return self._format_option("none")
 
     def _format_option(self, choice: str) -> OptionLine:
-        """Return the masked line that names exactly the listed tasks, and keeps the workers' other patterns."""
+        """Return a masked line of configuration that sets `logged_errors` to `choice` for each task in `self.tasks`.
+
+        The line keeps the workers' existing patterns. Its syntax depends on where the source is configured.
+        """
         new_patterns = sorted(glob.escape(mask_text(row.task)) for row in self.tasks)
         current_option = {mask_text(pattern): setting for pattern, setting in self.option.items()}
         name = "logged_errors"
         value = logged_errors.merge(dict.fromkeys(new_patterns, choice), current_option)
+        # The stand-alone product defines this setting if a connector's options come from an environment variable.
         environment_options = getattr(settings, "OPTIONS_FROM_ENVIRONMENT", {}).get(self.source)
         if environment_options is not None:
             text = shlex.quote(json.dumps(environment_options | {name: value}))
@@ -129,11 +146,12 @@ class LoggedErrors:
         if self.source in get_connectors():
             target = f"DEADLETTERS['CONNECTORS'][{self.source!r}].setdefault('OPTIONS', {{}})"
             return OptionLine(f"{target}[{name!r}] = {value!r}", "settings")
-        return OptionLine(f"{name}={value!r}", "connect")  # A second call would replace the first one's options.
+        # Only an argument for the existing `connect()` call, because a second call would replace its options.
+        return OptionLine(f"{name}={value!r}", "connect")
 
 
 def list_logged_errors(source: str | None = None) -> list[LoggedErrors]:
-    """Describe each source that can have workers, or only the named one, in one query."""
+    """Return a `LoggedErrors` for each source that can have workers, or only for `source`. Makes one query."""
     params = {
         "source": source,
         "connectors": [name for name, connector in get_connectors().items() if has_workers(connector)],

@@ -47,6 +47,7 @@ class DatabaseCollector(Collector):
 
 
 def _collect_letters(now: datetime, connectors: Mapping[str, Connector]) -> Iterator[Metric]:
+    # Maps the stored name of each source to its label. Sources that are not configured are counted as "other".
     source_names = {table: name for name, table in SOURCES.items()} | {name: name for name in connectors}
     counts: defaultdict[str, Counter[int]] = defaultdict(Counter)
     for source, by_status in count_by_source().items():
@@ -91,6 +92,7 @@ def _collect_queues(now: datetime) -> Iterator[Metric]:
 
     workers = ServiceInstance.objects.workers().live().count()
     yield GaugeMetricFamily("deadletters_workers", "Live workers, whatever their number of processes.", workers)
+    # `state` belongs to the destination's circuit breaker, which is closed while the destination works.
     unreachable = Destination.objects.exclude(state="closed").count()
     yield GaugeMetricFamily("deadletters_open_circuits", "Outbox destinations that are unreachable.", unreachable)
 
@@ -106,7 +108,8 @@ def _collect_perspectives(now: datetime) -> Iterator[Metric]:
     remaining = create_gauge("progress_remaining", "What remains of a catch-up or rebuild.", "unit")
     done = create_gauge("progress_done", "What a catch-up or rebuild has finished.", "unit")
     summary = perspectives.summarize(now)
-    # Series must be unique. A perspective whose names another has taken over counts only as a missing subscription.
+    # Each series needs a unique label. A perspective has no `names` left if another perspective has taken them over, so
+    # it is skipped here and appears only in `deadletters_missing_subscriptions`.
     by_name = {mask_text(status.perspective.name): status for status in summary.statuses if status.perspective.names}
     for name, status in by_name.items():
         for state in State:
@@ -147,7 +150,8 @@ def _collect_connectors(connectors: Mapping[str, Connector]) -> Iterator[Metric]
     )
     for state in ConnectorState.objects.filter(name__in=list(connectors)):
         imported.add_metric([state.name], state.imported_count)
-        is_remote = isinstance(connectors[state.name], RemoteConnector)  # No import would ever end its error.
+        # A remote source pushes its failures, so no successful import would ever reset `is_failing`.
+        is_remote = isinstance(connectors[state.name], RemoteConnector)
         failing.add_metric([state.name], state.is_failing and not is_remote)
         if connectors[state.name].polls:
             last_import.add_metric([state.name], state.last_import_at.timestamp() if state.last_import_at else 0)
@@ -155,6 +159,7 @@ def _collect_connectors(connectors: Mapping[str, Connector]) -> Iterator[Metric]
 
 
 def _collect_source_workers(connectors: Mapping[str, Connector]) -> Iterator[Metric]:
+    """Yield the metrics of each source's own Celery workers, which report their failures to the dashboard."""
     live = GaugeMetricFamily("deadletters_source_workers", "Live workers that capture failures.", labels=["source"])
     last_seen = GaugeMetricFamily(
         "deadletters_source_last_heartbeat_timestamp_seconds", "Time of the last heartbeat.", labels=["source"]

@@ -1,6 +1,6 @@
-"""Queries for the overview page. Numbers come from the rolled-up counters or from bounded index scans.
+"""Queries for the overview page. To stay fast, they read precomputed counters or a bounded number of rows.
 
-A `source` is the stored name of the only source to report on, or None for all sources.
+In every function, `source` is the stored name of the only source to report on, or None for all sources.
 """
 
 from collections import Counter
@@ -44,16 +44,18 @@ SUBJECT_SAMPLE_SIZE = 1_000
 
 @dataclass(frozen=True, kw_only=True)
 class Summary:
-    """The headline figures.
+    """The headline figures of the overview page.
 
     Attributes:
-        last_hour: Dead-letterings in the current minute and the 59 before it, which start at `last_hour_start`.
+        open, held, recovering: The number of letters in each status.
+        last_hour: The number of failures in the current minute and the 59 before it, starting at `last_hour_start`.
         oldest: The open letter that has waited longest since it last failed.
-        failed: The letters that last failed within `RECENT_PERIOD`, up to the newest `RECENT_SAMPLE_SIZE`.
-        recovered, unconfirmed: How many of those now have that status.
+        failed: The number of letters that last failed within `RECENT_PERIOD`, up to `RECENT_SAMPLE_SIZE`.
+        recovered, unconfirmed: How many of the `failed` letters now have each status.
         workers: The number of live workers.
         last_heartbeat_at: The newest heartbeat of any worker.
-        has_own_workers: The workers are those of the source, rather than those of the dashboard's queues.
+        has_own_workers: True if the two fields above describe the selected source's workers. False if they describe the
+            workers of the built-in queues.
         sources_with_problems: The number of sources about which the Sources page warns.
     """
 
@@ -78,12 +80,15 @@ class Summary:
 
     @property
     def recovered_percent(self) -> int | None:
-        """Rounded down, so 100 means every letter. None if nobody knows the result of any letter."""
+        """The percentage of the recently failed letters that are recovered, rounded down so that 100 means all.
+
+        It is None if no letter has failed, or if all the letters are unconfirmed.
+        """
         return self.recovered * 100 // self.failed if self.failed > self.unconfirmed else None
 
 
 def get_summary(*, now: datetime, source: str | None = None) -> Summary:
-    """Return the headline figures."""
+    """Return the letter counts, worker status and problems shown at the top of the overview page."""
     by_source = count_by_source()
     by_status = by_source[source] if source else sum(by_source.values(), Counter())
     last_hour_start = trends.LAST_HOUR.axis(now).start
@@ -91,7 +96,7 @@ def get_summary(*, now: datetime, source: str | None = None) -> Summary:
     last_hour = counts.get_history(since=last_hour_start, minutes_since=last_hour_start, source=source)
     recent_letters = _get_letters(source).filter(dead_lettered_at__gte=now - RECENT_PERIOD)
     sample = recent_letters.values_list("recovery_status", "duplicate_of")[:RECENT_SAMPLE_SIZE]
-    # A duplicate is closed only when the same call has succeeded.
+    # A letter that was given up as a duplicate counts as recovered, because an identical letter has succeeded.
     recent = Counter(RecoveryStatus.RECOVERED if duplicate_of else status for status, duplicate_of in sample)
     source_rows = get_sources(now, only=source, counts=by_source)
     own_workers = source_rows[0].summary if source and source_rows else None
@@ -124,7 +129,11 @@ def _get_letters(source: str | None) -> QuerySet[DeadLetter]:
 
 
 def get_changes_since(since: datetime, source: str | None = None) -> dict[str, int]:
-    """Count the failed "letters" and the "new" and "regressed" groups since a visit, up to `COUNT_CAP` + 1."""
+    """Count the failures and the new or regressed groups since `since`, the time of the user's previous visit.
+
+    The keys are "letters" (letters that failed), "new" (new groups) and "regressed" (groups whose error returned).
+    Counting stops at `COUNT_CAP` + 1.
+    """
     letters = _get_letters(source).filter(dead_lettered_at__gte=since).values("pk")[: COUNT_CAP + 1].count()
     if source:
         changes = sources.get_changes(source, since, limit=COUNT_CAP + 1)
@@ -146,7 +155,7 @@ def get_top_subjects(source: str | None = None) -> Sequence[Any]:
 
 
 def get_unfinished_runs(source: str | None = None) -> CursorPage[runs.RunRow]:
-    """Return the newest active or scheduled runs and their total. Drafts are excluded."""
+    """Return the newest active or scheduled runs and their total. Ready runs without a start time are excluded."""
     states = [RunState.PREPARING, RunState.READY, RunState.RUNNING, RunState.PAUSED]
     unfinished = sources.get_runs(source).filter(state__in=states).exclude(state=RunState.READY, starts_at=None)
     newest = list(unfinished.order_by("-created_at", "-run_id")[:UNFINISHED_RUNS])
@@ -155,6 +164,8 @@ def get_unfinished_runs(source: str | None = None) -> CursorPage[runs.RunRow]:
 
 def get_latest_builds(source: str | None = None) -> Sequence[tuple[build_retries.BuildRetrySummary, bool]]:
     """Return the most recent builds, newest first, each with whether a worker is running it."""
+    # A build is identified by (source, service, build). The source is "" for the workers of the built-in queues. For
+    # other workers, the source name is also the service name.
     live = {("", build.service, build.name) for build in heartbeat.get_live_builds()}
     rows = build_retries.summarize_recent_builds(LAST_BUILDS, source)
     workers = SourceWorker.objects.live().filter(build__in=[row.generation.build for row in rows])

@@ -1,4 +1,8 @@
-"""Notice runs, queues and a beat that make no progress. Each check is periodic work, overdue while it fails."""
+"""Periodic checks that detect a stuck recovery run, a queue that nobody drains, or a stopped Celery beat.
+
+Each check is a periodic job that raises `NoProgress` while its problem lasts. A job that keeps failing becomes overdue,
+so `health` then shows the exception's message to operators.
+"""
 
 from datetime import timedelta
 
@@ -14,14 +18,19 @@ from queues.models import ServiceInstance
 from queues.store.controls import database_now
 
 PATIENCE = timedelta(minutes=1)
+"""How long a run or a message may wait without progress before a check fails."""
 
 
 class NoProgress(Exception):
-    """Work has been due for PATIENCE, and nothing has advanced it."""
+    """A recovery run, a queue or Celery beat is stuck. The message is shown to operators."""
 
 
 def check_runs() -> None:
-    """Raise NoProgress if a run takes no successful step. The dispatcher passes over runs that are locked or fail."""
+    """Raise `NoProgress` if an active recovery run has not advanced for `PATIENCE`.
+
+    This can happen because the dispatcher, which advances the runs, skips any run that is locked or raises an error.
+    """
+    # When the run last advanced or began to fail. If the run was created, confirmed or due later, that time counts.
     since = Greatest(Coalesce("failing_since", "dispatched_at"), "created_at", "confirmed_at", "starts_at")
     if run := RecoveryRun.objects.alias(since=since).filter(IS_DUE, since__lt=Now() - PATIENCE).first():
         reason = "its steps fail" if run.failing_since else "another database session may have locked it"
@@ -29,11 +38,15 @@ def check_runs() -> None:
 
 
 def check_queues() -> None:
-    """Raise NoProgress if messages wait and no process drains their source. A backlog alone is not a problem."""
+    """Raise `NoProgress` if a built-in queue has had due messages for `PATIENCE`, and no process is draining it.
+
+    A long queue is not reported as long as some process is working on it.
+    """
     now = database_now()
     stalled: list[str] = []
     drainers = ServiceInstance.objects.filter(last_heartbeat_at__gt=now - PATIENCE)
     for source in sorted(polling.find_due_sources()):
+        # A process lists the queues that it drains in `metadata`. One without metadata is assumed to drain them all.
         if not drainers.filter(Q(metadata__sources__contains=[source]) | Q(metadata__isnull=True)).exists():
             due_at = get_depth(source, now=now, due_only=True).oldest_due_at
             if due_at and due_at < now - PATIENCE:
@@ -43,7 +56,10 @@ def check_queues() -> None:
 
 
 def check_beat() -> None:
-    """Raise NoProgress if beat has stopped. Workers then do the periodic work, so nothing else is overdue."""
+    """Raise `NoProgress` if Celery beat has stopped.
+
+    Workers start the periodic jobs themselves while beat is down, so no other job would become overdue and reveal it.
+    """
     if ticks.is_beat_stopped():
         raise NoProgress("Celery beat has stopped. Workers do the periodic work until you start it again.")
 

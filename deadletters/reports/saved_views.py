@@ -1,7 +1,7 @@
-"""Saved views: named letter filters, private or shared.
+"""Saved views: filters of the letter list that a user has saved under a name, privately or shared with everyone.
 
-Every function needs the view permission, and sharing needs the triage permission; otherwise `PermissionDenied` is
-raised. Only its owner can change a view. Each change is audited in the same transaction.
+Every public function requires the view permission, except that sharing a view requires the triage permission. They
+raise `PermissionDenied` otherwise. Only a view's owner can change it. Each change is audited in the same transaction.
 """
 
 from collections.abc import Sequence
@@ -24,6 +24,7 @@ from deadletters.models import SavedView
 from queues.masking.text import mask_text
 
 PAGE = "letters"
+"""The value of `SavedView.page` for the letter list."""
 MAX_VIEWS = 50
 """The most views that one user can own."""
 MAX_LISTED = 100
@@ -35,7 +36,10 @@ MAX_QUERY = 2_000
 
 @dataclass(frozen=True, kw_only=True)
 class SavedViewRow:
-    """A saved view as shown to one user. If its query is no longer valid, `filters` is None and `error` explains."""
+    """A saved view, prepared for display to one user.
+
+    If the saved query string is no longer valid, `filters` is None and `error` says why.
+    """
 
     saved: SavedView
     is_own: bool
@@ -50,7 +54,7 @@ def list_views(user: Any) -> Sequence[SavedViewRow]:
 
 
 def get_view(view_id: int, user: Any) -> SavedViewRow:
-    """Return an own or shared view. Raises `SavedView.DoesNotExist`."""
+    """Return a saved view that the user owns or that is shared. Raises `SavedView.DoesNotExist` for any other ID."""
     return _build_row(_get_visible_views(user).get(pk=view_id), user)
 
 
@@ -107,6 +111,7 @@ def _get_visible_views(user: Any) -> QuerySet[SavedView]:
 
 
 def _clean_and_save(view: SavedView, name: str, query: str | None) -> None:
+    """Validate and set the view's name and query string, and save it. A `query` of None keeps the current query."""
     view.name = " ".join(make_storable(name).split())
     if not view.name:
         raise ValidationError(_("A view needs a name."), code="invalid_view")
@@ -134,6 +139,7 @@ def _parse_query(query: str) -> LetterFilter:
 
 @translation.override(None)
 def _get_audited_values(view: SavedView) -> dict[str, Any]:
+    """Return the untranslated description of a view for the audit log, with its filter masked."""
     try:
         description = _parse_query(view.query).describe()
     except ValidationError:

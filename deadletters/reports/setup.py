@@ -1,4 +1,7 @@
-"""How far an installation has been set up, for the overview. Every query stops at its first row."""
+"""Find out which set-up steps an installation has completed, for the checklist and reminders on the overview page.
+
+The queries only test whether a row exists, so they are cheap.
+"""
 
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -16,15 +19,23 @@ from queues.conf import conf as queues_conf
 from queues.models import ServiceInstance
 
 SETUP_PERIOD = timedelta(days=3)
-"""An installation whose first failure is older than this is established, even if it has never sent an alert."""
+"""Once the first failure is this old, the checklist is hidden, even if no alert has ever been sent."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Setup:
-    """The state of the first steps, and of the settings that are easily forgotten.
+    """Which set-up steps an installation has completed, and whether it has the settings that are easily forgotten.
 
     Attributes:
-        uses_client: The steps are for a Celery service, instead of for a handler of the built-in queues.
+        is_established: The first failure is older than `SETUP_PERIOD`.
+        uses_client: The checklist should explain how to connect a Celery service, rather than how to write a handler
+            for the built-in queues.
+        celery_queues: The Celery queues that a worker must consume.
+        has_worker: A worker for the built-in queues is live. Also True once there has been a failure.
+        has_source: A source's worker has reported, or a connector has imported. Also True once there has been a
+            failure.
+        has_alerted: An alert has been delivered.
+        has_alert_rule: An enabled alert rule uses a configured channel.
     """
 
     is_established: bool
@@ -45,13 +56,14 @@ class Setup:
 
 def get_setup(now: datetime) -> Setup:
     is_established = FailureGroup.objects.filter(first_seen_at__lt=now - SETUP_PERIOD).exists()
-    # Groups outlive their letters.
+    # Groups are checked too, because a group remains after its letters have been deleted.
     has_failure = is_established or FailureGroup.objects.exists() or DeadLetter.objects.exists()
-    # An import of a source with workers succeeds even if it has none.
+    # Ignore the connectors that rely on workers, because their import succeeds even if no worker has ever connected.
     importing = [name for name, connector in get_connectors().items() if not has_workers(connector)]
     imports = ConnectorState.objects.filter(name__in=importing, last_import_at__isnull=False)
     has_channel = bool(conf().alert_channels)
-    is_standalone = apps.is_installed("deadletters.standalone.accounts")  # Its users have no app for a handler.
+    # Users of the stand-alone product have no Django app of their own in which to write a handler.
+    is_standalone = apps.is_installed("deadletters.standalone.accounts")
     return Setup(
         is_established=is_established,
         uses_client=is_standalone or any(map(has_workers, load_all_connectors().values())),

@@ -1,7 +1,13 @@
-"""Declare JSON objects for the API, the exports and the command line.
+"""A small serializer library for the JSON objects of the API, the exports and the command line.
 
-A shape produces an object, and `deadletters.api.schema` describes it from the same fields. REST framework's serializers
-cannot do this, because only the API may depend on it.
+A `Shape` lists the fields of an object. `Shape.serialize` builds the object, and `deadletters.api.schema` generates the
+API schema from the same fields. For example:
+
+    NOTE = Shape("Note", at=Time("written_at"), text=Masked())
+    NOTE.serialize(note)  # {"at": "2026-01-31T12:00:00+00:00", "text": "..."}
+
+Django REST framework's serializers are not used, because only the API may depend on that package. Field classes that
+convert nothing, such as `Integer`, exist to give the field its type in the schema.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -17,11 +23,12 @@ Source = str | Callable[[Any], Any]
 
 
 class Field:
-    """A member of an object. This base class holds any JSON value.
+    """One key of a JSON object, and where its value comes from. This base class accepts any JSON value unchanged.
 
     Args:
-        source: A dotted path of attributes, or a function of the instance. Defaults to the field's name.
-        null: The value can be None, which is never converted.
+        source: A dotted path of attributes, such as "group.title", or a function that takes the instance being
+            serialized. Defaults to the field's name.
+        null: Marks the field as nullable in the schema. None is always output as it is, without calling `convert`.
         help_text: The description in the schema.
     """
 
@@ -35,14 +42,21 @@ class Field:
 
 
 class Shape:
-    """A JSON object, with its name in the schema. The order of the fields is that of the columns in a CSV export."""
+    """The declaration of a JSON object: its name in the API schema, and its fields by key.
+
+    The order of the fields is also the order of the columns in a CSV export.
+    """
 
     def __init__(self, name: str, /, **fields: Field) -> None:
         self.name = name
         self.fields = fields
 
     def serialize(self, instance: Any = None, /, **overrides: Any) -> dict[str, Any]:
-        """Return the object for an instance. `values` add to its attributes, or replace them."""
+        """Return a dictionary with the converted value of each field, read from the attributes of `instance`.
+
+        A keyword argument is used instead of the instance's attribute of the same name, which need not exist. Fields
+        whose `source` is a function see only `instance`.
+        """
         data = {}
         for name, field in self.fields.items():
             if callable(field.source):
@@ -68,6 +82,8 @@ class Text(Field):
 
 
 class Masked(Text):
+    """Text whose secrets are masked when it is serialized."""
+
     def convert(self, value: Any) -> Any:
         return mask_text(value)
 
@@ -90,12 +106,18 @@ class Time(Field):
 
 
 class JSONText(Field):
+    """A string that already contains JSON. It is embedded in the output as JSON, not as a quoted string."""
+
     def convert(self, value: Any) -> Any:
         return RawJSON(value)
 
 
 class Choice(Field):
-    """A name from `choices`, which lists the names or maps each name to its stored value."""
+    """A field whose value is one of a fixed set of names.
+
+    `choices` is either a list of the names, or a mapping from each name to its stored value. With `{"open": 0}`, the
+    stored value 0 is serialized as "open". An unknown value is output unchanged.
+    """
 
     def __init__(self, choices: Iterable[str], source: Source = "", **options: Any) -> None:
         super().__init__(source, **options)
@@ -110,6 +132,8 @@ class Choice(Field):
 
 
 class List(Field):
+    """A JSON array whose items are converted by the field `child`."""
+
     def __init__(self, child: Field, source: Source = "", **options: Any) -> None:
         super().__init__(source, **options)
         self.child = child
@@ -119,12 +143,14 @@ class List(Field):
 
 
 class Dict(List):
+    """A JSON object with arbitrary keys, whose values are converted by the field `child`."""
+
     def convert(self, value: Any) -> Any:
         return {key: self.child.convert(item) for key, item in value.items()}
 
 
 class Nested(Field):
-    """Another shape. The value is an instance, or the result of that shape's `serialize`."""
+    """A nested JSON object, serialized by `shape`. A value that is already a dictionary is output unchanged."""
 
     def __init__(self, shape: Shape, source: Source = "", **options: Any) -> None:
         super().__init__(source, **options)

@@ -1,4 +1,9 @@
-"""The state of each source, for the Sources page."""
+"""Work out the health and the warnings of each external source, for the Sources page. Start with `get_sources`.
+
+Failures arrive in two ways. The dashboard *polls* some connectors, such as those for brokers, in a periodic import.
+Other sources *push* their failures. A *remote source* is a service whose workers push over HTTP, authenticate with a
+token, and claim their recoveries from the dashboard.
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
@@ -39,10 +44,12 @@ class SourceRow:
 
     Attributes:
         connector: None for a source that has imported letters but is not configured, such as a file.
-        summary: None unless the source has workers that send heartbeats.
-        unclaimed: The number of recoveries that wait for each queue that no live worker consumes.
-        tokens: Those that are valid or `is_refused`, newest first. Each also has `is_in_use`.
-        load_fleets, load_logged_errors: Shared by all rows, so that their queries run at most once.
+        summary: The state of the source's workers, or None if this kind of source has no workers.
+        unclaimed: The number of waiting recoveries by queue, for the queues that no live worker consumes.
+        tokens: The source's valid tokens, and the expired or revoked tokens that a worker still uses, newest first.
+            They are annotated with `is_in_use`, and with `is_refused`, which is True for the second kind.
+        load_fleets, load_logged_errors: Cached functions that all rows share, so that their queries run at most once.
+        open, redelivered: The numbers of open and of unconfirmed letters.
     """
 
     name: str
@@ -63,14 +70,17 @@ class SourceRow:
 
     @property
     def is_connected(self) -> bool:
-        """True if a worker is live, and the newest token has been used. A worker with an older token proves nothing."""
+        """True if the source has a live worker, and its newest valid token has been used.
+
+        A live worker alone is not enough, because it may still be using an older token.
+        """
         valid = [token for token in self.tokens if not token.is_refused]
         is_newest_used = valid and valid[0].last_used_at
         return bool(self.summary and self.summary.live and is_newest_used)
 
     @property
     def warnings(self) -> list[str]:
-        """The distinct sentences about the source's problems, besides those that its workers report."""
+        """Messages about the source's imports, queues and tokens. Warnings that workers report are in `fleet`."""
         warnings = [*self.state.warnings]
         for queue, count in list(self.unclaimed.items())[:MAX_LISTED_QUEUES]:
             message = ngettext(
@@ -99,7 +109,11 @@ class SourceRow:
 
     @cached_property
     def logged_errors(self) -> Section[LoggedErrors | None]:
-        """The tasks that hide their errors. They do not affect `health`, because many such errors are harmless."""
+        """The page section about the source's tasks that log an error but get no letter.
+
+        Its value is None if there are no such tasks to show. They do not affect `health`, because many logged errors
+        are harmless.
+        """
         if self.summary is None:
             return Section(name="logged errors", value=None)
         section = self.load_logged_errors()
@@ -112,10 +126,18 @@ class SourceRow:
 
     @property
     def health(self) -> str:
-        """The state of the source.
+        """The state of the source, as one of these strings:
 
-        It is "ok", "failing", "waiting" (no import yet), "silent", "behind", "warning", "listening" (the source pushes
-        its failures), "unconfigured", "connecting" (no worker yet) or "offline" (no live worker).
+        - "ok": There is nothing to report.
+        - "unconfigured": The source has no connector.
+        - "failing": The last import failed.
+        - "warning": The source works, but has warnings or a recent error.
+        - "behind": Failures are waiting to be imported or reported.
+        - "waiting": The source is polled, and has had no import yet.
+        - "listening": The source pushes its failures, and has sent none yet.
+        - "silent": The last import was too long ago.
+        - "connecting": No worker has reported yet.
+        - "offline": Workers have reported before, but none is live.
         """
         connector = self.connector
         state = self.state
@@ -124,10 +146,12 @@ class SourceRow:
             return "unconfigured"
         if state.is_failing and not self.is_remote:
             return "failing"
-        # One host's successful import says nothing about another host's error.
+        # If several hosts import separately, one host's success does not mean that another host's error is over. So any
+        # recent error counts.
         has_error = not connector.imports_exclusively and state.last_error_at and state.last_error_at >= cutoff
         has_problem = bool(has_error or self.warnings or (self.summary and self.summary.needs_attention))
-        if self.summary:  # An import proves nothing here, because it also succeeds if no worker captures.
+        if self.summary:
+            # Judge this source by its workers. Its import succeeds even if no worker is capturing failures.
             return _get_worker_health(self.summary, has_problem=has_problem)
         return self._get_import_health(connector, has_problem=has_problem)
 
@@ -154,10 +178,15 @@ def _get_worker_health(summary: WorkerSummary, *, has_problem: bool) -> str:
 def get_sources(
     now: datetime, only: str | None = None, *, counts: defaultdict[str, Counter[int]] | None = None, search: str = ""
 ) -> list[SourceRow]:
-    """Return the configured connectors, the remote sources, and any other sources that have imported letters.
+    """Return a row for each configured connector, each remote source, and any other source that has imported letters.
 
-    The number of queries does not depend on the number of sources. With `only`, return only the source of that name.
-    `counts` is the result of `count_by_source`, if the caller has it. `search` is passed to `describe_fleets`.
+    The number of queries does not depend on the number of sources.
+
+    Args:
+        now: The time against which the age of imports and tokens is measured.
+        only: Return only the source of this name.
+        counts: The result of `count_by_source`, if the caller already has it. This saves a query.
+        search: Limits each row's `fleet` to the workers with a matching name, queue or build.
     """
     connectors = load_all_connectors()
     states = {state.name: state for state in ConnectorState.objects.defer("cursor").order_by("name")}
@@ -190,6 +219,7 @@ def get_sources(
 
 
 def _list_tokens(names: Sequence[str]) -> Mapping[str, Sequence[SourceToken]]:
+    """Return each source's valid tokens, and the expired or revoked tokens that are still in use, newest first."""
     tokens = SourceToken.objects.filter(source__in=names)
     in_use, refused = tokens.in_use(), tokens.refused()
     rows = (tokens.valid() | refused).annotate(is_in_use=Q(pk__in=in_use), is_refused=Q(pk__in=refused))

@@ -1,4 +1,8 @@
-"""Queries for the page of one subject: a summary, its letters, their history and their streams."""
+"""Queries for the page of one subject, such as an order or a customer.
+
+The page shows a summary of the subject's errors (`get_summary`) and one page of its letters (`get_letter_page`). For
+the letters on that page, it also shows their streams (`get_streams`) and their history (`get_timeline`).
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
@@ -42,10 +46,11 @@ from queues.store.controls import count_stream_messages
 
 PAGE_SIZE = 50
 LARGE_SUBJECT = 2_000
-"""Above this many letters, scanning the newest `SCAN_LIMIT` letters is tried before sorting all of the subject's."""
+"""For a subject with more letters than this, `get_letter_page` tries the `_SCAN_NEWEST` query first."""
 SCAN_LIMIT = 20_000
+"""How many of the newest letters of all subjects `_SCAN_NEWEST` reads."""
 SUMMARY_LETTERS = 1_000
-"""The summary covers at most this many of a subject's letters: those with the highest, time-ordered ids."""
+"""The summary covers at most this many of a subject's letters. It takes the highest IDs, which are the newest."""
 MAX_ERRORS = 5
 MAX_RELATED = 12
 MAX_EVENTS = 100
@@ -65,9 +70,11 @@ SELECT s.dead_letter_id AS letter_id FROM deadletters_subjects s
 """
 _NEWEST_FIRST = "ORDER BY dead_lettered_at DESC, dead_letter_id DESC"
 
-# Two queries for the same page. The planner cannot choose well, because subjects differ greatly in size.
-# `_SORT_SUBJECT` sorts all the subject's letters. `_SCAN_NEWEST` reads the newest letters of all subjects and keeps
-# those of this subject, so it may not fill the page.
+# Two queries that return the same page of letters. PostgreSQL's planner cannot choose well between them, because
+# subjects differ greatly in size.
+# - `_SORT_SUBJECT` sorts all the subject's letters, which is slow for a large subject.
+# - `_SCAN_NEWEST` reads the newest letters of all subjects and keeps this subject's, so it may not fill the page. Its
+#   condition on `EARLIEST_TIME` is always true, but lets PostgreSQL use a partial index.
 _SORT_SUBJECT = f"{_LETTERS} AND dead_letter_id = ANY (ARRAY({_SUBJECT_LETTER_IDS})) {_NEWEST_FIRST} LIMIT %(limit)s"
 _SCAN_NEWEST = f"""
 SELECT l.* FROM ({_LETTERS} AND dead_lettered_at >= '{EARLIEST_TIME}' {_NEWEST_FIRST} LIMIT %(scan_limit)s) l
@@ -82,7 +89,7 @@ class SubjectStream:
 
     Attributes:
         name: The name that the sender gave to the stream, if any. It is not masked.
-        letters: The number of those letters.
+        letters: The number of the subject's listed letters that are in the stream.
         waiting: The number of messages queued in the stream, up to `WAITING_CAP` + 1.
         held_by: The letter that blocks the stream, if any.
     """
@@ -101,11 +108,12 @@ class SubjectStream:
 
 @dataclass(frozen=True, kw_only=True)
 class SubjectError:
-    """A subject's letters in one failure group. `group_id` is None until the roll-up has created the group.
+    """One error on a subject's page: a summary of the subject's letters that belong to the same failure group.
 
     Attributes:
+        group_id: None if the periodic job that groups letters has not created the group yet.
         latest: The letter that failed last.
-        message: The masked first line of its error.
+        message: The masked first line of that letter's error.
         sources: The sources of the letters.
     """
 
@@ -119,12 +127,13 @@ class SubjectError:
 
 @dataclass(frozen=True, kw_only=True)
 class SubjectSummary:
-    """The most frequent errors of a subject, open ones first, and the subjects that share its letters.
+    """A summary of one subject's letters: their most frequent errors, their sources and their other subjects.
 
     Attributes:
         by_source: Letter counts by source and then by recovery status.
         more_errors: The number of distinct errors that are not listed.
-        related: Dictionaries with a subject's `subject_type` and unmasked `subject_id`, and its shared `letters`.
+        related: The other subjects of the same letters. Each is a dictionary with `subject_type`, the unmasked
+            `subject_id`, and `letters`, the number of letters that the two subjects have in common.
         sample_size: The number of letters summarized, at most `SUMMARY_LETTERS`.
     """
 
@@ -187,7 +196,10 @@ def _group_by_error(letters: Sequence[Any]) -> dict[object, list[Any]]:
 
 
 def _describe_top_errors(by_error: Mapping[object, Sequence[Any]]) -> list[SubjectError]:
-    """Describe the errors with the most open letters, and then the most letters. Each list starts with its newest."""
+    """Return a `SubjectError` for each of the top `MAX_ERRORS` errors, ranked by open letters and then by all letters.
+
+    `by_error` is the result of `_group_by_error`. Each of its lists must start with the newest letter.
+    """
     open_counts = {}
     for error, letters in by_error.items():
         open_counts[error] = sum(letter.recovery_status == RecoveryStatus.PENDING for letter in letters)
@@ -223,7 +235,11 @@ def count_by_status(subject_type: str, subject_id: str) -> Mapping[int, int]:
 def get_letter_page(
     subject_type: str, subject_id: str, after: Cursor | None, *, total: int = 0
 ) -> CursorPage[LetterRow]:
-    """Return one page of a subject's letters, newest first. `total`, its letter count, only selects the query plan."""
+    """Return the page of a subject's letters that follows the cursor `after`, newest first.
+
+    `total` is the subject's number of letters. It only chooses the faster of two queries, and does not affect the
+    result.
+    """
     params = {
         "type": subject_type,
         "id": subject_id,
@@ -243,7 +259,7 @@ def get_letter_page(
 
 
 def get_streams(rows: Sequence[LetterRow]) -> Sequence[SubjectStream]:
-    """Return the streams of these letters, starting with the stream that has the most."""
+    """Return up to `MAX_STREAMS` streams that contain these letters, starting with the stream that has the most."""
     letter_counts: Counter[tuple[Queue, UUID]] = Counter()
     for row in rows:
         letter = row.letter
@@ -274,14 +290,19 @@ def _get_stream_names(rows: Sequence[LetterRow]) -> dict[UUID | None, str | None
     """Return the names of the letters' streams by stream id, reading one letter for each stream."""
     letter_id_by_stream = {row.letter.stream_id: row.letter.pk for row in rows if row.letter.stream_id}
     letters = DeadLetter.objects.filter(pk__in=letter_id_by_stream.values()).only("stream_id")
-    # The name is stored beside the headers. If those are large, the page shows the stream's ID instead.
+    # `metadata` holds the headers as well as the stream's name. Skip large values, for which the page shows the
+    # stream's ID instead.
     letters = letters.alias(size=select_stored_size("metadata")).filter(size__lte=SMALL_BYTES)
     named_letters = letters.annotate(stream_name=KT("metadata__stream"))
     return {letter.stream_id: get_stream_name(letter) for letter in named_letters}
 
 
 def get_timeline(rows: Sequence[LetterRow], notes: Sequence[Note]) -> Timeline:
-    """Return the last `MAX_EVENTS` among the events of these letters and the subject's own notes, oldest first."""
+    """Return the history of a subject's letters: their failures, recoveries, notes and operator actions.
+
+    `notes` are the notes on the subject itself, which are merged in. Only the latest `MAX_EVENTS` events are returned,
+    oldest first.
+    """
     labels = _get_letter_labels(rows)
     events = [Event(at=note.written_at, kind="note", title=_("Note"), text=note.text, by=note.author) for note in notes]
 
@@ -295,7 +316,8 @@ def get_timeline(rows: Sequence[LetterRow], notes: Sequence[Note]) -> Timeline:
         .annotate(error_prefix=ERROR_START)
         .order_by(Greatest("dead_lettered_at", "recovery_sent_at", "recovery_ended_at").desc(), "-id")
     )[: MAX_EVENTS + 1]
-    # The rows already have the error of each letter's latest occurrence, so only the earlier errors are loaded.
+    # An occurrence is one failure of a letter. `rows` already have each letter's latest error, so only the errors of
+    # earlier occurrences are loaded.
     latest_errors = {(row.letter.pk, row.letter.occurrence_count): row.letter.error_line for row in rows}
     earlier = [row for row in occurrences if (row.dead_letter_id, row.number) not in latest_errors]
     earlier_errors = _get_error_lines(earlier)
@@ -312,7 +334,7 @@ def get_timeline(rows: Sequence[LetterRow], notes: Sequence[Note]) -> Timeline:
     for note in Note.objects.filter(dead_letter__in=labels).order_by("-written_at", "-id")[: MAX_EVENTS + 1]:
         add(note.dead_letter_id, note.written_at, "note", _("note"), text=note.text, by=note.author)
 
-    # Notes and recoveries already have their events.
+    # Skip the audit entries for notes and recoveries, because their events were added above.
     actions = OperatorAction.objects.filter(dead_letter_id__in=labels).exclude(action__in=["note", "recover"])
     for action in actions.order_by("-at", "-id")[: MAX_EVENTS + 1]:
         add(action.dead_letter_id, action.at, "action", describe(action), text=action.reason, by=action.actor)
@@ -322,14 +344,21 @@ def get_timeline(rows: Sequence[LetterRow], notes: Sequence[Note]) -> Timeline:
 
 
 def _get_error_lines(occurrences: Sequence[Any]) -> dict[Any, str]:
-    """Return the masked error line by the ID of each occurrence. They are annotated with `error_prefix`."""
+    """Return the masked error line of each occurrence, by occurrence ID.
+
+    The occurrences must be annotated with `error_prefix`, the start of their error text.
+    """
     keys = {occurrence.pk: (occurrence.dead_letter_id, occurrence.error_prefix or "") for occurrence in occurrences}
     errors = hide_in_letter_errors(set(keys.values()))
     return {pk: mask_error_line(errors[key])[:SHOWN_ERROR_LENGTH] for pk, key in keys.items()}
 
 
 def _get_letter_labels(rows: Sequence[LetterRow]) -> dict[UUID, str]:
-    """Return each letter's message type, with its source and its first subject if those tell the letters apart."""
+    """Return a label for each letter in the timeline, by letter ID.
+
+    The label is the message type. The source is added if the letters have different sources, and the first subject is
+    added if their first subjects differ.
+    """
     labels = {row.letter.pk: row.letter.message_type for row in rows}
     if len({row.letter.source_table for row in rows}) > 1:
         for row in rows:

@@ -1,6 +1,7 @@
-"""Compare task names with the shell-style patterns that workers report.
+"""Match task names against the shell-style patterns (such as `mail.*`) that workers report, with a time limit.
 
-A worker chooses both, and comparing one pair can take the product of their lengths, so the work has a budget.
+Both the names and the patterns come from workers, so they cannot be trusted to be short. Matching one pair can take
+time proportional to the product of their lengths, so `match_names` stops after `MATCH_SECONDS`.
 """
 
 import re
@@ -10,23 +11,29 @@ from time import thread_time
 from typing import NamedTuple
 
 MATCH_SECONDS = 0.15
-"""CPU time, so that the result is the same on a busy server."""
+"""The time limit. It is measured in CPU time, so that a busy server gives the same result."""
 
+# Matches `*`, `?` and everything from the first `[` to the last `]` (or to the end, if there is no `]`). Splitting a
+# pattern here leaves its literal parts: "shop.*.send_[ab]" gives "shop.", ".send_" and "".
 _WILDCARDS = re.compile(r"\[(?:.*\]|.*)|[*?]", re.DOTALL)
 
 
 class Matches(NamedTuple):
-    """The names that match. Unless `is_complete`, there may be others."""
+    """The task names that match a pattern. If `is_complete` is False, time ran out and further names may match."""
 
     names: set[str]
     is_complete: bool
 
 
 def match_names(names: Collection[str], patterns: Iterable[str]) -> Matches:
-    """Match as `fnmatchcase` does, starting with the first name, for about `MATCH_SECONDS` at most."""
+    """Return the names that match at least one of the patterns, by the rules of `fnmatch.fnmatchcase`.
+
+    Names are tried in order. After about `MATCH_SECONDS`, the matches so far are returned as an incomplete result.
+    """
     deadline = thread_time() + MATCH_SECONDS
-    # A name can match only if it contains the pattern's longest plain text, which is much quicker to test.
+    # A name can match only if it contains the pattern's longest literal part, which is much quicker to test.
     literals = {pattern: max(_WILDCARDS.split(pattern), key=len) for pattern in patterns}
+    # A pattern without wildcards is its own literal part, and matches only an equal name.
     matched = {name for name in names if literals.get(name) == name}
     all_names = "\n".join(names)
     expressions = []

@@ -1,4 +1,7 @@
-"""Export the audit log. The export is masked and is itself audited."""
+"""Export the audit log as CSV or JSON Lines, with secrets masked. Each export is itself recorded in the audit log.
+
+`AUDIT_ENTRY` declares the fields of an exported entry (see `deadletters.reports.shapes`).
+"""
 
 from collections.abc import Iterator
 from datetime import datetime
@@ -48,7 +51,7 @@ def export_actions(*, filters: AuditFilter, file_format: ExportFormat, user: Any
 
     Raises:
         PermissionDenied: The user lacks the view permission.
-        ValidationError: The filter has a cursor.
+        ValidationError: The filter has a pagination cursor (`after`).
     """
     actor = log.authorize(user, permissions.VIEW)
     if filters.after is not None:
@@ -57,7 +60,8 @@ def export_actions(*, filters: AuditFilter, file_format: ExportFormat, user: Any
         description = mask_text(filters.describe())
     filters = filters.frozen_at(now)
     total = queries.count_entries(filters, MAX_ACTIONS, user=user, now=now)
-    # The filter and the total of an export that includes accounts are themselves about accounts.
+    # This user's export can include entries about user accounts, which need a permission of their own. Its filter and
+    # total could reveal something about them, so the export is recorded as an account action too.
     action = "account_audit_export" if user.has_perm(permissions.AUDIT_ACCOUNTS) else "export"
     log.record(actor=actor, action=action, after={"format": str(file_format), "filter": description, "actions": total})
     chunks = queries.iter_chunks(filters, MAX_ACTIONS, user=user, now=now)
@@ -80,6 +84,10 @@ def _describe_in_english(action: OperatorAction) -> str:
 
 
 def _mask_values(text: str | None) -> RawJSON | None:
+    """Mask the JSON text of an audit entry's `before` or `after` values. Return None if there is no text.
+
+    A text longer than `MAX_JSON_LENGTH` is treated as truncated.
+    """
     if not text:
         return None
     is_complete = len(text) <= queries.MAX_JSON_LENGTH

@@ -1,4 +1,4 @@
-"""Stream records as JSON Lines or CSV."""
+"""Stream exported records as JSON Lines or CSV, and protect CSV cells against formula injection in spreadsheets."""
 
 import csv
 import io
@@ -11,9 +11,12 @@ from typing import Any
 from deadletters.common.json_text import RawJSON, dump_json
 from deadletters.common.text import escape_controls
 
+# Matches each position at which a spreadsheet could see the start of a formula, such as the start of "=1+1", or the
+# position after the semicolon in "a;=1+1". `_format_cell` inserts an apostrophe there.
+#
 # Depending on its locale, a spreadsheet splits cells at semicolons or tabs. It then ignores our quoting, so a formula
-# can also start after one of those or after a line break. Some locales accept the full-width operators too.
-# See https://owasp.org/www-community/attacks/CSV_Injection.
+# can also start after one of those or after a line break. Some locales accept the full-width forms of =, +, - and @
+# too. See https://owasp.org/www-community/attacks/CSV_Injection.
 _FORMULA_START = re.compile(r'^(?=[\t\r])|(?:^|(?<=[;\t\r\n]))(?=[ "]*[=+\-@\uff1d\uff0b\uff0d\uff20])')
 
 
@@ -40,12 +43,13 @@ def stream_export(
     Args:
         chunks: Batches of masked records. For CSV, all records must have the same keys.
         file_format: JSON Lines starts with a line of metadata, and CSV with the column names.
-        noun: The plural name of the records.
+        noun: The plural name of the records, such as "letters".
         description: The masked description of the filter.
         started_at: When the export was requested.
         total: The number of matching records, up to `limit` + 1.
         limit: The most records that an export contains.
-        skipped: Sentences that say what the search did not cover, by code. They are read after the last chunk.
+        skipped: Its values are sentences that say what the search did not cover, and are added to the summary. They
+            are read after the last chunk, so the caller can add to the mapping while it produces `chunks`.
     """
     is_csv = file_format is ExportFormat.CSV
     if not is_csv:
@@ -72,7 +76,7 @@ def stream_export(
 
 
 def format_csv(rows: Iterable[Iterable[Any]]) -> str:
-    """Return CSV lines in which an apostrophe precedes any text that a spreadsheet could evaluate."""
+    """Return rows as CSV text. Text that a spreadsheet could run as a formula is escaped with an apostrophe."""
     output = io.StringIO()
     csv.writer(output).writerows(map(_format_cell, row) for row in rows)
     return output.getvalue()

@@ -1,8 +1,11 @@
 """Export a list of letters, a single letter or the bytes of a payload.
 
-`export_payload` needs the reveal permission. The other functions need the view permission and mask their output.
-All raise `PermissionDenied`, and those that take an ID raise `DeadLetter.DoesNotExist`. Each `export_*` function
-writes an audit entry before it returns any data.
+The first half of the file declares the JSON objects as `Shape`s, which work like serializers (see
+`deadletters.reports.shapes`). `LETTER_ROW` is a letter in a list, and `LETTER` is a letter with all its details.
+
+Functions that take a `user` raise `PermissionDenied` unless the user has the view permission or, for the unmasked
+`export_payload`, the reveal permission. All other output is masked. Functions that take an ID raise
+`DeadLetter.DoesNotExist` for an unknown letter. Each `export_*` function writes an audit entry before it returns data.
 """
 
 from collections.abc import Iterator, Mapping
@@ -124,11 +127,13 @@ LETTER_ROW = Shape(
 
 
 def _get_untranslated_wait(letter: DeadLetter) -> LetterWait | None:
+    """Return the reason why a letter is waiting to be recovered, in English whatever the active language."""
     with translation.override(None):
         return get_wait(letter, now=timezone.now())
 
 
 def _get_warning_details(letter: DeadLetter) -> list[Any]:
+    """Return the letter's warnings, with the secrets of its payload hidden in their texts."""
     rows = letter.get_warning_details()
     texts = hide_in_warnings(letter, [row.text for row in rows])
     return [row._replace(text=text) for row, text in zip(rows, texts, strict=True)]
@@ -189,7 +194,7 @@ def export_letters(*, filters: LetterFilter, file_format: ExportFormat, user: An
     Only JSON Lines includes payloads. A letter that fails again during the export may be missing.
 
     Raises:
-        ValidationError: The filter has a cursor.
+        ValidationError: The filter has a pagination cursor (`after`).
     """
     actor = log.authorize(user, permissions.VIEW)
     if filters.after is not None:
@@ -226,7 +231,10 @@ def export_letters(*, filters: LetterFilter, file_format: ExportFormat, user: An
 def list_letters(
     *, filters: LetterFilter, user: Any, limit: int, now: datetime
 ) -> Iterator[tuple[listing.LetterPage, list[dict[str, Any]]]]:
-    """Yield pages of the newest matching letters, each with its export rows. Like a page view, this is not audited."""
+    """Yield up to `limit` of the newest matching letters, as pairs of a page and its serialized letters.
+
+    Unlike an export, this omits payloads and writes no audit entry.
+    """
     log.authorize(user, permissions.VIEW)
     for page in listing.iter_pages(filters, limit, size=queries.PAGE_SIZE, now=now):
         chunks = queries.iter_chunks(page.rows, with_payload=False)
@@ -234,7 +242,7 @@ def list_letters(
 
 
 def show_letter(*, dead_letter_id: UUID, user: Any) -> Mapping[str, Any]:
-    """Return the data of `export_letter`. Like a page view, this is not audited."""
+    """Return a masked letter with its history, notes and payload. Unlike `export_letter`, this is not audited."""
     log.authorize(user, permissions.VIEW)
     return serialize_detail(detail.get_letter(dead_letter_id))
 
@@ -249,7 +257,11 @@ def export_letter(*, dead_letter_id: UUID, user: Any) -> str:
 
 @transaction.atomic
 def export_payload(*, dead_letter_id: UUID, user: Any, reason: str) -> queries.StoredPayload:
-    """Return the unmasked payload for download. Raises `ValidationError` if the reason is blank or too long."""
+    """Return a letter's unmasked payload for download, and record the user's `reason` in the audit log.
+
+    Raises:
+        ValidationError: `reason` is blank.
+    """
     actor = log.authorize_letter(user, permissions.REVEAL, dead_letter_id)
     reason = clean_reason(reason)
     payload = queries.get_stored_payload(dead_letter_id)
@@ -264,7 +276,7 @@ def export_payload(*, dead_letter_id: UUID, user: Any, reason: str) -> queries.S
 
 
 def serialize_row(letter: Any, *, with_payload: bool) -> dict[str, Any]:
-    """Serialize a letter annotated by `export_queries.iter_chunks`."""
+    """Serialize a letter from `queries.iter_chunks` as a row of a list. A payload that is too large is omitted."""
     row = LETTER_ROW.serialize(letter)
     if not with_payload:
         return row

@@ -1,4 +1,12 @@
-"""Pauses of queues and of recovery, as the API and the command line show them."""
+"""List the active pauses, and declare the JSON objects for pauses in the API and the command line.
+
+An operator can pause a built-in queue, or the recovery of letters. Both are stored as `SourcePause` rows:
+
+- For a queue, `source` is the queue, and `value` is the paused message type, destination or perspective.
+- For recovery, `source` is the constant `RECOVERY`, and `value` is the source whose letters are not recovered.
+
+An empty `value` means all. `Shape` works like a serializer (see `deadletters.reports.shapes`).
+"""
 
 from datetime import datetime
 
@@ -11,6 +19,7 @@ from queues.models.controls import RECOVERY
 
 MAX_PAUSES = 1_000
 QUEUES = {name: source for source, name in SHORT_NAMES.items()}
+"""Maps the short name of each built-in queue, such as "inbox", to its stored name."""
 
 PAUSE = Shape(
     "Pause",
@@ -37,6 +46,9 @@ RECOVERY_PAUSE_CHANGE = Shape(
 
 
 def list_pauses(now: datetime) -> list[SourcePause]:
-    """Return up to `MAX_PAUSES` + 1 active pauses: those of recovery, and then the newest of the queues."""
+    """Return the active pauses of recovery, oldest first, followed by the active pauses of queues, newest first.
+
+    The list has at most `MAX_PAUSES` + 1 items. The extra item tells the caller that there are too many to show.
+    """
     queue_pauses = get_active(now).order_by("-paused_at", "-id")
     return [*get_recovery_pauses()[:MAX_PAUSES], *queue_pauses[: MAX_PAUSES + 1]][: MAX_PAUSES + 1]

@@ -17,11 +17,12 @@ from queues.db import fetch_all
 from queues.masking.documents import MaskedJSON
 
 PAGE_SIZE = 2_000
-"""Letters matched per query. This exceeds `CHUNK_SIZE` because each such query may need a scan."""
+"""How many matching letters one query finds. It exceeds `CHUNK_SIZE`, because each query may need a slow scan."""
 CHUNK_SIZE = 200
-"""Letters whose payloads are in memory at once."""
+"""How many letters have their payloads in memory at once."""
 MAX_SUBJECTS = 10
 MAX_LISTED_PAYLOAD = 64 * 1024
+"""The size of the largest payload that is included in an export of many letters."""
 DOWNLOAD_CHUNK_BYTES = 4 * 1024 * 1024
 
 _EXPORT_FIELDS = (
@@ -38,6 +39,8 @@ _EXPORT_FIELDS = (
     "envelope_bytes",
 )
 
+# The prefix of the two queries below. `data` is the payload's original bytes (`envelope_raw`) if they were kept, and
+# otherwise its stored JSON as text.
 _PAYLOAD = """
 WITH payload AS (
     SELECT row_version, envelope_raw IS NOT NULL AS is_exact,
@@ -50,17 +53,20 @@ _SELECT_CHUNK = "SELECT substr(data, %s, %s) AS chunk FROM payload WHERE row_ver
 
 
 def iter_chunks(rows: Sequence[LetterRow], *, with_payload: bool) -> Iterator[list[DeadLetter]]:
-    """Yield the letters of list rows in chunks.
+    """Load the letters of `rows` for an export, and yield them in lists of up to `CHUNK_SIZE`.
 
-    Each letter has the extra attributes `first_subjects`, `subject_count` and `has_exact_bytes`. If `with_payload` is
-    True it can be passed to `mask_listed_payload`.
+    See `load_chunk` for the attributes that are added to each letter.
     """
     for start in range(0, len(rows), CHUNK_SIZE):
         yield load_chunk(rows[start : start + CHUNK_SIZE], with_payload=with_payload)
 
 
 def load_chunk(rows: Sequence[LetterRow], *, with_payload: bool) -> list[DeadLetter]:
-    """Load the letters of list rows, with the attributes that `iter_chunks` describes."""
+    """Load the letters of `rows` with the columns that an export needs. Letters that no longer exist are left out.
+
+    Each letter gets the extra attributes `error_line`, `first_subjects`, `subject_count` and `has_exact_bytes`. If
+    `with_payload` is True, the letter can also be passed to `mask_listed_payload`.
+    """
     subjects = DeadLetterSubject.objects.order_by("position")[:MAX_SUBJECTS]
     queryset: QuerySet[Any] = (
         DeadLetter.objects.only(*_EXPORT_FIELDS)
@@ -69,7 +75,8 @@ def load_chunk(rows: Sequence[LetterRow], *, with_payload: bool) -> list[DeadLet
         .prefetch_related(Prefetch("subjects", subjects, to_attr="first_subjects"))
     )
     by_id = queryset.in_bulk([row.letter.pk for row in rows])
-    # SQL writers may not record a size. The stored size is compressed, so `with_contents` truncates as well.
+    # `envelope_bytes` can be NULL for a letter that was inserted with SQL, so fall back to the column's stored size.
+    # That size is compressed and may be far too low, so `with_contents` also truncates the payloads that it loads.
     size = Coalesce("envelope_bytes", Func("envelope", function="pg_column_size", output_field=IntegerField()))
     small = (
         DeadLetter.objects.alias(size=size).filter(size__lte=MAX_LISTED_PAYLOAD).only("source_table", "message_type")
@@ -86,8 +93,10 @@ def load_chunk(rows: Sequence[LetterRow], *, with_payload: bool) -> list[DeadLet
 
 
 def mask_listed_payload(letter: Any) -> MaskedJSON | None:
-    """Return the payload of a letter from `iter_chunks`, or None if it is longer than `MAX_LISTED_PAYLOAD`."""
+    """Return the masked payload of a letter from `iter_chunks`, or None if it is longer than `MAX_LISTED_PAYLOAD`."""
     contents = letter.contents
+    # `payload_start` is the stored payload and `worker_view` is a decoded form of it. `with_contents` truncates both to
+    # just over the limit, so a value over the limit may be incomplete.
     if contents is None or max(len(contents.payload_start), len(contents.worker_view or "")) > MAX_LISTED_PAYLOAD:
         return None
     payload = mask_letter(contents).payload
@@ -96,7 +105,14 @@ def mask_listed_payload(letter: Any) -> MaskedJSON | None:
 
 @dataclass(frozen=True, kw_only=True)
 class StoredPayload:
-    """A payload of `size` bytes: the bytes as sent if `is_exact`, otherwise PostgreSQL's rendering of the JSON."""
+    """A reference to a letter's unmasked payload, which `iter_bytes` downloads in chunks.
+
+    Attributes:
+        row_version: The letter's version when the download began, to detect a change between chunks.
+        is_exact: True if the bytes are exactly as they were sent. False if they are PostgreSQL's rendering of the
+            stored JSON.
+        size: In bytes.
+    """
 
     dead_letter_id: UUID
     row_version: int

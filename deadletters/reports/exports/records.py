@@ -1,4 +1,11 @@
-"""Serialize groups, subjects and recovery runs as masked JSON values, for the API and the command line."""
+"""Declare the JSON objects for groups, subjects and recovery runs, for the API and the command line.
+
+Each `Shape` works like a serializer (see `deadletters.reports.shapes`). A string or function passed to a field says
+where its value comes from. By default, that is the attribute with the field's name. `help_text` appears in the schema.
+
+The shapes of runs use the terms of `deadletters.recovery`. An *item* is one letter in a run, a *canary* is a letter
+that is sent first as a trial, and the *window* is the number of letters that may await a result at once.
+"""
 
 from typing import Any
 
@@ -120,5 +127,5 @@ RUN_ITEM = Shape(
 
 
 def serialize_group(row: GroupRow) -> dict[str, Any]:
-    """Serialize a group, described under the current masking rules."""
+    """Serialize a group. If its title and sample text predate the current masking rules, they are derived again."""
     return GROUP.serialize(row, group=described(row.group))
