@@ -1,1 +1,4 @@
-"""The `dead_letters` command. Each of its subcommands is in `subcommands/`; start with `subcommands.base`."""
+"""The `manage.py dead_letters` command.
+
+`commands/dead_letters.py` is the entry point, and the subcommands are in `subcommands/`. Start with `subcommands.base`.
+"""

@@ -1,4 +1,8 @@
-"""`manage.py dead_letters`: the dashboard's actions, from the command line."""
+"""`manage.py dead_letters`: the dashboard's actions, from the command line.
+
+Each module in `SUBCOMMAND_MODULES` registers its subcommands with a handler function. `Command` calls the chosen
+handler, and turns the expected exceptions into error messages and exit codes.
+"""
 
 import os
 import sys

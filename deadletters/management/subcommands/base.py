@@ -30,7 +30,7 @@ class UsageError(CommandError):
 
 
 class SystemUser:
-    """The operating system user, who acts unless `--as` is given.
+    """Stands in for a Django user when `--as` is not given. It is named after the operating system user.
 
     Anyone who can run the command has direct access to the database, so this user has every permission.
     """
@@ -63,7 +63,11 @@ class Context:
         return get_active_user(self.options.as_user) if self.options.as_user else SystemUser()
 
     def write_result(self, data: Mapping[str, Any], text: str, released: ReleasedMessages | None = None) -> None:
-        """Write one result to stdout: `data` as a line of JSON with `--json`, otherwise `text`. Both get `released`."""
+        """Write one result to stdout: `data` as a line of JSON if `--json` was given, and otherwise `text`.
+
+        `released` describes the queued messages that can run because the action has unblocked their streams. If it is
+        given, it is added to the output in either format.
+        """
         if released:
             data = {**data, "released": RELEASED.serialize(released)}
             text = f"{text}\n{released.describe_with_urls()}"
@@ -74,7 +78,11 @@ class Context:
         self.stderr.write(escape_controls(text))
 
     def confirm(self, question: str) -> None:
-        """Ask for confirmation unless `--yes` was given. Raises CommandError if it is declined or impossible."""
+        """Ask the user to confirm an action, unless `--yes` was given.
+
+        Raises:
+            CommandError: The user declined, or cannot be asked because stdin is not a terminal.
+        """
         if self.options.yes:
             return
         question = conf().title_prefix + question
@@ -86,7 +94,7 @@ class Context:
 
 
 def get_active_user(username: str) -> Any:
-    """Return a user. Raises UsageError if the user is unknown or inactive."""
+    """Return the Django user with this username. Raises UsageError if the user is unknown or inactive."""
     user_model = get_user_model()
     user = user_model._default_manager.filter(**{user_model.USERNAME_FIELD: username}).first()
     if user is None or not user.is_active:
@@ -95,7 +103,10 @@ def get_active_user(username: str) -> Any:
 
 
 def parse_non_empty(text: str) -> str:
-    """An argparse type that rejects an empty value, such as an unset shell variable, instead of ignoring the option."""
+    """Return an argument unchanged, or reject it if it is blank. For use as an argparse `type`.
+
+    Otherwise an unset shell variable, as in `--as "$NAME"`, would have the same effect as omitting the option.
+    """
     if not text.strip():
         raise ArgumentTypeError("must not be empty")
     return text

@@ -1,4 +1,8 @@
-"""The `edit` subcommand."""
+"""The `edit` subcommand, which prints a letter's payload for editing, or saves a new version of it.
+
+Two kinds of version appear here. The *payload version* numbers the edits of a payload. The *row version* changes with
+the letter, and lets a save fail if someone else has changed the letter since it was read.
+"""
 
 import sys
 from pathlib import Path
@@ -62,7 +66,7 @@ def handle_edit(context: Context) -> int:
 
 
 def edit_from_file(context: Context, letter_id: UUID, path: str, row_version: int) -> int:
-    """Replace a payload with the contents of a file, and return the new payload version. See `read_file`."""
+    """Replace a payload with the contents of a file ("-" for stdin), and return the new payload version."""
     text = read_file(path)
     return edit_payload(
         dead_letter_id=letter_id, user=context.user, row_version=row_version, text=text, reason=context.options.comment

@@ -1,4 +1,7 @@
-"""The `erase` subcommand."""
+"""The `erase` subcommand, which permanently deletes the letters and other data about one subject, such as a customer.
+
+`deadletters.erasure` does the work. This module shows a preview, asks for confirmation and reports the result.
+"""
 
 from collections.abc import Iterator
 from typing import Any
@@ -28,7 +31,7 @@ def register(subparsers: Any) -> None:
 
 
 def handle_erase(context: Context) -> int:
-    """Preview, confirm and erase. The exit status is 1 if letters of the subject are still stored."""
+    """Show a preview, ask for confirmation and erase the subject. Fails if some of its letters had to be kept."""
     options = context.options
     subject_type, _colon, subject_id = options.subject.partition(":")
     arguments = {
@@ -40,17 +43,22 @@ def handle_erase(context: Context) -> int:
     try:
         report = preview_erasure(**arguments)
         if not options.dry_run:
-            clean_reason(options.comment)
+            clean_reason(options.comment)  # Reject a missing comment before asking for confirmation.
             for line in _describe(report):
                 context.write_message(line)
             context.confirm("Permanently erase the subject?")
+            # With a count, the erasure refuses to start if the subject has more letters than the user confirmed.
             count = None if options.yes else report.letters
             with tqdm(total=report.letters, unit="letter", disable=None) as progress:
+                # Each call erases for a limited time. The state goes from "preview" through "running" to "finished".
                 while report.state != "finished":
+                    # If the preview found letters, start again rather than continue an interrupted erasure, which may
+                    # already have passed over them.
                     restart = report.state == "preview" and report.letters > 0
                     report = erase_subject(**arguments, reason=options.comment, count=count, restart=restart)
                     progress.update(report.letters - progress.n)
     except ValidationError as error:
+        # A conflict, such as a legal hold, exits with status 1. Other validation errors are usage errors (status 2).
         errors_by_field = getattr(error, "error_dict", {})
         if any(errors[0].code in CONFLICTS for errors in errors_by_field.values()):
             raise CommandError(error_message(error)) from error
@@ -60,6 +68,7 @@ def handle_erase(context: Context) -> int:
 
 
 def _describe(report: ErasureReport) -> Iterator[str]:
+    """Yield the lines of text for an erasure report, which is either a preview or the final result."""
     verb = "Will erase" if report.state == "preview" else "Erased"
     yield f"{verb} {report.letters:,} dead letter{pluralize(report.letters)} and the copies of their contents."
     for label, count in report.labelled_copies:

@@ -1,4 +1,8 @@
-"""The `import` subcommand."""
+"""The `import` subcommand, which stores failed messages from another system as letters.
+
+It has three modes: fetch from the configured connectors, read a JSON Lines file (`--file`), or preview a connector's
+next messages without storing them (`--dry-run`).
+"""
 
 import shutil
 import sys
@@ -62,6 +66,7 @@ def register(subparsers: Any) -> None:
 
 
 def handle_import(context: Context) -> int:
+    # A permission can be limited to some sources. That limit is checked once the connectors are known.
     log.authorize_ignoring_limits(context.user, permissions.TRIAGE)
     path = context.options.file
     connectors = _choose_connectors(context)
@@ -87,6 +92,11 @@ def handle_import(context: Context) -> int:
 
 
 def _choose_connectors(context: Context) -> list[Connector]:
+    """Return the connectors to import from. Raises `UsageError` if the options do not select suitable connectors.
+
+    With `--file`, the result is the one connector to which the file's letters will belong. Otherwise it is the named
+    connectors or, by default, all connectors that can be polled.
+    """
     try:
         connectors = [get_connector(name) for name in context.options.names]
     except ConnectorError as error:
@@ -96,7 +106,8 @@ def _choose_connectors(context: Context) -> list[Connector]:
             raise UsageError("A file can be imported into only one connector.")
         connectors = connectors or [jsonlines.FileSource("file")]
         if not get_allowed_sources(context.user, permissions.TRIAGE).is_all:
-            # The user can write anything in the file, so it must not reach the letters of other sources.
+            # This user's permission covers only some sources, but a file can contain anything. Import it through an
+            # untrusted copy of the connector, so that its records cannot affect the letters of other sources.
             connectors = [copy(connectors[0])]
             connectors[0].kind = connectors[0].kind.without_trust()
     elif not_polling := [connector.name for connector in connectors if not connector.polls]:
@@ -109,7 +120,10 @@ def _choose_connectors(context: Context) -> list[Connector]:
 
 
 def _dry_run(context: Context, connectors: list[Connector]) -> int:
-    """Store a few messages in a transaction that is rolled back, so that they are read and masked as real letters."""
+    """Print the letters that a connector's next few messages would become, without keeping them.
+
+    The messages are stored in a transaction that is rolled back, so they are parsed and masked like real letters.
+    """
     if context.options.file or len(connectors) != 1:
         raise UsageError("--dry-run needs the name of one connector, and no file.")
     (connector,) = connectors
@@ -123,6 +137,7 @@ def _dry_run(context: Context, connectors: list[Connector]) -> int:
         return FAILURE
     with transaction.atomic():
         stored = store_or_salvage(connector, messages)
+        # A letter about an erased subject is deleted as soon as it is stored, so check which letters still exist.
         kept = DeadLetter.objects.only("pk").in_bulk([result.dead_letter_id for result in stored])
         letter_ids = [result.dead_letter_id for result in stored if result.dead_letter_id in kept]
         letters = [show_letter(dead_letter_id=pk, user=context.user) for pk in letter_ids]
@@ -140,7 +155,8 @@ def _dry_run(context: Context, connectors: list[Connector]) -> int:
 
 def _import_connector(context: Context, connector: Connector, bar: Any) -> Counter[ImportOutcome]:
     if not bar.disable:
-        with suppress(ConnectorError):  # The import fails in the same way, and records the error.
+        # If counting fails, `run_import` will meet the same error and record it.
+        with suppress(ConnectorError):
             bar.reset(total=connector.count_pending(importer.get_cursor(connector)))
     result = importer.run_import(connector, on_progress=bar.update)
     for warning in result.warnings:
@@ -152,7 +168,9 @@ def _import_file(connector: Connector, path: str, bar: Any) -> Counter[ImportOut
     counts: Counter[ImportOutcome] = Counter()
     with ExitStack() as stack:
         file: IO[bytes] = sys.stdin.buffer if path == "-" else stack.enter_context(Path(path).open("rb"))
-        if not file.seekable():  # The file is read twice, so that an invalid line stops the import before it starts.
+        # The file is read twice, so that an invalid line stops the import before anything is stored. A pipe can be
+        # read only once, so it is copied to a temporary file.
+        if not file.seekable():
             pipe = file
             file = stack.enter_context(TemporaryFile())
             shutil.copyfileobj(pipe, file)

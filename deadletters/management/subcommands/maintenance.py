@@ -1,4 +1,7 @@
-"""The `check-alerts`, `reindex`, `recount`, `after-restore` and `run-scheduled` subcommands, which need no worker."""
+"""The maintenance subcommands: `check-alerts`, `reindex`, `recount`, `after-restore` and `run-scheduled`.
+
+They do their work in the command's own process, so they need no Celery worker.
+"""
 
 from concurrent.futures import wait
 from typing import Any
@@ -64,6 +67,11 @@ def handle_recount(context: Context) -> int:
 
 
 def handle_after_restore(context: Context) -> int:
+    """Hold the unresolved letters and stop the runs after a database backup has been restored.
+
+    Those letters may have been recovered since the backup was made, so sending them could repeat work. `--release` ends
+    the holds once an operator has checked the letters.
+    """
     if context.options.release:
         released, still_held = restores.release_backup(user=context.user, reason=context.options.comment)
         text = f"Ended the restore's hold on {released:,} letter(s), of which {still_held:,} have another hold."
@@ -81,9 +89,10 @@ def handle_after_restore(context: Context) -> int:
 
 
 def handle_run_scheduled(context: Context) -> int:
-    """Run each piece of periodic work that is neither disabled nor running elsewhere, and print its result."""
+    """Run each periodic job once, unless it is disabled or running elsewhere, and print its result."""
     for permission in (permissions.RECOVER, permissions.TRIAGE, permissions.PURGE):
         log.authorize(context.user, permission)
+    # A process that has crashed may still hold the lease on a job. Wait until such leases have expired.
     runner.wait_for_takeover()
     runs = runner.start_due_work(everything=True, patience=runner.get_patience())
     wait(runs.values(), timeout=MAX_RUN_SECONDS)

@@ -11,6 +11,7 @@ from deadletters.recovery.plan import Duplicates, Plan
 
 FilterT = TypeVar("FilterT", bound=ListFilter)
 
+# The options that set a field of a recovery `Plan`. Each is None unless it was given, so the plan keeps its default.
 _PLAN_OPTIONS = (
     "canary",
     "ramp",
@@ -31,7 +32,7 @@ _PLAN_OPTIONS = (
 
 
 def add_comment_option(parser: ArgumentParser, *, required: bool = False) -> None:
-    """Add `--comment`. It cannot be called `--reason`, which filters by failure reason."""
+    """Add the option `--comment`, which services receive as `reason`. The name `--reason` is taken by a filter."""
     parser.add_argument("--comment", default="", required=required, help="comment for the audit log")
 
 
@@ -54,7 +55,7 @@ def get_limit(options: Namespace) -> int:
 
 
 def add_filter_options(parser: ArgumentParser, filter_class: type[ListFilter]) -> None:
-    """Add an option for each term of a filter."""
+    """Add an option for each field of a filter class, such as `--status` for the field `status`."""
     group = parser.add_argument_group("filters")
     for name, field in filter_class.get_term_fields().items():
         examples = f" (e.g. {', '.join(field.suggestions[:5])})" if len(field.suggestions) > 1 else ""
@@ -99,7 +100,10 @@ def get_selection_filter(options: Namespace) -> LetterFilter | None:
 
 
 def add_plan_options(parser: ArgumentParser) -> None:
-    """Add an option for each setting of a recovery plan."""
+    """Add an option for each setting of a `Plan`, which controls how fast a recovery run sends and when it stops.
+
+    A *canary* is a letter that the run sends first, as a trial.
+    """
     default = Plan()
     group = parser.add_argument_group("recovery plan")
     group.add_argument("--canary", type=int, help=f"letters to try first; 0 for none (default: {default.canary})")
@@ -155,7 +159,10 @@ def add_plan_options(parser: ArgumentParser) -> None:
 
 
 def has_plan_options(options: Namespace) -> bool:
-    """Return True if an option is set that only a run has."""
+    """Return True if the user gave a plan option, which requires a recovery run even for a single letter.
+
+    `--ignore-eta` does not count, because it also works when one letter is sent directly.
+    """
     return any(getattr(options, name) is not None for name in _PLAN_OPTIONS if name != "ignore_eta")
 
 
@@ -175,9 +182,13 @@ def _parse_failure_count(text: str) -> int | str:
 
 
 def add_removed_option(parser: ArgumentParser, flag: str, field: str) -> None:
-    """Refuse an option, with or without a value, with the error of one of `REMOVED_FIELDS`."""
+    """Add a hidden option for a `flag` that is no longer supported, so that using it gives a helpful error.
+
+    The error message is `REMOVED_FIELDS[field]`.
+    """
 
     def refuse(_value: str) -> NoReturn:
         raise ArgumentTypeError(str(REMOVED_FIELDS[field]))
 
+    # argparse passes `const` to `type` if the flag has no value, so `refuse` is called with or without a value.
     parser.add_argument(flag, nargs="?", const="", type=refuse, help=SUPPRESS)

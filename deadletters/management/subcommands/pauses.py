@@ -1,4 +1,8 @@
-"""The `pause`, `resume` and `pauses` subcommands. For the sake of deploy scripts, a repeat succeeds."""
+"""The `pause`, `resume` and `pauses` subcommands, for the built-in queues and for the recovery of letters.
+
+For example: `pause recovery`, `pause inbox billing.ChargeCard` or `resume outbox`. Pausing something that is already
+paused succeeds, as does resuming something that is not, so that a deploy script can safely be run again.
+"""
 
 from argparse import ArgumentParser
 from collections.abc import Callable
@@ -25,6 +29,7 @@ from queues.store.controls import database_now
 
 Handler = Callable[[Context], int]
 SCOPE_NOUNS = {"inbox": "message type", "outbox": "destination", "perspectives": "perspective"}
+"""The noun for the part of each queue that can be paused by name, for the help texts."""
 
 
 def register(subparsers: Any) -> None:
@@ -40,7 +45,11 @@ def register(subparsers: Any) -> None:
 
 
 def _add_targets(subparsers: Any, verb: str, for_recovery: Handler, for_queue: Handler) -> list[ArgumentParser]:
-    """Add `pause` or `resume` with a subcommand for each target, and return their parsers, recovery first."""
+    """Add the subcommand `verb` ("pause" or "resume"), with a nested subcommand for recovery and for each queue.
+
+    Returns:
+        The parsers of the nested subcommands: first the parser for recovery, and then one for each queue.
+    """
     command = subparsers.add_parser(verb, help=f"{verb} all recovery, or a built-in queue")
     targets = command.add_subparsers(metavar="TARGET", required=True)
     recovery = add_subcommand(targets, "recovery", for_recovery, f"{verb} all recovery")

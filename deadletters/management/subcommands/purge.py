@@ -1,4 +1,4 @@
-"""The `purge` subcommand."""
+"""The `purge` subcommand, which permanently deletes letters, selected by ID or by a filter."""
 
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -44,21 +44,26 @@ def register(subparsers: Any) -> None:
 
 
 def handle_purge(context: Context) -> int:
-    """Purge with one transaction per batch, and report each letter that could not be purged."""
+    """Count the selected letters, ask for confirmation, and delete them with one transaction per batch.
+
+    The command fails if any selected letter was skipped, for example because the user lacks permission for its source.
+    """
     authorize_ignoring_limits(context.user, permissions.PURGE)
     options = context.options
-    # A date means its start here, not its end: --until is a minimum age, and a purge cannot be undone.
+    # Other commands read `--until DATE` as the end of that day. Here it means the start of the day, because `--until`
+    # is a minimum age and a purge cannot be undone.
     options.filter_until = TimeField().to_python(options.filter_until)
     filters = get_selection_filter(options)
     arguments = {"user": context.user, "reason": options.comment, "unblock_streams": options.unblock_streams}
     matching = None if filters is None else select_for_purge(filters)
     selection = matching.letters if matching else [DeadLetter.objects.filter(pk__in=options.ids)]
     authorize_selection(context.user, permissions.PURGE, *selection)
+    # The user's permission may be limited to some sources. Letters of other sources are skipped.
     sources = get_allowed_sources(context.user, permissions.PURGE)
     not_permitted = [] if sources.is_all else [letters.exclude(sources.as_filter()) for letters in selection]
-    # Both iterators are lazy: nothing is deleted before the user confirms.
+    # `results` is lazy in both branches, so nothing is deleted before the user confirms.
     results: Iterator[PurgeResult]
-    if matching is None:
+    if matching is None:  # The letters are selected by ID.
         refused = {pk for letters in not_permitted for pk in letters.values_list("pk", flat=True)}
         ids = [pk for pk in options.ids if pk not in refused]
         count = len(ids)
@@ -89,7 +94,10 @@ def handle_purge(context: Context) -> int:
 
 
 def _announce_released(context: Context, selection: Sequence[QuerySet[DeadLetter]]) -> ReleasedMessages | None:
-    """Name and return the queued messages that the purge will let run."""
+    """Print and return the queued messages that will run because the purge unblocks their streams.
+
+    A dead letter can block the later messages of its stream. Without `--unblock-streams`, this returns None.
+    """
     if not context.options.unblock_streams:
         return None
     is_allowed = get_allowed_sources(context.user, permissions.PURGE).as_filter()

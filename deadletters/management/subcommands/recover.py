@@ -1,4 +1,9 @@
-"""The `recover` subcommand. One letter is sent immediately, unless an option requires a recovery run."""
+"""The `recover` subcommand, which sends letters again.
+
+A single letter is sent directly (`_recover_letter`). Several letters, or one letter with `--dry-run`, `--patch-file` or
+a plan option, are sent by a recovery run (`_recover_as_run`). The command prepares that run, prints a preview, asks for
+confirmation and starts it. Workers then send the letters.
+"""
 
 import sys
 from collections.abc import Iterator
@@ -95,8 +100,10 @@ def handle_recover(context: Context) -> int:
 
 
 def _recover_letter(context: Context, letter_id: UUID) -> int:
+    """Send one letter without a recovery run, print the result, and return the exit code."""
     if context.options.edited_file:
         _edit_before_recovery(context, letter_id)
+    # Note how often the letter has failed so far, so that `--wait` can recognize a new failure.
     occurrence = DeadLetter.objects.filter(pk=letter_id).values_list("occurrence_count", flat=True).first() or 0
     recovery = recover(
         dead_letter_id=letter_id,
@@ -125,9 +132,11 @@ def _recover_letter(context: Context, letter_id: UUID) -> int:
 
 def _edit_before_recovery(context: Context, letter_id: UUID) -> None:
     """Replace the payload with `--edited-file`, unless the letter has warnings that are not acknowledged."""
-    authorize_letter(context.user, ACTIONS["recover"].permission, letter_id)  # Before the edit is saved.
+    # Check now that the user may recover the letter, so that a refused recovery does not leave an edit behind.
+    authorize_letter(context.user, ACTIONS["recover"].permission, letter_id)
     draft = get_draft(dead_letter_id=letter_id, user=context.user, needs_text=False)
-    # Such a recovery is refused. Saving no edit lets the same command work once the flag is added.
+    # Unacknowledged warnings will make the recovery fail. Skip the edit then, so that the user can repeat the same
+    # command with `--acknowledge-warnings`.
     if (
         context.options.acknowledge_warnings
         or not DeadLetter.objects.only("pk").get(pk=letter_id).needs_acknowledgement()
@@ -136,7 +145,7 @@ def _edit_before_recovery(context: Context, letter_id: UUID) -> None:
 
 
 def _write_notices(context: Context, letter_id: UUID) -> None:
-    """Print the warnings and the ETA of a letter that has been sent."""
+    """Print the warnings of a letter that has just been sent and, if its task is scheduled for later, that time."""
     letter = DeadLetter.objects.defer("envelope", "envelope_raw").get(pk=letter_id)
     for notice in [*get_masked_warnings(letter), *destinations.get_notices(letter)]:
         context.write_message(f"Warning: {notice}")
@@ -146,6 +155,7 @@ def _write_notices(context: Context, letter_id: UUID) -> None:
 
 
 def _recover_as_run(context: Context, scope: Scope) -> int:
+    """Prepare a recovery run for the selected letters, print its preview, and start it once the user confirms."""
     options = context.options
     plan = get_plan(options)
     patch = Patch(read_file(options.patch_file)) if options.patch_file else None
@@ -183,7 +193,7 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
             plan=plan,
             reason=options.comment,
             count=runs.count_waiting(run_id),
-            acknowledge_warnings=True,
+            acknowledge_warnings=True,  # `_confirm_or_stop` has dealt with the warnings.
         )
     if options.wait:
         return wait_for_run(context, run_id)
@@ -195,7 +205,7 @@ def _confirm_or_stop(context: Context, run: RecoveryRun, plan: Plan) -> None:
     """Ask the user to confirm the run. Without a confirmation, stop the run and raise `CommandError`."""
     options = context.options
     try:
-        # With --yes, nobody may be reading the preview.
+        # With `--yes`, it is possible that nobody reads the preview, so its warnings need an explicit option.
         if run.warned_count and options.yes and not (options.acknowledge_warnings or plan.skip_warned):
             raise CommandError(NOT_ACKNOWLEDGED)
         context.confirm("Recover these letters?")
@@ -222,7 +232,7 @@ def _format_preview(run: RecoveryRun, plan: Plan) -> Iterator[str]:
 
 
 def _format_contents(preview: Preview, plan: Plan) -> Iterator[str]:
-    """Yield the lines that break the letters of a run down, and count their streams and identical calls."""
+    """Yield the preview lines that summarize a run's letters: their categories, ages, order and identical calls."""
     for breakdown in preview.breakdowns or ():
         counts = ", ".join(f"{name} {count:,}" for name, count in breakdown.rows)
         if breakdown.other_letters:
@@ -239,6 +249,8 @@ def _format_contents(preview: Preview, plan: Plan) -> Iterator[str]:
 
 
 def _format_notes(run: RecoveryRun) -> Iterator[str]:
+    """Yield the preview lines that show operators' notes on the run's groups and letters."""
+
     def format_note(note: Note) -> str:
         return f"Note by {note.author}, {note.written_at:%Y-%m-%d}: {mask_text(note.text)}"
 
@@ -261,11 +273,13 @@ def _format_notes(run: RecoveryRun) -> Iterator[str]:
 
 
 def _format_choice(choice: CallChoice) -> str:
+    """Show how a task whose parameters have changed would be called with `--by-name`, and with `--by-position`."""
     remark = "" if choice.fits_by_name else " (the worker would refuse this)"
     return f"  --by-name:     {choice.by_name}{remark}\n  --by-position: {choice.by_position}"
 
 
 def _format_patch_dry_run(result: patching.DryRun) -> Iterator[str]:
+    """Yield the preview lines that show how `--patch-file` would change a sample of the letters."""
     yield f"  Patch, tried on {result.checked:,}: {result.changed:,} changed, {result.unchanged:,} unchanged"
     for reason, count in result.skipped:
         yield f"    {count:,} skipped: {reason}"

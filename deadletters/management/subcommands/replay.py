@@ -1,4 +1,8 @@
-"""The `replay` subcommand, which runs the code of an exported letter in a developer's checkout."""
+"""The `replay` subcommand, which runs the code of an exported letter on a developer's machine, for debugging.
+
+It recovers nothing. The options and the output come from `deadletters.client.replay`. This module adds the parts that
+need Django: it finds the letter's handler or task, and rolls back the database writes afterwards.
+"""
 
 from dataclasses import replace
 from functools import partial
@@ -18,6 +22,7 @@ from queues.testing.rollback import check_deferred_constraints, roll_back_writes
 
 _COMMAND = ("python", "manage.py", "dead_letters", "replay")
 _DURABLE_ERROR = "RuntimeError: A durable atomic block cannot be nested"
+"""The start of Django's error for `atomic(durable=True)` inside another transaction."""
 
 
 def register(subparsers: Any) -> None:
@@ -35,12 +40,14 @@ def handle_replay(context: Context) -> int:
 
 
 def _run(context: Context, replay: Replay) -> int:
+    """Run the replay in a transaction that is rolled back. Print its result and return the exit code."""
     context.write_message(
         f"Replaying {replay.name}. Database writes are rolled back. Other effects, such as HTTP requests, emails and "
         "new Celery tasks, are real. on_commit() callbacks do not run."
     )
     checked = replace(replay, function=partial(_call_in_transaction, replay))
-    with roll_back_writes(is_atomic=replay.is_atomic):  # The debugger opens while the writes are still visible.
+    # `run_replay` may open a debugger. It runs inside this block, so that the debugger can still see the writes.
+    with roll_back_writes(is_atomic=replay.is_atomic):
         data, text = command.run_replay(checked, context.write_message, _COMMAND, context.options, mask=mask_text)
         if data["error"] and any(connection.closed_in_transaction for connection in connections.all()):
             context.write_message(
@@ -52,9 +59,16 @@ def _run(context: Context, replay: Replay) -> int:
 
 
 def _call_in_transaction(replay: Replay, deadline: float | None) -> None:
+    """Call the replayed code, and then check the deferred constraints that a real commit would check.
+
+    Raises:
+        CannotReplay: The code uses `atomic(durable=True)`, and fails only because a replay runs in a transaction.
+    """
     try:
         replay.function(deadline)
     except Exception as exc:
+        # The replay's own transaction is to blame only if the letter did not originally fail with this error, and the
+        # code runs outside a transaction in production.
         is_durable = _DURABLE_ERROR in attribution(exc).text and _DURABLE_ERROR not in replay.export.error
         if is_durable and not replay.is_atomic:
             raise CannotReplay(

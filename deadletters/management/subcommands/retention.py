@@ -1,4 +1,8 @@
-"""The `apply-retention` and `unarchive` subcommands."""
+"""The `apply-retention` and `unarchive` subcommands.
+
+`apply-retention` deletes the closed letters that are older than the `RETENTION_DAYS` setting allows. If
+`RETENTION_STORAGE` is set, they are first archived in files there, from which `unarchive` restores them.
+"""
 
 from collections import Counter
 from contextlib import suppress

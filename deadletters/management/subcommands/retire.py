@@ -1,4 +1,9 @@
-"""The `retire` subcommand."""
+"""The `retire` subcommand, which ends a subscription whose code has been removed.
+
+The database records which event types each perspective (a read model built from events) subscribes to, and which
+message types have a dead-letter hook. Such a subscription outlives its code until an operator retires it. See
+`deadletters.triage.queues.subscriptions`.
+"""
 
 from typing import Any
 
@@ -26,10 +31,12 @@ def handle_retire(context: Context) -> int:
     options = context.options
     if options.hook and options.type:
         raise UsageError("--type requires --perspective.")
+    # `key` is "" for a hook. `message_type` is "" to retire a whole perspective.
     key = options.perspective or ""
     message_type = options.hook or options.type or ""
     authorize(context.user, permissions.TRIAGE, sources=subscriptions.get_affected_sources(key))
-    # Look up the key first. After a late declaration of a rename, the name can lead to another perspective.
+    # `--perspective` can be the stored key of a perspective, or any name that it has had. Try the key first, because
+    # the same name can belong to another perspective if a rename was declared late.
     perspective = Perspective.objects.exclude(stage=Stage.RETIRED).filter(key=key).first() or find_perspective(key)
     if perspective:
         key = perspective.key

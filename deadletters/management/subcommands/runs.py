@@ -1,4 +1,8 @@
-"""The `runs` subcommands, which inspect and control recovery runs."""
+"""The `runs` subcommands, which inspect and control recovery runs.
+
+A run recovers a set of letters, and an *item* is one letter in a run. `totals` always means the number of a run's items
+in each state. A *canary* is a letter that a run sends first as a trial, and a `Wait` says why a run is not advancing.
+"""
 
 from argparse import ArgumentParser
 from collections.abc import Callable, Iterator, Mapping
@@ -130,13 +134,17 @@ def handle_start(context: Context) -> int:
 
 
 def handle_state_change(context: Context, *, service: Callable[..., Cancellation | None]) -> int:
+    """Call `service` to pause, resume or stop a run, or to end its wait. Then print the state of the run.
+
+    A service that cancels queued recoveries returns a `Cancellation`, whose counts are printed too.
+    """
     cancellation = service(user=context.user, run_id=context.options.run_id, reason=context.options.comment)
     write_run(context, context.options.run_id, cancellation)
     return SUCCESS
 
 
 def write_run(context: Context, run_id: UUID, cancellation: Cancellation | None = None) -> None:
-    """Print the current state of a run."""
+    """Print the current state of a run and, if `cancellation` is given, how many of its recoveries were cancelled."""
     run = runs.get_run(run_id)
     totals = runs.count_items(run_id)
     wait = get_wait(run)

@@ -53,6 +53,7 @@ def handle_list(context: Context) -> int:
     for message in skipped.values():
         context.write_message(message)
     if cursor:
+        # If the search stopped at its time limit, it is unknown whether any older letters match.
         verb = "may match" if listing.Omission.DEADLINE in skipped else "match"
         context.write_message(f"More letters {verb}. Continue with --after={cursor}")
     return SUCCESS

@@ -1,4 +1,7 @@
-"""The `sources` subcommands, for provisioning remote sources from a script."""
+"""The `sources` subcommands, for managing remote sources from a script.
+
+A remote source is a service whose workers report their failures over HTTP. They authenticate with the source's token.
+"""
 
 from typing import Any
 

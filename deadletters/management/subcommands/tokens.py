@@ -1,4 +1,8 @@
-"""The `tokens` subcommands. They import the API only when they run, because it is optional."""
+"""The `tokens` subcommands, which create, list and revoke users' API tokens.
+
+The API is optional. The subcommands exist only if its token app, `knox`, is installed, and the handlers import the API
+only when they run.
+"""
 
 from typing import Any
 

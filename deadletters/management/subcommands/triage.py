@@ -1,4 +1,9 @@
-"""The `triage` and `note` subcommands, and one for each triage action without input, such as `hold`."""
+"""The subcommands that triage letters and groups.
+
+- `triage` sets fields of one letter or group, such as its owner.
+- `note` adds a note to one letter or group.
+- Each action in `TRIAGE_ACTIONS` that sets fixed values, such as `hold`, gets a subcommand that takes letter IDs.
+"""
 
 from argparse import ArgumentParser, Namespace
 from collections.abc import Iterable
@@ -19,11 +24,13 @@ from deadletters.triage.letters.actions import TRIAGE_ACTIONS
 from deadletters.triage.letters.forms import GroupTriageForm, LetterTriageForm
 
 FIELDS = {**GroupTriageForm.base_fields, **LetterTriageForm.base_fields}
+"""The form field for each column that can be changed. Its help text is reused for the column's option."""
 FLAGS = {column: f"--{column.replace('_', '-')}" for column in FIELDS} | {
     "muted_until": "--mute-until",
     "fixed_in_generation": "--fixed-in-build",
     "operator_disposition": "--decision",
 }
+"""The command-line option for each column. Most are named after their column."""
 
 
 def register(subparsers: Any) -> None:
@@ -50,7 +57,11 @@ def register(subparsers: Any) -> None:
 
 
 def handle_action(context: Context, *, action: str) -> int:
-    """Apply an action to each letter separately. A letter that it leaves unchanged counts as a success."""
+    """Apply a triage action, such as "hold", to each given letter, and print one result for each.
+
+    An error for one letter does not stop the others, but makes the command fail. A letter that needs no change counts
+    as a success.
+    """
     exit_code = SUCCESS
     for letter_id in dict.fromkeys(context.options.ids):
         changed = services.ChangeSet()
@@ -117,7 +128,7 @@ def _add_field_options(parser: ArgumentParser, columns: Iterable[str]) -> None:
 
 
 def _get_changes(options: Namespace) -> dict[str, Any]:
-    """Return the given options by column. The service validates the values."""
+    """Return the new values that the user gave as options, by column name. The services validate them."""
     changes = {column: getattr(options, column) for column in FIELDS if getattr(options, column, None) is not None}
     if "operator_disposition" in changes:
         name = changes["operator_disposition"] or "none"
@@ -134,6 +145,7 @@ def _describe_change(column: str, before: object, after: object) -> str:
 
 
 def _describe_error(error: ValidationError) -> str:
+    """Return the messages of a validation error as one line, each after the option that it is about."""
     prefixes = {column: f"{flag}: " for column, flag in {**FLAGS, "reason": "--comment"}.items()}
     return " ".join(prefixes.get(name, "") + " ".join(messages) for name, messages in error.message_dict.items())
 

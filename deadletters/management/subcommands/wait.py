@@ -1,4 +1,8 @@
-"""Polling loops for the `recover` subcommand."""
+"""Polling loops with which the `recover` subcommand waits for a run or a letter.
+
+`wait_for_snapshot` waits until a new run has selected its letters. `wait_for_run` and `wait_for_letter`
+implement `--wait`. A timeout or Ctrl-C ends only the waiting, and the recovery continues.
+"""
 
 import time
 from collections.abc import Iterator
@@ -24,7 +28,11 @@ _OUTCOMES: dict[int, str] = {RecoveryStatus.RECOVERED: "recovered", RecoveryStat
 
 
 def wait_for_snapshot(context: Context, run_id: UUID) -> RecoveryRun:
-    """Return the run once its letters are selected. Selects them here unless a worker is already doing so."""
+    """Wait until a new run has selected its letters (its *snapshot*), and return the run.
+
+    This process selects the letters itself, unless a worker is already doing so. After a timeout, the returned run is
+    still in the state PREPARING.
+    """
     run = runs.get_run(run_id)
     for _ in _poll(context, SNAPSHOT_TIMEOUT_SECONDS):
         if run.state == RunState.PREPARING:
@@ -37,7 +45,12 @@ def wait_for_snapshot(context: Context, run_id: UUID) -> RecoveryRun:
 
 
 def wait_for_run(context: Context, run_id: UUID) -> int:
-    """Print progress until the run pauses itself, or has ended with nothing in flight. Succeeds if all recovered."""
+    """Print a run's progress until it pauses itself, or until it has ended and no sent letter awaits a result.
+
+    Returns:
+        `SUCCESS` if the run has letters, and each was recovered or was closed as a duplicate of a recovered letter.
+        Otherwise `FAILURE`.
+    """
     last_progress = ""
     for _ in _poll(context, context.options.timeout):
         run = runs.get_run(run_id)
@@ -58,7 +71,10 @@ def wait_for_run(context: Context, run_id: UUID) -> int:
 
 
 def wait_for_letter(context: Context, letter_id: UUID, occurrence: int) -> int:
-    """Wait for the recovery of an occurrence and print its result. Succeeds if the handler succeeded."""
+    """Wait until a letter's recovery ends, and print the outcome. Return `SUCCESS` only if the letter is recovered.
+
+    `occurrence` is the letter's `occurrence_count` (its number of failures) from before the recovery was sent.
+    """
     outcome = "timed_out"
     for _ in _poll(context, context.options.timeout):
         letter = get_letter(letter_id)
@@ -68,6 +84,7 @@ def wait_for_letter(context: Context, letter_id: UUID, occurrence: int) -> int:
             break
     result = {"dead_letter_id": str(letter_id), "outcome": outcome}
     line = f"{letter_id}  {outcome.replace('_', ' ')}"
+    # Add the reason if the recovery was skipped, or if it could not be sent or run (`refusal`).
     skipped = letter.occurrences.filter(number=letter.occurrence_count, outcome=RecoveryOutcome.SKIPPED)
     if reason := skipped.values_list("skip_reason", flat=True).first():
         result |= {"outcome": "skipped", "reason": reason}
@@ -80,10 +97,14 @@ def wait_for_letter(context: Context, letter_id: UUID, occurrence: int) -> int:
 
 
 def _get_unsuccessful_outcome(letter: DeadLetter, occurrence: int) -> str:
+    """Return "failed", "withdrawn" (cancelled) or "timed_out" for a recovery that has ended without success.
+
+    `occurrence` is the letter's number of failures before the recovery, so a higher count means that it failed again.
+    """
     if letter.occurrence_count > occurrence or letter.refusal:
         return "failed"
     outcomes = letter.occurrences.filter(number=occurrence).values_list("outcome", flat=True)
-    # Withdrawing a recovery that was never attempted leaves no outcome.
+    # A recovery that was cancelled before its first attempt has no recorded outcome.
     outcome = outcomes.first() or RecoveryOutcome.WITHDRAWN
     return str(outcome) if outcome in (RecoveryOutcome.WITHDRAWN, RecoveryOutcome.TIMED_OUT) else "failed"
 
