@@ -26,5 +26,6 @@ _probes = {path: Pool(wsgi_application, threads=1, max_body_bytes=0) for path in
 
 async def application(scope: Message, receive: Receive, send: Send) -> None:
     """Handle an HTTP request."""
-    pool = _probes.get(scope["path"], _workers if is_from_program(scope) else _pages)
+    default_pool = _workers if is_from_program(scope) else _pages
+    pool = _probes.get(scope["path"], default_pool)
     await pool(scope, receive, send)

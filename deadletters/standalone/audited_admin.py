@@ -100,7 +100,8 @@ class GroupAdmin(AuditMixin, auth_admin.GroupAdmin):
             url = reverse("admin:deadletters_sourcelimit_change", args=[limit.pk])
             text = describe_sources(limit.sources)
         else:
-            url, text = reverse("admin:deadletters_sourcelimit_add", query={"auth_group_id": group.pk}), "All"
+            url = reverse("admin:deadletters_sourcelimit_add", query={"auth_group_id": group.pk})
+            text = "All"
         return format_html('{} <a class="changelink" href="{}">Change</a>', text, url)
 
 
@@ -126,9 +127,10 @@ class PeriodicTaskAdmin(AuditMixin, beat_admin.PeriodicTaskAdmin):  # type: igno
     def run_tasks(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         for task in queryset:  # Recorded first, because a task that has been sent cannot be rolled back.
             _record(request, "run", task, after={"task": task.task})
-            for work in periodic.get_periodic_jobs():
-                if work.entry and work.entry.task == task.task:  # The task itself only runs work that is due.
-                    periodic.make_due(work.name)
+            # The Celery task of a periodic job runs the job only if it is due, so make the job due.
+            for job in periodic.get_periodic_jobs():
+                if job.entry and job.entry.task == task.task:
+                    periodic.make_due(job.name)
         super().run_tasks(request, queryset)
 
 
@@ -139,9 +141,10 @@ def register() -> None:
     admin.site.register(User, UserAdmin)
     admin.site.register(PeriodicTask, PeriodicTaskAdmin)
     for model in (SocialAccount, Authenticator, *SCHEDULES):
-        original = type(admin.site.get_model_admin(model))
+        admin_class = type(admin.site.get_model_admin(model))
         admin.site.unregister(model)
-        admin.site.register(model, type(original.__name__, (AuditMixin, original), {}))
+        audited_subclass = type(admin_class.__name__, (AuditMixin, admin_class), {})
+        admin.site.register(model, audited_subclass)
 
 
 @contextmanager
@@ -156,7 +159,8 @@ def _audit_changes(request: HttpRequest, queryset: QuerySet[Any]) -> Iterator[No
 
 def _record_change(request: HttpRequest, obj: Model, before: dict[str, str]) -> None:
     obj.refresh_from_db()
-    if after := {name: value for name, value in _get_values(obj).items() if value != before[name]}:
+    after = {name: value for name, value in _get_values(obj).items() if value != before[name]}
+    if after:
         _record(request, "changed", obj, before={name: before[name] for name in after}, after=after)
 
 
@@ -172,12 +176,17 @@ def _get_values(obj: Model) -> dict[str, str]:
     return {name: "" if value is None else str(value) for name, value in values.items()}
 
 
-def _record(request: HttpRequest, event: str, obj: Model, **sides: dict[str, str]) -> None:
+def _record(request: HttpRequest, event: str, obj: Model, **snapshots: dict[str, str]) -> None:
+    """Write an audit entry about `obj`, with its field values masked and truncated.
+
+    `event` ends the name of the audit action, as in "user_deleted". `snapshots` are the keyword arguments `before`
+    and `after`, each a dict of field values. The object's name is added to each, to show which row has changed.
+    """
     label = {"name": getattr(obj, "name", None) or str(obj)}
     limits = {field.name: MAX_LIST_LENGTH for field in obj._meta.many_to_many}
-    values: dict[str, Any] = {
-        side: {name: truncate(text, limits.get(name, MAX_VALUE_LENGTH)) for name, text in mask(label | fields).items()}
-        for side, fields in sides.items()
-    }
+    entry: dict[str, Any] = {}
+    for key, fields in snapshots.items():
+        masked = mask(label | fields)
+        entry[key] = {name: truncate(text, limits.get(name, MAX_VALUE_LENGTH)) for name, text in masked.items()}
     actor = log.Actor(name=request.user.get_username(), id=str(request.user.pk))
-    log.record(actor=actor, action=f"{AUDIT_NAMES[type(obj)]}_{event}", **values)
+    log.record(actor=actor, action=f"{AUDIT_NAMES[type(obj)]}_{event}", **entry)

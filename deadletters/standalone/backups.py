@@ -50,13 +50,16 @@ def restore(file: Path) -> None:
 @contextmanager
 def _use_database(paths: DataPaths) -> Iterator[tuple[Path, str]]:
     """Yield the directory of the programs and the database's URL. Start the embedded server if it is needed."""
-    url = get_external_database_url()
-    if url and (version := get_requested_version()):  # The data directory may be from before a move to a newer server.
-        yield find_program([POSTGRES], version, None).path.parent, url
+    if external_url := get_external_database_url():
+        # A requested version comes first, because the data directory may be from before a move to a newer server.
+        if version := get_requested_version():
+            yield find_program([POSTGRES], version, None).path.parent, external_url
+        else:
+            yield Postgres(paths=paths, server_user=None).bin_dir, external_url
         return
-    postgres = Postgres(paths=paths, server_user=None if url else get_server_user(paths))
-    if url or (paths.postgres.exists() and postgres.is_ready()):
-        yield postgres.bin_dir, url or database_url(paths.data)
+    postgres = Postgres(paths=paths, server_user=get_server_user(paths))
+    if paths.postgres.exists() and postgres.is_ready():  # The embedded server is already running.
+        yield postgres.bin_dir, database_url(paths.data)
         return
     with lock_data_dir(paths):
         services = create_services(paths, database=True, broker=False)
@@ -72,8 +75,9 @@ def _run(program: Path, url: str, *arguments: str) -> None:
         parameters = {"connect_timeout": "10"} | {name: str(value) for name, value in conninfo_to_dict(url).items()}
     except ProgrammingError:
         raise StartupError("DATABASE_URL: the URL is invalid, or has an option that PostgreSQL lacks.") from None
-    # Other users can read a command's arguments, but not its environment.
-    environment = os.environ | ({"PGPASSWORD": parameters.pop("password")} if "password" in parameters else {})
+    environment = dict(os.environ)
+    if "password" in parameters:  # Other users can read a command's arguments, but not its environment.
+        environment["PGPASSWORD"] = parameters.pop("password")
     command = [str(program), "--no-password", f"--dbname={make_conninfo(**parameters)}", *arguments]
     result = subprocess.run(command, env=environment, capture_output=True, text=True, errors="replace", check=False)
     if result.returncode:

@@ -40,7 +40,8 @@ def worker(arguments: Sequence[str]) -> None:
     """Run a Celery worker. It consumes every queue unless `arguments` contains `--queues`."""
     _require("DATABASE_URL", "CELERY_BROKER_URL")
     prepare.load_settings()
-    queues = ",".join(conf().get_celery_queues() + ([DEMO_QUEUE] if is_demo_enabled() else []))
+    demo_queues = [DEMO_QUEUE] if is_demo_enabled() else []
+    queues = ",".join(conf().get_celery_queues() + demo_queues)
     defaults = ["--queues", queues, "--hostname", f"worker-{os.getpid()}@%h", "--without-mingle", "--without-gossip"]
     _exec_celery("worker", *defaults, *arguments)
 

@@ -53,7 +53,8 @@ def get_sign_in_rules(table: object) -> tuple[bool, int]:
     """
     if not isinstance(table, dict) or table.keys() - {"require_second_factor", "idle_minutes"}:
         raise SystemExit(f"{VARIABLE}: [sign_in] must be a table with only require_second_factor and idle_minutes.")
-    is_required, minutes = table.get("require_second_factor", False), table.get("idle_minutes", 0)
+    is_required = table.get("require_second_factor", False)
+    minutes = table.get("idle_minutes", 0)
     if not isinstance(is_required, bool):
         raise SystemExit(f"{VARIABLE}: require_second_factor must be true or false.")
     if type(minutes) is not int or not 0 <= minutes <= MAX_IDLE_MINUTES:

@@ -53,7 +53,8 @@ class Environment(environ.FileAwareEnv):  # type: ignore[misc]
         """Yield each unknown variable that resembles a known one, and the name of that one."""
         known = {variable.removeprefix(PREFIX): variable for variable in self.known_variables}
         for variable in sorted(variable for variable in os.environ if variable.startswith(PREFIX)):
-            similar = get_close_matches(variable.removeprefix(PREFIX).removesuffix("_FILE"), known, cutoff=0.78)
+            name = variable.removeprefix(PREFIX).removesuffix("_FILE")
+            similar = get_close_matches(name, known, cutoff=0.78)  # The least similarity, on a scale from 0 to 1.
             if similar and variable.removesuffix("_FILE") not in self.known_variables:
                 yield variable, known[similar[0]]
 
@@ -180,7 +181,10 @@ def is_demo_enabled() -> bool:
 
 def get_alert_channels() -> dict[str, str]:
     """Return DEADLETTERS_ALERT_CHANNELS, with DEADLETTERS_ALERT_URL as the default channel. Errors quote no URL."""
-    channels = dict(pair.partition("=")[::2] for pair in env.text("DEADLETTERS_ALERT_CHANNELS").split())
+    channels: dict[str, str] = {}
+    for pair in env.text("DEADLETTERS_ALERT_CHANNELS").split():
+        name, _, channel_url = pair.partition("=")
+        channels[name] = channel_url
     if url := env.text("DEADLETTERS_ALERT_URL"):
         if "://" not in url:
             raise SystemExit(INVALID_ALERT_URL)
@@ -191,12 +195,12 @@ def get_alert_channels() -> dict[str, str]:
 
 def get_base_url(allowed_hosts: list[str], *, is_https: bool) -> str:
     """Return DEADLETTERS_BASE_URL. Notifications need one, so DEADLETTERS_ALERT_URL gives it a default."""
-    if (url := env.text("DEADLETTERS_BASE_URL")) or not env.text("DEADLETTERS_ALERT_URL"):
+    if url := env.text("DEADLETTERS_BASE_URL"):
         return url
-    host = next(
-        (host.lstrip(".") for host in allowed_hosts if host not in ("*", "localhost", "127.0.0.1", "[::1]")),
-        "127.0.0.1",
-    )
+    if not env.text("DEADLETTERS_ALERT_URL"):
+        return ""
+    public_hosts = [host for host in allowed_hosts if host not in ("*", "localhost", "127.0.0.1", "[::1]")]
+    host = public_hosts[0].lstrip(".") if public_hosts else "127.0.0.1"
     port = env.number("DEADLETTERS_PORT", default=DEFAULT_PORT, minimum=1, maximum=65535)
     return f"https://{host}" if is_https else f"http://{host}:{port}"
 
@@ -228,7 +232,8 @@ def use_settings() -> None:
     os.environ["DJANGO_SETTINGS_MODULE"] = env.text("DEADLETTERS_SETTINGS") or "deadletters.standalone.settings"
     if str(Path.cwd()) not in sys.path:
         sys.path.append(str(Path.cwd()))
-    name, spec = os.environ["DJANGO_SETTINGS_MODULE"], None
+    name = os.environ["DJANGO_SETTINGS_MODULE"]
+    spec = None
     with suppress(ImportError):
         spec = find_spec(name)
     if spec is None:

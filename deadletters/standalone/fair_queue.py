@@ -9,7 +9,7 @@ MAX_WAITING = 500
 """Each request has a connection, of which a process may be limited to 768."""
 MAX_WAIT_SECONDS = 8
 """A worker gives up after 20 seconds and repeats its request, so a late response would be wasted."""
-SHARE = 0.6
+MAX_THREAD_FRACTION = 0.6
 """The part that one queue can have of the threads that the other queues are not using."""
 
 
@@ -36,23 +36,29 @@ class FairQueue:
         try:
             if not turn.done():
                 await asyncio.wait([turn], timeout=None if key is None else MAX_WAIT_SECONDS)
-            if not (turn.done() and turn.result()):
+            has_thread = turn.done() and turn.result()
+            if not has_thread:
                 raise Overloaded
             yield
         finally:
             if not turn.done():
                 self._end_wait(key, turn, has_thread=False)
             elif turn.result():
-                self.running -= Counter([key])
+                self.running -= Counter([key])  # Subtracts 1, and removes the key at 0.
                 self._assign_threads()
 
     def _assign_threads(self) -> None:
-        while self.waiting and (free := self.threads - self.running.total()):
-            key = min(self.waiting, key=lambda key: self.running[key])
-            if self.running[key] >= SHARE * (self.running[key] + free):
+        """Give each free thread to the oldest request of the queue that is using the fewest threads."""
+        while self.waiting:
+            free = self.threads - self.running.total()
+            if not free:
                 return
+            key = min(self.waiting, key=lambda key: self.running[key])
+            if self.running[key] >= MAX_THREAD_FRACTION * (self.running[key] + free):
+                return  # The other waiting queues have at least as many threads, so they are at the limit too.
             self.running[key] += 1
-            self.waiting[key] = self.waiting.pop(key)  # Queues with equally many threads take turns.
+            # `min` picks the first key in a tie. Moving this key to the end makes tied queues take turns.
+            self.waiting[key] = self.waiting.pop(key)
             self._end_wait(key, self.waiting[key][0], has_thread=True)
 
     def _refuse_excess(self) -> None:

@@ -104,11 +104,12 @@ class Allowance:
         self.limit = limit
         self.used: Counter[str] = Counter()
 
-    def has_room(self, sender: str, *, apart_from: int = 0) -> bool:
-        """Return whether the sender may take more, disregarding an amount that it has."""
-        half, own = self.limit // 2, self.used[sender] - apart_from
-        others = sum(min(amount, half) for name, amount in self.used.items() if name != sender)
-        return own < half and own + others < self.limit
+    def has_room(self, sender: str, *, excluding: int = 0) -> bool:
+        """Return True if `sender` may use more memory. `excluding` bytes of its own usage are not counted."""
+        half = self.limit // 2
+        own_usage = self.used[sender] - excluding
+        other_usage = sum(min(amount, half) for name, amount in self.used.items() if name != sender)
+        return own_usage < half and own_usage + other_usage < self.limit
 
     def add(self, sender: str, amount: int) -> None:
         """Take an amount, or return a negative one."""
@@ -135,9 +136,9 @@ class Senders:
         if not name:
             del self.names[digest]
             return
-        own = [known for known, owner in self.names.items() if owner == name]
-        if len(own) >= MAX_CREDENTIALS_PER_SENDER:
-            del self.names[own[0]]
+        own_digests = [known_digest for known_digest, owner in self.names.items() if owner == name]
+        if len(own_digests) >= MAX_CREDENTIALS_PER_SENDER:
+            del self.names[own_digests[0]]
         elif len(self.names) >= MAX_CREDENTIALS:
             del self.names[next(iter(self.names))]
         self.names[digest] = name
@@ -182,17 +183,19 @@ class Pool:
             await _send_error(send, error_response(status, "too_large", _("The request is too large.")))
             return
         sender = self.senders.get(self._read_credential(environ))
-        body = _Body(self.memory, self._get_share(sender, environ))
+        body = _Body(self.memory, self._get_quota_key(sender, environ))
         try:
             await body.read(receive, length)
-            if body.file.closed:
+            if body.file.closed:  # There was no memory for the body.
                 await self._refuse(sender, send)
             elif body.size < length:
                 message = _("The body did not arrive in time. Send the request again.")
                 await _send_error(send, error_response(HTTPStatus.REQUEST_TIMEOUT, "request_timeout", message))
             else:
-                # A valid token is unknown if this process has just started.
-                if sender in self.refused_senders or (self.needs_token and not sender):
+                # Tell the view if this sender's requests may have failed earlier. That includes an unknown token,
+                # because a valid token is unknown when this process has just started.
+                has_unknown_token = self.needs_token and not sender
+                if sender in self.refused_senders or has_unknown_token:
                     self.refused_senders.discard(sender)
                     environ[WAS_REFUSED] = True
                 body.file.seek(0)
@@ -205,10 +208,14 @@ class Pool:
     def _read_credential(self, environ: WSGIEnvironment) -> str:
         return _read_token(environ) if self.needs_token else _read_session_key(environ)
 
-    def _get_share(self, sender: str, environ: WSGIEnvironment) -> str:
-        """Return the key under which a sender's threads and memory are counted."""
-        # Without the address, an anonymous flood would use up the sign-in page's share.
-        return sender or ("unknown" if self.needs_token else f"unknown at {read_client_address(environ)}")
+    def _get_quota_key(self, sender: str, environ: WSGIEnvironment) -> str:
+        """Return the key under which a request's use of threads and memory is counted. `sender` is "" if unknown."""
+        if sender:
+            return sender
+        if self.needs_token:
+            return "unknown"
+        # With one key for all anonymous visitors, a flood from one address would block the sign-in page for everyone.
+        return f"unknown at {read_client_address(environ)}"
 
     def _record_response(self, status: int, environ: WSGIEnvironment) -> None:
         credential = self._read_credential(environ)
@@ -223,7 +230,8 @@ class Pool:
 
     async def _refuse(self, sender: str, send: Send) -> None:
         self._record_refusal(sender)
-        status, message = HTTPStatus.TOO_MANY_REQUESTS, _("The server is busy. Send the request again.")
+        status = HTTPStatus.TOO_MANY_REQUESTS
+        message = _("The server is busy. Send the request again.")
         await _send_error(send, retry_response(status, "busy", message, seconds=RETRY_AFTER_SECONDS))
 
     async def _respond(self, environ: WSGIEnvironment, sender: str, receive: Receive, send: Send) -> None:
@@ -231,11 +239,14 @@ class Pool:
         start: Message = {"type": "http.response.start"}
         parts = _run(self.application, environ, start)
         is_user = sender.startswith("user ")
-        may_wait = is_user or can_wait(environ["wsgi.input"].getvalue()[:SMALL_BODY_BYTES])
-        pages = self.yields_to.threads if may_wait and self.yields_to else None
-        # A source's failures have their own queue, so that its heartbeats and running tasks do not wait behind them.
-        queue = self._get_share(sender, environ), bool(sender) and may_wait
-        part = await self.threads.run(lambda: next(parts), queue, yields_to=pages)
+        # `can_wait` is True for a worker's upload that reports failures or successes, and nothing urgent.
+        is_low_priority = is_user or can_wait(environ["wsgi.input"].getvalue()[:SMALL_BODY_BYTES])
+        yields_to = self.yields_to.threads if is_low_priority and self.yields_to else None
+        # A known sender's low-priority requests have their own queue, so that its heartbeats and its reports of
+        # running tasks do not wait behind its uploads of failures.
+        uses_low_priority_queue = bool(sender) and is_low_priority
+        queue_key = (self._get_quota_key(sender, environ), uses_low_priority_queue)
+        part = await self.threads.run(lambda: next(parts), queue_key, yields_to=yields_to)
         self._record_response(start["status"], environ)
         await send(start)
         await send(part)
@@ -256,10 +267,14 @@ class Pool:
 class _Body:
     """A request's body in memory. `file` is closed if there was no room for it."""
 
-    def __init__(self, memory: Allowance, sender: str) -> None:
-        self.memory, self.sender = memory, sender
+    def __init__(self, memory: Allowance, quota_key: str) -> None:
+        self.memory = memory
+        self.quota_key = quota_key
         self.file = BytesIO()
-        self.size = self.counted = 0
+        self.size = 0
+        """The bytes received so far, even if they were discarded."""
+        self.counted_bytes = 0
+        """The bytes that this body has added to `memory`."""
 
     async def read(self, receive: Receive, length: int) -> None:
         """Read until the body is complete or late. Even a discarded one is read, or its sender would get a reset."""
@@ -281,15 +296,16 @@ class _Body:
             return
         self.file.write(chunk)
         if self.size > SMALL_BODY_BYTES:
-            self.counted += len(chunk)
-            self.memory.add(self.sender, len(chunk))
-            if not self.memory.has_room(self.sender, apart_from=self.counted):  # Alone, any body fits.
+            self.counted_bytes += len(chunk)
+            self.memory.add(self.quota_key, len(chunk))
+            # This body's own bytes are excluded, so that a body of any allowed size fits if it is the only one.
+            if not self.memory.has_room(self.quota_key, excluding=self.counted_bytes):
                 self.discard()
 
     def discard(self) -> None:
         self.file.close()
-        self.memory.add(self.sender, -self.counted)
-        self.counted = 0
+        self.memory.add(self.quota_key, -self.counted_bytes)
+        self.counted_bytes = 0
 
 
 def is_from_program(scope: Message) -> bool:
@@ -330,11 +346,13 @@ def _build_environ(scope: Message) -> WSGIEnvironment:
     for header, raw_value in scope["headers"]:
         if b"_" in header:  # X_Forwarded_For would pass for the proxy's X-Forwarded-For.
             continue
-        name, value = header.decode().upper().replace("-", "_"), raw_value.decode("latin-1")
+        name = header.decode().upper().replace("-", "_")
+        value = raw_value.decode("latin-1")
         if name in ("CONTENT_TYPE", "CONTENT_LENGTH"):
             environ[name] = value
         elif (key := f"HTTP_{name}") in environ:
-            environ[key] += (";" if name == "COOKIE" else ",") + value
+            separator = ";" if name == "COOKIE" else ","  # The values of a repeated header are joined.
+            environ[key] += separator + value
         else:
             environ[key] = value
     if "HTTP_TRANSFER_ENCODING" in environ:  # It overrides the length (RFC 9112, section 6.3).

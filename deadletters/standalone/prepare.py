@@ -64,7 +64,8 @@ def main() -> int:
 
 def get_longest_time_limit() -> float:
     """Return the seconds that a task or a handler may run. Celery's limit does not apply to handlers."""
-    handlers = [*map(registry.get, registry.types()), *(each.handler for each in registry.projections())]
+    handlers = [registry.get(message_type) for message_type in registry.types()]
+    handlers += [projection.handler for projection in registry.projections()]
     limits = [handler.time_limit.total_seconds() for handler in handlers if handler and handler.time_limit]
     return float(max(app.conf.task_time_limit or 0, queues_conf().time_limit_seconds, *limits))
 
@@ -87,7 +88,9 @@ def migrate() -> None:
     """
     from deadletters.alerts.channels import is_valid_url
 
-    if (url := env.text("DEADLETTERS_ALERT_URL")) and not is_valid_url(url):  # The system check names no variable.
+    # A system check would reject an invalid URL too, but its message does not name the environment variable.
+    alert_url = env.text("DEADLETTERS_ALERT_URL")
+    if alert_url and not is_valid_url(alert_url):
         raise StartupError(INVALID_ALERT_URL)
     pre_migrate.connect(_limit_all_lock_waits, sender=apps.get_app_config("queues"))
     try:
@@ -95,7 +98,7 @@ def migrate() -> None:
             reject_old_database()
             reject_newer_database()
             # `migrate` would bury an error among its warnings, and warn about the migrations that it then applies.
-            messages = [each for each in checks.run_checks(databases=["default"]) if not each.is_silenced()]
+            messages = [message for message in checks.run_checks(databases=["default"]) if not message.is_silenced()]
             if error := next((message for message in messages if message.is_serious()), None):
                 raise StartupError(f"{error.msg} {error.hint or ''} ({error.id})")
             call_command("migrate", interactive=False)

@@ -46,8 +46,10 @@ DEFAULT_VARIABLES = {
 def run() -> int:
     """Run until SIGINT or SIGTERM, and return the exit code."""
     paths = DataPaths(data=data_dir(env.text("DEADLETTERS_DATA_DIR")))
-    database, broker = get_external_database_url(), get_external_broker_url()
-    demo, address = is_demo_enabled(), get_bind_address()
+    external_database_url = get_external_database_url()
+    external_broker_url = get_external_broker_url()
+    demo = is_demo_enabled()
+    address = get_bind_address()
     port = env.number("DEADLETTERS_PORT", default=DEFAULT_PORT, minimum=1, maximum=65535)
     local_address = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(address, address)  # noqa: S104
     url = f"http://[{local_address}]:{port}/" if ":" in address else f"http://{local_address}:{port}/"
@@ -55,7 +57,7 @@ def run() -> int:
     with lock_data_dir(paths) as lock:
         check_port(address, port)
         lock.record_owner(url)
-        services = create_services(paths, database=not database, broker=not broker)
+        services = create_services(paths, database=not external_database_url, broker=not external_broker_url)
         environment = DEFAULT_VARIABLES | os.environ | services.environment | _children_environment(paths)
         supervisor = Supervisor(services=services, children=[], report=_log)
         try:
@@ -63,8 +65,8 @@ def run() -> int:
             password, time_limit = _prepare(environment)
             for server in services.servers():
                 _log(f"Using {server.program}.")
-            if database:
-                _log(f"Using the database {database_settings(database)['NAME']} at DATABASE_URL.")
+            if external_database_url:
+                _log(f"Using the database {database_settings(external_database_url)['NAME']} at DATABASE_URL.")
             elif is_temporary(paths.data):
                 _log(
                     f"Warning: the database in {paths.data} is on a temporary disk, and is lost if the machine "
@@ -76,9 +78,8 @@ def run() -> int:
                 login = f"user: {ADMIN_USERNAME}  password: {password or 'changed by you'}"
                 print(f"{url}  {login}  (logs: {paths.logs}; stop: Ctrl-C)", flush=True)  # noqa: T201
             else:
-                _log(
-                    f"Serving {url}" + (f" (the password of {ADMIN_USERNAME} is in {paths.login})" if password else "")
-                )
+                password_hint = f" (the password of {ADMIN_USERNAME} is in {paths.login})" if password else ""
+                _log(f"Serving {url}{password_hint}")
             supervisor.run_forever()
         except (KeyboardInterrupt, SystemExit):
             _log("Stopping once the running handlers have finished. A second signal interrupts them.")
@@ -128,7 +129,9 @@ def _build_children(paths: DataPaths, environment: dict[str, str], time_limit: f
 
     worker_signals = ((signal.SIGTERM, time_limit + 10), (signal.SIGQUIT, 3), (signal.SIGKILL, 5))
     children = [child("web"), child("worker", stop=worker_signals), child("beat")]
-    return [*children, child("demo", "manage", "demo_shop")] if demo else children
+    if demo:
+        children.append(child("demo", "manage", "demo_shop"))
+    return children
 
 
 def _start(supervisor: Supervisor, paths: DataPaths, address: str, port: int) -> None:
@@ -160,4 +163,5 @@ def _is_web_ready(address: str, port: int) -> bool:
 
 def _log(text: str) -> None:
     is_json = env.flag("DEADLETTERS_JSON_LOGS", default=False)
-    sys.stderr.write((json.dumps({"event": text, "logger": __name__}) if is_json else text) + "\n")
+    line = json.dumps({"event": text, "logger": __name__}) if is_json else text
+    sys.stderr.write(line + "\n")

@@ -272,7 +272,8 @@ if DEMO:
 _capture_options = env.json_object("DEADLETTERS_CAPTURE_OPTIONS")
 if env.flag("DEADLETTERS_CAPTURE_CELERY", default=DEMO):
     # The spool lasts as long as an embedded database, about which the launcher warns.
-    _options = {"warn_if_temporary": DATABASES["default"]["HOST"] != str(DataPaths(data=DATA_DIR).sockets)}
+    _is_database_embedded = DATABASES["default"]["HOST"] == str(DataPaths(data=DATA_DIR).sockets)
+    _options = {"warn_if_temporary": not _is_database_embedded}
     _options |= _capture_options
     if "celery" not in DEADLETTERS.get("CONNECTORS", {}):
         OPTIONS_FROM_ENVIRONMENT = {"celery": _capture_options}  # The pages then show how to change the variable.

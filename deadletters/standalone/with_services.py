@@ -27,10 +27,8 @@ def run_with_services(argv: Sequence[str], *, is_durable: bool = False) -> int:
         is_durable: Enable fsync even for temporary data, as benchmarks require.
     """
     configured = env.text("DEADLETTERS_DATA_DIR")
-    with (
-        nullcontext(data_dir(configured)) if configured else temporary_data_dir() as data,
-        lock_data_dir(DataPaths(data=data)),
-    ):
+    data_context = nullcontext(data_dir(configured)) if configured else temporary_data_dir()
+    with data_context as data, lock_data_dir(DataPaths(data=data)):
         services = create_services(
             DataPaths(data=data),
             database=not get_external_database_url(),
@@ -70,9 +68,10 @@ def _forward_signals(process: subprocess.Popen[bytes]) -> Iterator[None]:
     def forward(signum: int, _frame: FrameType | None) -> None:
         process.send_signal(signum)
 
-    previous_handlers = signal.signal(signal.SIGTERM, forward), signal.signal(signal.SIGINT, lambda *_: None)
+    previous_sigterm_handler = signal.signal(signal.SIGTERM, forward)
+    previous_sigint_handler = signal.signal(signal.SIGINT, lambda *_: None)
     try:
         yield
     finally:
-        signal.signal(signal.SIGTERM, previous_handlers[0])
-        signal.signal(signal.SIGINT, previous_handlers[1])
+        signal.signal(signal.SIGTERM, previous_sigterm_handler)
+        signal.signal(signal.SIGINT, previous_sigint_handler)

@@ -41,6 +41,7 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]  # allauth is
     def get_reauthentication_methods(self, user: Any) -> list[dict[str, Any]]:
         """Once a user has a second factor, the password can neither remove it nor show the recovery codes."""
         methods: list[dict[str, Any]] = super().get_reauthentication_methods(user)
+        # "reauthenticate" is allauth's ID for the password method.
         return [method for method in methods if method["id"] != "reauthenticate" or not is_mfa_enabled(user)]
 
     def authenticate(self, request: HttpRequest, **credentials: Any) -> Any:
@@ -112,4 +113,5 @@ class OIDCAdapter(DefaultSocialAccountAdapter):  # type: ignore[misc]  # allauth
         self, request: HttpRequest, provider: Any, error: Any = None, exception: Any = None, extra_context: Any = None
     ) -> None:
         # The exception's message can quote the provider's response, tokens included.
-        log.warning("oidc_sign_in_failed", error=str(error), exception_type=exception and type(exception).__name__)
+        exception_type = exception and type(exception).__name__
+        log.warning("oidc_sign_in_failed", error=str(error), exception_type=exception_type)

@@ -53,5 +53,7 @@ def record_event(signal: Signal, request: HttpRequest, user: Any, authenticator:
     actor = Actor(name=user.get_username(), id=str(user.pk))
     if signal is mfa_signals.authentication_failed:
         record_refusal(actor=actor, action=action)
-    elif signal is not mfa_signals.authenticator_added or authenticator.type == Authenticator.Type.TOTP:
-        record(actor=actor, action=action)  # The recovery codes that come with the app need no entry of their own.
+        return
+    if signal is mfa_signals.authenticator_added and authenticator.type != Authenticator.Type.TOTP:
+        return  # Setting up an authenticator app also adds recovery codes, which need no audit entry of their own.
+    record(actor=actor, action=action)

@@ -75,7 +75,10 @@ def set_session_deadline(request: HttpRequest) -> None:
 
 def record_activity(request: HttpRequest) -> None:
     """Restart the idle time."""
-    if settings.IDLE_MINUTES and request.session.get(ACTIVE_AT) != (now := int(time.time())):
+    if not settings.IDLE_MINUTES:
+        return
+    now = int(time.time())
+    if request.session.get(ACTIVE_AT) != now:  # Any assignment makes Django save the session.
         request.session[ACTIVE_AT] = now
 
 
@@ -108,8 +111,10 @@ def _check_session(request: Any) -> None:
 def _explain_expiry(request: Any) -> str:
     if request.session.get(FACTOR_VERSION, 0) != get_factor_version(request.user.pk):
         return _("You were signed out, because your two-factor authentication has changed.")
-    if settings.IDLE_MINUTES and time.time() - request.session.get(ACTIVE_AT, time.time()) > settings.IDLE_MINUTES * 60:
-        return _("You were signed out, because you were inactive.")
+    if settings.IDLE_MINUTES:
+        idle_seconds = time.time() - request.session.get(ACTIVE_AT, time.time())
+        if idle_seconds > settings.IDLE_MINUTES * 60:
+            return _("You were signed out, because you were inactive.")
     return ""
 
 

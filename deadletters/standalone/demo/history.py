@@ -70,7 +70,8 @@ from queues.db import execute, fetch_value
 from queues.models import DeliveryLogEntry, InboxMessage
 from queues.store.controls import database_now
 
-HOUR, WEEK = timedelta(hours=1), timedelta(days=7)
+HOUR = timedelta(hours=1)
+WEEK = timedelta(days=7)
 FIRST_ORDER_NUMBER = 1_000
 ORDER_INTERVAL = timedelta(seconds=7)
 
@@ -253,7 +254,7 @@ def create_history() -> int:
             subject_type="order", expression="arguments.order_id", message_type=book_revenue.name
         )
         store_records(connector, Batch(messages=list(_generate_task_failures(random, now))))
-    _count_runs(database_now())  # A crash has the time of its report, which may be in the next hour.
+    _add_task_counts(database_now())  # A crash has the time of its report, which may be in the next hour.
 
     for order, _ in _generate_failures(RETRYING, random, now):
         send(RETRYING.message_type, order, stream=get_stream(order), max_attempts=RETRYING_ATTEMPTS)
@@ -269,7 +270,8 @@ def create_history() -> int:
 
 def _generate_failures(incident: Incident, random: Random, now: datetime) -> Iterator[tuple[dict[str, Any], datetime]]:
     """Yield orders with their failure times, oldest first. Order numbers grow with time, as in a real shop."""
-    for index in sorted(random.sample(range(incident.duration // ORDER_INTERVAL), incident.count)):
+    orders_during_incident = incident.duration // ORDER_INTERVAL
+    for index in sorted(random.sample(range(orders_during_incident), incident.count)):
         failed_at = now - incident.age + index * ORDER_INTERVAL
         number = FIRST_ORDER_NUMBER + (failed_at - (now - WEEK)) // ORDER_INTERVAL
         order = build_order(random, number, incident.scenario, incident.country)
@@ -290,9 +292,9 @@ def _generate_task_failures(random: Random, now: datetime) -> Iterator[ImportedM
     """Yield the failures of Celery tasks: a bug, identical calls during an outage, and a killed worker."""
     for order, failed_at in _generate_failures(TASK_INCIDENT, random, now):
         args = order["order_id"], order["customer"], order["address"]["country"], order["cents"]
-        yield _describe_task(book_revenue, args, _get_error(book_revenue, *args), failed_at, now)
+        yield _describe_task(book_revenue, args, _capture_failure(book_revenue, *args), failed_at, now)
 
-    failure = _get_error(refresh_exchange_rate, "NOK", response="<h1>Down for maintenance</h1>")
+    failure = _capture_failure(refresh_exchange_rate, "NOK", response="<h1>Down for maintenance</h1>")
     for hours in BANK_OUTAGE_HOURS:
         yield _describe_task(refresh_exchange_rate, ("NOK",), failure, now - timedelta(hours=hours), now)
 
@@ -303,24 +305,27 @@ def _generate_task_failures(random: Random, now: datetime) -> Iterator[ImportedM
         )
 
 
-def _get_error(task: Task, *args: Any, **kwargs: Any) -> Failure:
+def _capture_failure(task: Task, *args: Any, **kwargs: Any) -> Failure:
     try:
         task.run(*args, **kwargs)
     except Exception as exc:
-        return attribution(exc.with_traceback(exc.__traceback__ and exc.__traceback__.tb_next))
+        traceback = exc.__traceback__.tb_next if exc.__traceback__ else None  # Skip this function's frame.
+        return attribution(exc.with_traceback(traceback))
     raise ValueError(f"{task.name} does not fail for {args}.")
 
 
-def _count_runs(now: datetime) -> None:
+def _add_task_counts(now: datetime) -> None:
     """Add the counts that workers would have reported in each hour: the history's failures among the shop's runs."""
     occurrences = Occurrence.objects.values_list("dead_letter__source_table", "dead_letter__message_type")
     failures = Counter(occurrences.annotate(hour=TruncHour("dead_lettered_at", tzinfo=UTC)).iterator())
     tasks = {(source, task) for source, task, _ in failures}
-    current = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
-    for hour in (current - age * HOUR for age in range(WEEK // HOUR)):
+    current_hour = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
+    for hours_ago in range(WEEK // HOUR):
+        hour = current_hour - hours_ago * HOUR
+        order_count = min(now - hour, HOUR) // ORDER_INTERVAL  # The current hour is not over yet.
         counts: dict[str, dict[str, dict[str, int]]] = defaultdict(dict)
         for source, task in tasks:
-            runs = HOURLY_RUNS.get(task, min(now - hour, HOUR) // ORDER_INTERVAL)
+            runs = HOURLY_RUNS.get(task, order_count)
             failed = failures[source, task, hour]
             counts[source][task] = {"failed": failed, "succeeded": max(runs - failed, 0)}
         for source, batch in counts.items():
@@ -331,7 +336,8 @@ def _describe_task(
     task: Task, args: tuple[Any, ...], failure: Failure, failed_at: datetime, now: datetime
 ) -> ImportedMessage:
     """Return a task's failure as a worker would report it."""
-    app, task_id = task.app, str(uuid4())
+    app = task.app
+    task_id = str(uuid4())
     message = app.amqp.as_task_v2(task_id, task.name, args)
     return ImportedMessage(
         type=task.name,
@@ -369,7 +375,8 @@ def _dead_letter(
     else:
         raise ValueError(f"The scenario {incident.scenario!r} does not fail in {incident.message_type}.")
 
-    failure, handling = attribution(error), classify_error(error, classifiers())
+    failure = attribution(error)
+    handling = classify_error(error, classifiers())
     is_terminal = handling.action is ErrorAction.TERMINAL
     cause = Cause.TERMINAL if is_terminal else Cause.ATTEMPTS_EXHAUSTED
     reason = handling.reason
@@ -421,7 +428,9 @@ def _triage(group: FailureGroup, incident: Incident, now: datetime) -> None:
         FailureGroup.objects.filter(pk=group.pk).update(state=GroupState.ONGOING, state_at=triaged_at)
     if not incident.owner:
         return
-    changes = {"owner": incident.owner} | ({"ticket": incident.ticket} if incident.ticket else {})
+    changes = {"owner": incident.owner}
+    if incident.ticket:
+        changes["ticket"] = incident.ticket
     FailureGroup.objects.filter(pk=group.pk).update(**changes)
     entry = {"at": triaged_at, "group_id": group.pk, "before": dict.fromkeys(changes), "after": changes}
     record_many([entry], actor=Actor(name=incident.owner), action="triage")

@@ -39,9 +39,9 @@ def generate_orders(seed: int) -> Iterator[dict[str, Any]]:
     for number in count(1):
         if not scenarios:
             scenarios = random.sample(SCENARIOS, len(SCENARIOS))
-        yield build_order(
-            random, FIRST_ORDER_NUMBER + number, scenarios.pop() if number % 5 < FAILURES_PER_FIVE_ORDERS else "success"
-        )
+        has_failure = number % 5 < FAILURES_PER_FIVE_ORDERS
+        scenario = scenarios.pop() if has_failure else "success"
+        yield build_order(random, FIRST_ORDER_NUMBER + number, scenario)
 
 
 def build_order(random: Random, number: int, scenario: str, country: str | None = None) -> dict[str, Any]:

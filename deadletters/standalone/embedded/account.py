@@ -8,6 +8,7 @@ import sys
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from stat import S_IXGRP, S_IXOTH, S_IXUSR
 
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.embedded.paths import DataPaths, lock_cache_dir
@@ -30,8 +31,10 @@ class ServerUser:
     def _can_traverse(self, directory: Path) -> bool:
         stat = directory.stat()
         if stat.st_uid == self.uid:
-            return bool(stat.st_mode & 0o100)
-        return bool(stat.st_mode & (0o010 if stat.st_gid == self.gid else 0o001))
+            return bool(stat.st_mode & S_IXUSR)
+        if stat.st_gid == self.gid:
+            return bool(stat.st_mode & S_IXGRP)
+        return bool(stat.st_mode & S_IXOTH)
 
 
 def get_server_user(paths: DataPaths) -> ServerUser | None:
@@ -46,8 +49,10 @@ def get_server_user(paths: DataPaths) -> ServerUser | None:
     if os.geteuid() != 0:
         return None
     for directory in (paths.postgres, paths.data):
-        if directory.exists() and (stat := directory.stat()).st_uid not in (0, NOBODY):
-            return ServerUser(uid=stat.st_uid, gid=stat.st_gid)
+        if directory.exists():
+            stat = directory.stat()
+            if stat.st_uid not in (0, NOBODY):
+                return ServerUser(uid=stat.st_uid, gid=stat.st_gid)
     account = _get_or_create_account()
     for directory in (paths.postgres, paths.valkey, paths.sockets):
         if directory.exists() and directory.lstat().st_uid == NOBODY:

@@ -31,7 +31,9 @@ def report_errors(command: Callable[[], int], *, join_lines: bool = False) -> in
         if exc.errno not in PATH_ERRNOS:
             raise
         message = str(path_error(Path(exc.filename or "the data directory"), exc))
-    sys.stderr.write((" ".join(message.splitlines()) if join_lines else message) + "\n")
+    if join_lines:
+        message = " ".join(message.splitlines())
+    sys.stderr.write(message + "\n")
     return 1
 
 

@@ -15,7 +15,8 @@ def tail(log: Path, *, since: int = 0) -> str:
     try:
         with log.open("rb") as file:
             end = file.seek(0, os.SEEK_END)
-            file.seek(max(since if since <= end else 0, end - TAIL_BYTES))
+            start = since if since <= end else 0  # A log that is shorter than `since` has been rotated.
+            file.seek(max(start, end - TAIL_BYTES))
             return file.read().decode(errors="replace")
     except FileNotFoundError:
         return ""
@@ -26,7 +27,8 @@ def server_error(server: str, output: str, log: Path, data: Path) -> StartupErro
     if any(os.strerror(number) in output for number in DISK_FULL_ERRNOS):
         return disk_full_error(data)
     lines = [line.strip() for line in output.splitlines() if line.strip()]
-    detail = next((line for line in lines if "FATAL" in line or "PANIC" in line), lines[-1] if lines else "no output")
+    last_line = lines[-1] if lines else "no output"
+    detail = next((line for line in lines if "FATAL" in line or "PANIC" in line), last_line)
     return StartupError(f"{server} failed to start: {detail[-300:]} (see {log}).")
 
 

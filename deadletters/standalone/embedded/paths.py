@@ -113,7 +113,11 @@ def ensure_private_dir(path: Path, *, mode: int = 0o700, owner: tuple[int, int] 
     try:
         path.mkdir(mode=mode, parents=True, exist_ok=True)
         stat = path.lstat()
-        if not S_ISDIR(stat.st_mode) or stat.st_uid not in {os.geteuid(), *(owner or ())[:1]}:
+        allowed_uids = {os.geteuid()}
+        if owner is not None:
+            owner_uid, _owner_gid = owner
+            allowed_uids.add(owner_uid)
+        if not S_ISDIR(stat.st_mode) or stat.st_uid not in allowed_uids:
             raise StartupError(f"{path} is a symlink or belongs to another user. Change DEADLETTERS_DATA_DIR.")
         path.chmod(mode)
         if owner is not None:
@@ -137,9 +141,10 @@ def make_data_dir(data: Path) -> Path:
 
 def check_free_space(data: Path) -> None:
     """Raise StartupError if the data directory's disk is too full to start a process."""
-    if (free := shutil.disk_usage(data).free // 10**6) < MIN_FREE_MEGABYTES:
+    free_megabytes = shutil.disk_usage(data).free // 10**6
+    if free_megabytes < MIN_FREE_MEGABYTES:
         raise StartupError(
-            f"The disk containing {data} is full: it has {free} MB free, and needs {MIN_FREE_MEGABYTES}."
+            f"The disk containing {data} is full: it has {free_megabytes} MB free, and needs {MIN_FREE_MEGABYTES}."
         )
 
 

@@ -189,7 +189,8 @@ class Postgres:
             raise StartupError(f"The embedded PostgreSQL cannot be set up: {str(exc).splitlines()[0]}.") from exc
 
     def _superuser_conninfo(self) -> str:
-        host, password = str(self.paths.sockets), self._superuser_password()
+        host = str(self.paths.sockets)
+        password = self._superuser_password()
         return make_conninfo(host=host, user=SUPERUSER, password=password, dbname="postgres")
 
     def _superuser_password(self) -> str:

@@ -42,6 +42,7 @@ def start(command: Command) -> subprocess.Popen[bytes]:
 
     Call this from the main thread: Linux signals the child when the thread that started it exits.
     """
+    first_stop_signal, _seconds = command.stop[0]
     user_options: dict[str, object] = {}
     if command.server_user is not None:
         user_options = {"user": command.server_user.uid, "group": command.server_user.gid, "extra_groups": []}
@@ -54,11 +55,11 @@ def start(command: Command) -> subprocess.Popen[bytes]:
             stdout=log,
             stderr=log,
             start_new_session=True,
-            preexec_fn=signal_on_parent_exit(command.stop[0][0]),
+            preexec_fn=signal_on_parent_exit(first_stop_signal),
             **user_options,
         )
     if sys.platform != "linux":
-        watch(process.pid, command.stop[0][0])
+        watch(process.pid, first_stop_signal)
     return process  # type: ignore[no-any-return]
 
 
@@ -93,8 +94,11 @@ def is_running(pid: int) -> bool:
     """Return True if the process exists and is not a zombie."""
     if Path("/proc/self/stat").exists():
         with suppress(OSError):
+            # The fields after the program's name, which is in parentheses. See `man 5 proc`.
             fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
-            return fields[0] not in "ZX" or int(fields[17]) > 1  # A zombie's last thread closes its sockets.
+            is_zombie_or_dead = fields[0] in "ZX"
+            # Field 17 is the number of threads. A zombie keeps its sockets open until its last thread has exited.
+            return not is_zombie_or_dead or int(fields[17]) > 1
         return False
     return bool(_ps(pid, "stat").lstrip("Z+"))
 

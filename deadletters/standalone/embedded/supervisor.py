@@ -33,7 +33,8 @@ class Child:
 
     def start(self) -> None:
         self.process = processes.start(self.command)
-        self.started_at, self.restart_at = time.monotonic(), None
+        self.started_at = time.monotonic()
+        self.restart_at = None
 
     def has_exited(self) -> bool:
         return self.process is not None and self.process.poll() is not None
@@ -89,7 +90,8 @@ class Supervisor:
         running = [child for child in self.children if child.process is not None]
         for child in running:
             if child.process is not None and child.process.poll() is None:
-                child.process.send_signal(child.command.stop[0][0])
+                first_signal, _grace_seconds = child.command.stop[0]
+                child.process.send_signal(first_signal)
         for child in running:
             self._wait_for(child)
         self.services.stop()
@@ -99,7 +101,8 @@ class Supervisor:
 
     def _wait_for(self, child: Child) -> None:
         assert child.process is not None
-        deadline = time.monotonic() + child.command.stop[0][1]
+        _first_signal, grace_seconds = child.command.stop[0]
+        deadline = time.monotonic() + grace_seconds
         while child.process.poll() is None and time.monotonic() < deadline and not self._force_stop:
             time.sleep(processes.POLL_SECONDS)
         processes.stop(child.process, child.command.stop[1:])

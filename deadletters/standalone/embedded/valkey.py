@@ -47,8 +47,10 @@ class Valkey:
             write_private(version_file, f"{self.program.package.name} {self.program.version}")
             return
         # Data directories without the file were always created by Valkey 9.
-        name, version = (version_file.read_text() if version_file.exists() else "Valkey 9").split()
-        self.program = find_program([REDIS if name == REDIS.name else VALKEY], int(version), self.server_user)
+        previous_program = version_file.read_text() if version_file.exists() else "Valkey 9"
+        name, version = previous_program.split()
+        package = REDIS if name == REDIS.name else VALKEY
+        self.program = find_program([package], int(version), self.server_user)
 
     @property
     def log(self) -> Path:
