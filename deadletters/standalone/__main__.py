@@ -12,22 +12,24 @@ from typing import NoReturn
 from deadletters.standalone.embedded.exceptions import StartupError, report_errors
 
 EXTRA_MODULES = ("csp", "django_celery_beat", "environ", "granian", "whitenoise")
+"""Modules that the `standalone` extra installs."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run a subcommand and return its exit code."""
     options = _parse_arguments(list(sys.argv[1:] if arguments is None else arguments))
     signal.signal(signal.SIGTERM, _exit_on_signal)
-    signal.signal(signal.SIGINT, signal.default_int_handler)  # A shell's background jobs start with it ignored.
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # A shell's background jobs start with SIGINT ignored.
     try:
         return report_errors(lambda: _run_subcommand(options))
     except KeyboardInterrupt:
-        return 130
+        return 130  # 128 + SIGINT, as a shell would report it.
 
 
 def _run_subcommand(options: argparse.Namespace) -> int:
     _require_standalone_extra()
-    if options.command == "run":  # It lives long, so it does not import the web server and the ORM with the others.
+    # `run` is imported separately to save memory. Its process lives long, and needs neither the web server nor the ORM.
+    if options.command == "run":
         from deadletters.standalone.run import run
 
         return run()
@@ -92,7 +94,7 @@ def _parse_arguments(arguments: list[str]) -> argparse.Namespace:
     services.add_argument("--durable", action="store_true", help="enable fsync even for a temporary database")
     services.add_argument("argv", nargs="+", metavar="COMMAND")
 
-    if arguments and arguments[0] in forwarding:
+    if arguments and arguments[0] in forwarding:  # Skip argparse, which would reject the other program's options.
         return argparse.Namespace(command=arguments[0], forwarded=arguments[1:])
     return parser.parse_args(arguments)
 

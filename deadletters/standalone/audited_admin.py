@@ -1,4 +1,8 @@
-"""Auditing for the admin pages of other apps: accounts, which grant access, and periodic tasks, which run retries."""
+"""Write audit entries for changes made on the admin pages of Django, allauth and django-celery-beat.
+
+Users, groups and their sign-in methods are audited because they grant access. Periodic tasks and their schedules are
+audited because they start automatic recovery. `register` replaces those apps' model admins with audited subclasses.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -31,10 +35,13 @@ else:
     _Admin = admin.ModelAdmin  # Not subscriptable at runtime.
 
 MAX_VALUE_LENGTH = 300
+"""The most characters of a field's value that an audit entry keeps."""
 MAX_LIST_LENGTH = 20_000
 """The limit for a many-to-many field, in characters. It fits the list of every permission."""
 AUTOMATIC_FIELDS = {"id", "date_changed", "date_joined", "last_login", "last_run_at", "total_run_count"}
+"""Fields that are set automatically, and are therefore left out of audit entries."""
 SECRET_FIELDS = {"password", "data", "extra_data"}
+"""Fields that are never audited: a password hash, an authenticator's secret and an OpenID Connect account's claims."""
 SCHEDULES = (ClockedSchedule, CrontabSchedule, IntervalSchedule, SolarSchedule)
 AUDIT_NAMES: dict[type[Model], str] = {
     User: "user",
@@ -48,15 +55,18 @@ AUDIT_NAMES: dict[type[Model], str] = {
 
 
 class AuditMixin(_Admin):
-    """Audits every change to a row in the same transaction."""
+    """Makes a model admin write an audit entry for each addition, change and deletion, in the same transaction."""
 
     def save_model(self, request: HttpRequest, obj: Model, form: Any, change: bool) -> None:
-        if change:
+        if change:  # Keep the old values on the form, where `save_related` finds them.
             form.values_before = _get_values(self.model.objects.select_for_update().get(pk=obj.pk))
         super().save_model(request, obj, form, change)
 
     def save_related(self, request: HttpRequest, form: Any, formsets: Any, change: bool) -> None:
-        """Record the change once groups and permissions are saved too. The admin runs both steps in one transaction."""
+        """Save the many-to-many fields, and then write the audit entry, so that it includes groups and permissions.
+
+        The admin calls `save_model` and this method in one transaction.
+        """
         super().save_related(request, form, formsets, change)
         if change:
             _record_change(request, form.instance, form.values_before)
@@ -77,19 +87,24 @@ class AuditMixin(_Admin):
 
 
 class UserAdmin(AuditMixin, auth_admin.UserAdmin):  # type: ignore[type-arg]
-    """The password page does not call `save_model()`, so it is audited separately."""
+    """Django's user admin, with auditing. Password changes are audited separately, as they skip `save_model()`."""
 
     @transaction.atomic
     def user_change_password(self, request: HttpRequest, id: str, form_url: str = "") -> HttpResponse:  # noqa: A002
         user = self.get_object(request, unquote(id))
         response = super().user_change_password(request, id, form_url)
+        # `user` was loaded before the view ran, so it still has the old password hash.
         if user and User.objects.filter(pk=user.pk).exclude(password=user.password).exists():
             _record(request, "password_changed", user, after={})
         return response
 
 
 class GroupAdmin(AuditMixin, auth_admin.GroupAdmin):
-    """Shows to which sources a group's permissions apply, with a link to change that."""
+    """Django's admin for user groups, with auditing.
+
+    It also shows the sources (services, connectors and queues) to which the group's permissions are limited, with a
+    link to edit that `SourceLimit`.
+    """
 
     readonly_fields = ("sources",)
 
@@ -106,7 +121,11 @@ class GroupAdmin(AuditMixin, auth_admin.GroupAdmin):
 
 
 class PeriodicTaskAdmin(AuditMixin, beat_admin.PeriodicTaskAdmin):  # type: ignore[misc]  # beat is untyped
-    """The bulk actions need the change permission. django-celery-beat offers them to anyone who can view tasks."""
+    """django-celery-beat's admin for periodic tasks, with auditing.
+
+    The bulk actions are redefined to require the change permission. The original offers them to anyone who can view
+    tasks.
+    """
 
     @admin.action(description="Enable selected tasks", permissions=["change"])
     def enable_tasks(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
@@ -125,7 +144,7 @@ class PeriodicTaskAdmin(AuditMixin, beat_admin.PeriodicTaskAdmin):  # type: igno
 
     @admin.action(description="Run selected tasks", permissions=["change"])
     def run_tasks(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
-        for task in queryset:  # Recorded first, because a task that has been sent cannot be rolled back.
+        for task in queryset:  # Audit before sending, because a task that has been sent cannot be rolled back.
             _record(request, "run", task, after={"task": task.task})
             # The Celery task of a periodic job runs the job only if it is due, so make the job due.
             for job in periodic.get_periodic_jobs():
@@ -135,7 +154,7 @@ class PeriodicTaskAdmin(AuditMixin, beat_admin.PeriodicTaskAdmin):  # type: igno
 
 
 def register() -> None:
-    """Replace the model admins on the default site."""
+    """Replace the model admins of the audited models on the default admin site with subclasses that audit changes."""
     admin.site.unregister([User, Group, PeriodicTask])
     admin.site.register(Group, GroupAdmin)
     admin.site.register(User, UserAdmin)
@@ -158,6 +177,7 @@ def _audit_changes(request: HttpRequest, queryset: QuerySet[Any]) -> Iterator[No
 
 
 def _record_change(request: HttpRequest, obj: Model, before: dict[str, str]) -> None:
+    """Reload `obj`, and write an audit entry with the fields that differ from `before`, if there are any."""
     obj.refresh_from_db()
     after = {name: value for name, value in _get_values(obj).items() if value != before[name]}
     if after:
@@ -165,7 +185,7 @@ def _record_change(request: HttpRequest, obj: Model, before: dict[str, str]) -> 
 
 
 def _get_values(obj: Model) -> dict[str, str]:
-    """Return the editable fields as text, except secrets. A related row appears as its description."""
+    """Return the values of the audited fields of `obj` as text, by field name. Related rows appear as their `str()`."""
     names = [field.name for field in obj._meta.concrete_fields if field.name not in AUTOMATIC_FIELDS | SECRET_FIELDS]
     values = {name: getattr(obj, name) for name in names}
     for field in obj._meta.many_to_many:

@@ -1,4 +1,8 @@
-"""`deadletters backup` and `restore`. They find PostgreSQL's programs, which are often not on PATH."""
+"""`deadletters backup` and `deadletters restore`, which run `pg_dump` and `pg_restore`.
+
+The commands locate those programs, which are often not on PATH. They use the database at DATABASE_URL if that is set,
+and otherwise the embedded PostgreSQL server in the data directory.
+"""
 
 import os
 import subprocess
@@ -22,7 +26,7 @@ from deadletters.standalone.environment import env, get_external_database_url
 
 
 def backup(file: Path) -> None:
-    """Dump the database to a private file. An earlier file is replaced only by a complete dump."""
+    """Dump the database to `file`, readable only by its owner. An existing file is replaced only by a complete dump."""
     paths = DataPaths(data=data_dir(env.text("DEADLETTERS_DATA_DIR")))
     if not (get_external_database_url() or paths.postgres.exists()):
         raise StartupError(f"{paths.data} contains no database. Set DEADLETTERS_DATA_DIR or DATABASE_URL.")
@@ -36,7 +40,7 @@ def backup(file: Path) -> None:
 
 
 def restore(file: Path) -> None:
-    """Restore a dump in one transaction, which fails if the database already has its tables."""
+    """Restore the dump in `file`, in one transaction. Raises StartupError if the tables already exist."""
     if not file.is_file():
         raise StartupError(f"{file} is not a file.")
     with _use_database(DataPaths(data=data_dir(env.text("DEADLETTERS_DATA_DIR")))) as (bin_dir, url):
@@ -49,9 +53,13 @@ def restore(file: Path) -> None:
 
 @contextmanager
 def _use_database(paths: DataPaths) -> Iterator[tuple[Path, str]]:
-    """Yield the directory of the programs and the database's URL. Start the embedded server if it is needed."""
+    """Yield the directory that contains `pg_dump` and `pg_restore`, and the URL of the database.
+
+    If the database is embedded and its server is not running, the server runs for the duration of the block.
+    """
     if external_url := get_external_database_url():
-        # A requested version comes first, because the data directory may be from before a move to a newer server.
+        # Prefer DEADLETTERS_POSTGRES_VERSION. `Postgres` would choose the version of any data that is left in the
+        # data directory, which may be older than the external server.
         if version := get_requested_version():
             yield find_program([POSTGRES], version, None).path.parent, external_url
         else:
@@ -71,6 +79,7 @@ def _use_database(paths: DataPaths) -> Iterator[tuple[Path, str]]:
 
 
 def _run(program: Path, url: str, *arguments: str) -> None:
+    """Run a PostgreSQL client program against the database at `url`. Raises StartupError if the program fails."""
     try:
         parameters = {"connect_timeout": "10"} | {name: str(value) for name, value in conninfo_to_dict(url).items()}
     except ProgrammingError:

@@ -1,4 +1,4 @@
-"""The beat scheduler of the stand-alone product."""
+"""The Celery beat scheduler of the stand-alone product, which reads its schedule from the database."""
 
 import math
 import time
@@ -8,23 +8,31 @@ from django.db import InterfaceError, OperationalError
 from django_celery_beat.schedulers import DatabaseScheduler
 
 CHECK_SECONDS = 4
-"""Just below the five seconds after which beat wakes up at the latest."""
+"""The minimum time between two checks for schedule edits. It is just below beat's longest sleep of 5 seconds."""
 
 
 class Scheduler(DatabaseScheduler):  # type: ignore[misc]  # beat is untyped
-    """Asks the database for edits once each time that beat wakes up, instead of whenever it reads the schedule."""
+    """django-celery-beat's scheduler, changed to make fewer queries and to survive a database outage."""
 
     checked_at = -math.inf
 
     def schedule_changed(self) -> bool:
+        """Return True if the schedule has been edited. The database is asked at most once in `CHECK_SECONDS`.
+
+        The base class would make a query every time that beat reads the schedule.
+        """
         if time.monotonic() < self.checked_at + CHECK_SECONDS:
             return False
         has_changed = bool(super().schedule_changed())
-        self.checked_at = time.monotonic()  # A silent database can make the check last longer than the interval.
+        # Take the time after the query, which can last longer than `CHECK_SECONDS` if the database does not respond.
+        self.checked_at = time.monotonic()
         return has_changed
 
     def all_as_schedule(self) -> dict[str, Any]:
-        """Keep the entries while the database is unavailable. Beat reloads them every five minutes, and would exit."""
+        """Load the schedule's entries from the database, or return the previous entries if it is unavailable.
+
+        Beat reloads the entries every five minutes, and would exit if that raised an error.
+        """
         try:
             self.entries: dict[str, Any] = super().all_as_schedule()
         except (InterfaceError, OperationalError):

@@ -11,10 +11,11 @@ from celery.signals import import_modules, setup_logging, worker_init, worker_re
 from queues.conf import conf
 
 READY_FILE_ENV = "_DEADLETTERS_READY_FILE"
-"""Names a file that the worker creates once it accepts tasks. The launcher waits for that file."""
+"""An environment variable with the path of a file that the worker creates once it is ready for tasks."""
 
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "deadletters.standalone.settings")
-# Django's checks load every URL and view, and Celery discards their messages. `migrate` and `check` report them.
+# Skip Django's system checks in Celery processes. The checks import every URLconf and view, and Celery discards their
+# messages anyway. The `migrate` and `check` commands report those messages.
 os.environ.setdefault("CELERY_SKIP_CHECKS", "1")
 app = Celery("deadletters")
 app.config_from_object("django.conf:settings", namespace="CELERY")
@@ -31,19 +32,23 @@ def use_django_logging(**_: Any) -> None:
 @import_modules.connect(sender=app)  # type: ignore[untyped-decorator]
 def validate_settings(**_: Any) -> None:
     """Stop the worker or beat if a setting is invalid. Raises InvalidSetting."""
-    from deadletters.checks import check_settings  # It imports models.
+    from deadletters.checks import check_settings  # Imported late, because that module imports models.
 
     check_settings()
 
 
 @worker_init.connect  # type: ignore[untyped-decorator]
 def share_memory_with_pool(**_: Any) -> None:
-    """Keep the garbage collector off the imported modules, or each pool process would copy their pages."""
+    """Exclude all existing objects from garbage collection, before the worker forks its pool processes.
+
+    The collector writes to the objects that it examines. Each pool process would then get its own copy of the memory
+    that holds the imported modules, instead of sharing it.
+    """
     gc.freeze()
 
 
 @worker_ready.connect  # type: ignore[untyped-decorator]
 def create_ready_file(**_: Any) -> None:
-    """Notify the launcher, if it started this worker."""
+    """Create the file that tells `deadletters run` that the worker is ready, if that command started this worker."""
     if path := os.environ.get(READY_FILE_ENV):
         Path(path).touch()

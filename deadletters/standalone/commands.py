@@ -28,7 +28,7 @@ def web(*, bind: str | None, port: int | None, workers: int) -> None:
     address = get_bind_address(bind)
     port = port or env.number("DEADLETTERS_PORT", default=DEFAULT_PORT, minimum=1, maximum=65535)
     check_port(address, port)
-    if workers > 1:  # Each thread can hold a database connection.
+    if workers > 1:  # Halve the default number of threads per process, because each can hold a database connection.
         os.environ.setdefault("DEADLETTERS_WEB_THREADS", "12")
     prepare.load_settings()
     django.setup()
@@ -54,7 +54,7 @@ def beat(arguments: Sequence[str]) -> None:
 
 
 def migrate() -> None:
-    """Apply the migrations. Several hosts may do this at once."""
+    """Apply the migrations. If several hosts run this at once, they take turns."""
     _require("DATABASE_URL", "CELERY_BROKER_URL")
     prepare.load_settings()
     django.setup()
@@ -68,6 +68,7 @@ def manage(arguments: Sequence[str]) -> None:
 
 
 def _require(*variables: str) -> None:
+    """Raise StartupError if any of the environment variables is unset."""
     if missing := [name for name in variables if not env.text(name)]:
         raise StartupError(f"Set {' and '.join(missing)}, or use `deadletters run` to run everything on this machine.")
 

@@ -1,4 +1,4 @@
-"""Read connectors, rules, decoders and links from the TOML file that DEADLETTERS_CONFIG names."""
+"""Read the TOML file that DEADLETTERS_CONFIG names. It holds structured settings, such as connectors and links."""
 
 import re
 import tomllib
@@ -21,12 +21,17 @@ KEYS = {
 MAX_IDLE_MINUTES = 365 * 24 * 60
 
 _REFERENCE = re.compile(r"\$\{([A-Za-z_][A-Za-z0-9_]*)\}")
+"""Matches a reference to an environment variable, such as `${KAFKA_PASSWORD}`."""
 
 
 def read_config_file() -> dict[str, Any]:
-    """Return the file's content as keys of the DEADLETTERS setting, which validates the values, and SIGN_IN.
+    """Return the settings in the configuration file, with upper-case keys, or {} if no file is configured.
 
-    `${NAME}` in a string is replaced by that environment variable. Raises SystemExit if the file cannot be used.
+    The key `SIGN_IN` is for `get_sign_in_rules`. All other keys belong in the `DEADLETTERS` setting, and their values
+    are validated later with that setting. `${NAME}` in a string is replaced by the environment variable NAME.
+
+    Raises:
+        SystemExit: The file is unreadable or malformed, has an unknown key, or refers to an unset variable.
     """
     path = env.text(VARIABLE)
     if not path:
@@ -49,7 +54,8 @@ def read_config_file() -> dict[str, Any]:
 def get_sign_in_rules(table: object) -> tuple[bool, int]:
     """Return whether a second factor is required, and the minutes after which an idle session ends (0 for never).
 
-    `table` is the file's `[sign_in]`. The environment overrides it. Raises SystemExit for an invalid value.
+    `table` is the `[sign_in]` table of the configuration file. Environment variables override its values. Raises
+    SystemExit for an invalid value.
     """
     if not isinstance(table, dict) or table.keys() - {"require_second_factor", "idle_minutes"}:
         raise SystemExit(f"{VARIABLE}: [sign_in] must be a table with only require_second_factor and idle_minutes.")
@@ -70,6 +76,7 @@ def _upper_keys(table: dict[str, Any]) -> dict[str, Any]:
 
 
 def _expand(value: Any) -> Any:
+    """Return a TOML value with each `${NAME}` in its strings replaced by that environment variable, at any depth."""
     if isinstance(value, dict):
         return {key: _expand(item) for key, item in value.items()}
     if isinstance(value, list):

@@ -1,4 +1,8 @@
-"""Read settings from environment variables."""
+"""Read and validate the environment variables that configure the stand-alone product.
+
+`env` has a method for each type of value. The functions below it read particular variables, for the Django settings
+and for the `deadletters` command.
+"""
 
 import ipaddress
 import json
@@ -40,7 +44,10 @@ class Environment(environ.FileAwareEnv):  # type: ignore[misc]
     known_variables: ClassVar[set[str]] = {
         PREFIX + name for name in ("BIND", "PORT", "CACHE_DIR", "POSTGRES_VERSION", "THIRD_PARTY_SERVERS")
     }
-    """The launcher's variables, and those that this process has read."""
+    """The names that `find_misspelt` accepts as valid.
+
+    `get_value` adds each variable that it reads. The initial names are those that the Django settings may never read.
+    """
 
     def get_value(self, var: str, *args: Any, **kwargs: Any) -> Any:
         self.known_variables.add(var)
@@ -50,11 +57,11 @@ class Environment(environ.FileAwareEnv):  # type: ignore[misc]
             raise SystemExit(f"{var}: {exc}") from None
 
     def find_misspelt(self) -> Iterator[tuple[str, str]]:
-        """Yield each unknown variable that resembles a known one, and the name of that one."""
+        """Yield `(name, suggested name)` for each unknown DEADLETTERS_ variable that resembles a known variable."""
         known = {variable.removeprefix(PREFIX): variable for variable in self.known_variables}
         for variable in sorted(variable for variable in os.environ if variable.startswith(PREFIX)):
             name = variable.removeprefix(PREFIX).removesuffix("_FILE")
-            similar = get_close_matches(name, known, cutoff=0.78)  # The least similarity, on a scale from 0 to 1.
+            similar = get_close_matches(name, known, cutoff=0.78)  # The minimum similarity, from 0 to 1.
             if similar and variable.removesuffix("_FILE") not in self.known_variables:
                 yield variable, known[similar[0]]
 
@@ -84,7 +91,7 @@ class Environment(environ.FileAwareEnv):  # type: ignore[misc]
         return int(value)
 
     def comma_list(self, var: str, default: list[str]) -> list[str]:
-        """Return a comma-separated list."""
+        """Return the items of a comma-separated variable, or `default` if there are none."""
         return [item.strip() for item in self.text(var).split(",") if item.strip()] or default
 
     def json_object(self, var: str) -> dict[str, Any]:
@@ -154,7 +161,10 @@ def get_bind_address(option: str | None = None) -> str:
 
 
 def check_port(address: str, port: int) -> None:
-    """Raise StartupError if the port is unavailable. Granian would share it with another server without a warning."""
+    """Raise StartupError if the port is unavailable.
+
+    Without this check, the Granian web server would silently share the port with a server that is already using it.
+    """
     try:
         socket.create_server((address, port), family=socket.AF_INET6 if ":" in address else socket.AF_INET).close()
     except (OSError, OverflowError) as exc:
@@ -165,7 +175,11 @@ def check_port(address: str, port: int) -> None:
 
 
 def get_apps() -> list[str]:
-    """Return DEADLETTERS_APPS. Only top-level packages are checked, since the settings must not import an app."""
+    """Return the additional Django apps that DEADLETTERS_APPS lists. Raises SystemExit if one is not installed.
+
+    Only the top-level package of each app is checked. Checking a dotted name would import that package, which must
+    not happen while the settings are loading.
+    """
     names = env.comma_list("DEADLETTERS_APPS", [])
     for name in names:
         package = name.partition(".")[0]
@@ -180,7 +194,11 @@ def is_demo_enabled() -> bool:
 
 
 def get_alert_channels() -> dict[str, str]:
-    """Return DEADLETTERS_ALERT_CHANNELS, with DEADLETTERS_ALERT_URL as the default channel. Errors quote no URL."""
+    """Return the URL of each alert channel, by channel name.
+
+    DEADLETTERS_ALERT_CHANNELS holds `name=URL` pairs, separated by whitespace. DEADLETTERS_ALERT_URL adds the channel
+    named "default". Error messages never quote a URL, because it may contain a secret.
+    """
     channels: dict[str, str] = {}
     for pair in env.text("DEADLETTERS_ALERT_CHANNELS").split():
         name, _, channel_url = pair.partition("=")
@@ -194,7 +212,11 @@ def get_alert_channels() -> dict[str, str]:
 
 
 def get_base_url(allowed_hosts: list[str], *, is_https: bool) -> str:
-    """Return DEADLETTERS_BASE_URL. Notifications need one, so DEADLETTERS_ALERT_URL gives it a default."""
+    """Return the dashboard's public URL for links in notifications, or "" if there is none.
+
+    The URL is DEADLETTERS_BASE_URL. If that is unset but DEADLETTERS_ALERT_URL is set, notifications still need a URL,
+    so it is built from the first of `allowed_hosts` that is not local, or else from 127.0.0.1.
+    """
     if url := env.text("DEADLETTERS_BASE_URL"):
         return url
     if not env.text("DEADLETTERS_ALERT_URL"):
@@ -228,7 +250,10 @@ def get_oidc_apps() -> list[dict[str, Any]]:
 
 
 def use_settings() -> None:
-    """Select the settings module for this process and its children. It may be in the current directory."""
+    """Set DJANGO_SETTINGS_MODULE for this process and its children, from DEADLETTERS_SETTINGS or the default.
+
+    The current directory is added to `sys.path`, so that a custom settings module can be there.
+    """
     os.environ["DJANGO_SETTINGS_MODULE"] = env.text("DEADLETTERS_SETTINGS") or "deadletters.standalone.settings"
     if str(Path.cwd()) not in sys.path:
         sys.path.append(str(Path.cwd()))

@@ -1,4 +1,8 @@
-"""Decide which waiting request gets the next thread, so that a long queue delays no other queue."""
+"""Fair queuing for the web server's threads, so that a client with many requests cannot delay the other clients.
+
+The caller gives each request a key that identifies its client. Requests with the same key wait in one queue, in order
+of arrival. This module only counts threads and grants turns. `gateway.Threads` runs the requests.
+"""
 
 import asyncio
 from collections import Counter
@@ -6,29 +10,47 @@ from collections.abc import AsyncIterator, Hashable
 from contextlib import asynccontextmanager
 
 MAX_WAITING = 500
-"""Each request has a connection, of which a process may be limited to 768."""
+"""The most requests that may wait. Each holds a connection, and a server process may be limited to 768 connections."""
 MAX_WAIT_SECONDS = 8
-"""A worker gives up after 20 seconds and repeats its request, so a late response would be wasted."""
+"""The longest wait for a thread. A worker times out after 20 seconds and retries, so a late response is wasted."""
 MAX_THREAD_FRACTION = 0.6
-"""The part that one queue can have of the threads that the other queues are not using."""
+"""Limits a queue to this fraction of the threads that other queues are not using, rounded up.
+
+For example, a single busy queue gets 6 of 10 threads, which leaves 4 free for other clients.
+"""
 
 
 class Overloaded(Exception):
-    """A request has waited too long, or was the last in the longest queue when too many were waiting."""
+    """A request was refused a thread.
+
+    Either it waited for `MAX_WAIT_SECONDS`, or more than `MAX_WAITING` requests were waiting and it was the newest
+    request in the longest queue.
+    """
 
 
 class FairQueue:
-    """Keeps a queue for each key. A free thread goes to the queue that has the fewest. Only the event loop uses it."""
+    """Shares a fixed number of threads among queues of requests, with one queue for each key.
+
+    A free thread goes to the queue that is using the fewest threads. The class is not thread-safe, so use it only from
+    the event loop.
+    """
 
     def __init__(self, threads: int) -> None:
         self.threads = threads
         self.running: Counter[Hashable] = Counter()
+        """The number of threads that each key is using."""
         self.waiting: dict[Hashable, list[asyncio.Future[bool]]] = {}
-        """Each future's result says whether its request has been given a thread."""
+        """Each key's waiting requests. A future's result is True if its request gets a thread, and False if refused."""
 
     @asynccontextmanager
     async def take_turn(self, key: Hashable) -> AsyncIterator[None]:
-        """Wait for the right to use a thread during the block. Raises Overloaded, unless the key is None."""
+        """Wait in the queue of `key` until a thread is free, and reserve that thread for the duration of the block.
+
+        A request with the key None waits without a time limit, and is never refused.
+
+        Raises:
+            Overloaded: The request waited too long, or too many requests were waiting.
+        """
         turn: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self.waiting.setdefault(key, []).append(turn)
         self._assign_threads()
@@ -62,6 +84,7 @@ class FairQueue:
             self._end_wait(key, self.waiting[key][0], has_thread=True)
 
     def _refuse_excess(self) -> None:
+        """Refuse the newest request in the longest queue if more than `MAX_WAITING` requests are waiting."""
         lengths = Counter({key: len(turns) for key, turns in self.waiting.items() if key is not None})
         if lengths.total() > MAX_WAITING:
             longest = max(lengths, key=lambda key: lengths[key])

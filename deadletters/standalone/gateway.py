@@ -1,8 +1,19 @@
-"""Run a WSGI application so that neither slow clients nor busy workers keep operators waiting.
+"""An ASGI-to-WSGI adapter that keeps slow clients and busy workers from delaying the operators' pages.
 
-A WSGI server reads a body in the thread that handles the request, without a timeout, and has one queue for all
-requests. Django's own ASGI handler opens a thread and a database connection for each request, without a limit. Here,
-the event loop does all the waiting for clients, and complete requests go to one of two bounded pools of threads.
+The usual ways to serve Django do not achieve that. A WSGI server reads a request's body in the thread that handles the
+request, without a timeout, and has one queue for all requests. Django's own ASGI handler opens a thread and a database
+connection for each request, without a limit. Here, the event loop does all the waiting for clients, and only complete
+requests get one of a fixed number of threads.
+
+Start with `Pool`, which handles a request in these steps:
+
+1. `Senders` looks up the *sender*: the user or source that owns the request's *credential* (its bearer token or session
+   key). The sender is "" until Django has accepted that credential in an earlier request.
+2. `_Body` reads the body into memory. `Allowance` limits how much memory each sender's bodies can take.
+3. `Threads` runs Django, once the request's turn has come in a `FairQueue`.
+4. The event loop sends the response to the client.
+
+`asgi.py` creates one pool for browsers, and another for workers and other programs.
 """
 
 import asyncio
@@ -35,27 +46,31 @@ Send = Callable[[Message], Awaitable[None]]
 
 API_PATH = "/api/v1/"
 BODY_SECONDS = 5
-"""A body has this long to arrive, and one more second for each `MIN_BYTES_PER_SECOND` that have arrived."""
+"""The initial time limit for receiving a body. It grows by one second for every `MIN_BYTES_PER_SECOND` received."""
 MIN_BYTES_PER_SECOND = 10_000
 MAX_SILENCE_SECONDS = 20
+"""The longest pause between two chunks of a body."""
 MAX_BUFFERED_BYTES = 32 * 1024 * 1024
+"""The memory that one pool allows for request bodies."""
 SMALL_BODY_BYTES = 64 * 1024
-"""This much of each body is not counted, so that large uploads do not keep out heartbeats and forms."""
+"""Bodies up to this size are exempt from the memory limit, so that large uploads cannot block heartbeats and forms."""
 RESPONSE_PART_BYTES = 64 * 1024
 STALLED_DOWNLOAD_SECONDS = 300
 YIELD_SECONDS = 0.5
-"""How long an upload of failures waits for pages, which compete with it for the GIL after each query."""
+"""The longest that a low-priority request waits for page requests to finish, to avoid competing for the GIL."""
 MAX_CREDENTIALS = 10_000
 MAX_CREDENTIALS_PER_SENDER = 100
 IDLE_SECONDS = 60
-"""After this, an unused thread closes its database connection. Django would do so only in the next request."""
+"""A thread that is idle for this long closes its database connection. Django only does so during a request."""
 
 
 class Threads:
-    """Runs each function in the free thread that was used last.
+    """A thread pool that always picks the most recently used free thread.
 
-    PostgreSQL caches about 10 MB of plans for each connection. The threads of one executor would take turns, so that
-    after a single burst even a light load would keep all their connections open.
+    Each thread keeps a database connection, for which PostgreSQL caches about 10 MB of query plans. A single
+    `ThreadPoolExecutor` would rotate through its threads, so after one burst even a light load would keep every
+    connection open. Here, each thread is its own executor, and `free` is a stack. Surplus threads therefore stay idle,
+    and close their connections after `IDLE_SECONDS`.
     """
 
     def __init__(self, count: int) -> None:
@@ -65,18 +80,30 @@ class Threads:
         self.all_free = asyncio.Event()
         self.all_free.set()
         self.busy_since = 0.0
+        """The event loop's time when the pool last went from idle to busy."""
 
     async def wait_until_free(self, queued_at: float) -> None:
-        """Wait until no thread is busy, but only for `YIELD_SECONDS` after `busy_since` or `queued_at`.
+        """Wait briefly for all threads of this pool to be free. Another pool calls this to give this pool priority.
 
-        Without `queued_at`, consecutive pages or parts of an export would each let only a few uploads through.
+        The deadline is `YIELD_SECONDS` after the earlier of two times: when this pool became busy, and when the waiting
+        request was queued (`queued_at`). A request that has already spent that long in its queue therefore does not
+        wait again.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout_at(min(self.busy_since, queued_at) + YIELD_SECONDS):
                 await self.all_free.wait()
 
     async def run(self, function: Callable[[], T], key: Hashable = None, *, yields_to: "Threads | None" = None) -> T:
-        """Wait for a thread, and return the function's result. See `FairQueue.take_turn` for the key."""
+        """Wait for a free thread, run `function` in it and return the result.
+
+        Args:
+            function: The function to call, without arguments.
+            key: Identifies the queue to wait in. With None, the call is never refused.
+            yields_to: Another pool that has priority. The call waits up to `YIELD_SECONDS` for that pool to be idle.
+
+        Raises:
+            Overloaded: The call waited too long, or too many calls were waiting.
+        """
         loop = asyncio.get_running_loop()
         queued_at = loop.time()
         async with self.queue.take_turn(key):
@@ -98,28 +125,36 @@ class Threads:
 
 
 class Allowance:
-    """A limited amount, of which no sender can deny the others more than half. Only the event loop uses it."""
+    """Tracks the bytes of request bodies that each sender has in memory, against a shared limit.
+
+    A sender is refused more memory once it uses half of the limit. No more than that half is counted against the other
+    senders, so one sender cannot lock them out. The class is not thread-safe, so use it only from the event loop.
+    """
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
         self.used: Counter[str] = Counter()
 
     def has_room(self, sender: str, *, excluding: int = 0) -> bool:
-        """Return True if `sender` may use more memory. `excluding` bytes of its own usage are not counted."""
+        """Return True if `sender` may use more memory. `excluding` is a number of bytes to deduct from its usage."""
         half = self.limit // 2
         own_usage = self.used[sender] - excluding
         other_usage = sum(min(amount, half) for name, amount in self.used.items() if name != sender)
         return own_usage < half and own_usage + other_usage < self.limit
 
     def add(self, sender: str, amount: int) -> None:
-        """Take an amount, or return a negative one."""
+        """Add `amount` bytes to the usage of `sender`. A negative amount releases memory."""
         self.used[sender] += amount
         if not self.used[sender]:
             del self.used[sender]
 
 
 class Senders:
-    """Remembers whose credentials Django has accepted, because a request is queued before it is authenticated."""
+    """A cache that maps a credential (a bearer token or session key) to the name of its owner, such as "user 7".
+
+    A request must be queued under its owner's name before Django has authenticated it. The name therefore comes from
+    an earlier request with the same credential. Credentials are stored as SHA-256 digests.
+    """
 
     def __init__(self) -> None:
         self.names: dict[bytes, str] = {}
@@ -129,7 +164,11 @@ class Senders:
         return self.names.get(sha256(credential.encode()).digest(), "")
 
     def set(self, credential: str, name: str) -> None:
-        """Record the owner, or "" for none. A sender with many credentials displaces only its own."""
+        """Record that `name` owns the credential, or forget the credential if `name` is "".
+
+        An owner at `MAX_CREDENTIALS_PER_SENDER` loses its own oldest credential, so one owner cannot fill the cache.
+        If the whole cache is full, its oldest credential is dropped.
+        """
         if not credential or name == self.get(credential):
             return
         digest = sha256(credential.encode()).digest()
@@ -149,11 +188,13 @@ class Pool:
 
     Args:
         application: The WSGI application.
-        threads: The most threads. Each keeps a database connection.
+        threads: The number of threads. Each can keep a database connection.
         max_body_bytes: A longer body is refused with status 413.
-        needs_token: Whether senders are known by their tokens, rather than their sessions. All unknown tokens together
-            get one sender's share of the threads and memory. The unknown sessions at each address get one.
-        yields_to: A pool for whose requests an upload of failures, or a user's request, waits up to `YIELD_SECONDS`.
+        needs_token: If True, a request's sender is identified by its bearer token, and all unknown tokens together
+            are limited like one sender. If False, the sender is identified by the session cookie, and unknown sessions
+            are limited like one sender per IP address.
+        yields_to: Another pool that has priority. Low-priority requests wait up to `YIELD_SECONDS` for that pool to
+            be idle. They are the workers' uploads of failures, and all requests that are made as a user.
     """
 
     def __init__(
@@ -170,14 +211,21 @@ class Pool:
         self.max_body_bytes = max_body_bytes
         self.threads = Threads(threads)
         self.refused_senders: set[str] = set()
+        """Senders that were answered with 429 or 503. Their next request is marked with `WAS_REFUSED`."""
         self.needs_token = needs_token
         self.senders = Senders()
         self.memory = Allowance(MAX_BUFFERED_BYTES)
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
+        """Read a request's body and run the application.
+
+        The response has status 413 if the body is too large, 408 if it arrives too slowly, and 429 if no memory or
+        thread is available.
+        """
         environ = _build_environ(scope)
-        # Without a length, Django reads nothing, and the views answer with status 411.
-        length = int(environ.get("CONTENT_LENGTH", "").lstrip("0") or 0)  # int() limits the number of digits.
+        # Without a Content-Length, Django reads nothing, and the views answer with status 411.
+        # Leading zeros are stripped because `int()` rejects a string with too many digits.
+        length = int(environ.get("CONTENT_LENGTH", "").lstrip("0") or 0)
         if length > self.max_body_bytes:
             status = HTTPStatus.REQUEST_ENTITY_TOO_LARGE
             await _send_error(send, error_response(status, "too_large", _("The request is too large.")))
@@ -192,8 +240,8 @@ class Pool:
                 message = _("The body did not arrive in time. Send the request again.")
                 await _send_error(send, error_response(HTTPStatus.REQUEST_TIMEOUT, "request_timeout", message))
             else:
-                # Tell the view if this sender's requests may have failed earlier. That includes an unknown token,
-                # because a valid token is unknown when this process has just started.
+                # `WAS_REFUSED` makes the view record that the server was overloaded or down for this sender. An unknown
+                # token counts too, because every token is unknown when this process has just started.
                 has_unknown_token = self.needs_token and not sender
                 if sender in self.refused_senders or has_unknown_token:
                     self.refused_senders.discard(sender)
@@ -218,10 +266,11 @@ class Pool:
         return f"unknown at {read_client_address(environ)}"
 
     def _record_response(self, status: int, environ: WSGIEnvironment) -> None:
+        """Cache the sender's name that Django has put in `environ[SENDER]`. After a 503, mark the sender as refused."""
         credential = self._read_credential(environ)
         if SENDER in environ:
             self.senders.set(credential, environ[SENDER])
-        if status == HTTPStatus.SERVICE_UNAVAILABLE:  # Without a database connection, the view could not record it.
+        if status == HTTPStatus.SERVICE_UNAVAILABLE:  # The view had no database in which to record the refusal.
             self._record_refusal(self.senders.get(credential))
 
     def _record_refusal(self, sender: str) -> None:
@@ -235,7 +284,10 @@ class Pool:
         await _send_error(send, retry_response(status, "busy", message, seconds=RETRY_AFTER_SECONDS))
 
     async def _respond(self, environ: WSGIEnvironment, sender: str, receive: Receive, send: Send) -> None:
-        """Take a thread for one part of the response at a time, so that a slow download holds none."""
+        """Run the WSGI application and send its response to the client.
+
+        A thread is taken only while a part of the response is produced, so a slow download does not occupy a thread.
+        """
         start: Message = {"type": "http.response.start"}
         parts = _run(self.application, environ, start)
         is_user = sender.startswith("user ")
@@ -255,8 +307,9 @@ class Pool:
         disconnect = asyncio.create_task(_wait_for_disconnect(receive))
         try:
             while part["more_body"] and not disconnect.done():
-                part = await self.threads.run(lambda: next(parts))
-                # The error reaches the server, so that the client cannot take the download for complete.
+                part = await self.threads.run(lambda: next(parts))  # Without a key, the call is never refused.
+                # A TimeoutError is left to the web server, which aborts the connection. The client then cannot
+                # mistake the download for a complete one.
                 async with asyncio.timeout(STALLED_DOWNLOAD_SECONDS):
                     await send(part)
         finally:
@@ -265,7 +318,7 @@ class Pool:
 
 
 class _Body:
-    """A request's body in memory. `file` is closed if there was no room for it."""
+    """Buffers a request's body in memory. If the memory limit is exceeded, the body is discarded and `file` closed."""
 
     def __init__(self, memory: Allowance, quota_key: str) -> None:
         self.memory = memory
@@ -277,7 +330,11 @@ class _Body:
         """The bytes that this body has added to `memory`."""
 
     async def read(self, receive: Receive, length: int) -> None:
-        """Read until the body is complete or late. Even a discarded one is read, or its sender would get a reset."""
+        """Receive the body until `length` bytes have arrived, the client stops sending, or the deadline passes.
+
+        A discarded body is still read to its end. Otherwise the client would get a connection reset instead of the
+        error response.
+        """
         clock = asyncio.get_running_loop().time
         deadline = clock() + BODY_SECONDS
         with suppress(TimeoutError):
@@ -309,13 +366,20 @@ class _Body:
 
 
 def is_from_program(scope: Message) -> bool:
-    """Return True if a request is for the API, or has only a token. A proxy may add one to a browser's requests."""
+    """Return True if a request comes from a program rather than a browser.
+
+    That is a request for the API, or a request with a bearer token and no session cookie. A token alone does not decide
+    it, because a proxy may add a token to a browser's requests.
+    """
     environ = _build_environ(scope)
     return scope["path"].startswith(API_PATH) or bool(_read_token(environ) and not _read_session_key(environ))
 
 
 def _read_token(environ: WSGIEnvironment) -> str:
-    """Return a request's bearer token, or "". Every spelling that a view accepts gives the same result."""
+    """Return a request's bearer token, or "" if it has none.
+
+    Whitespace and the case of "Bearer" are normalised, so that a client cannot make one token look like several.
+    """
     words: list[str] = environ.get("HTTP_AUTHORIZATION", "").split()
     return " ".join(words[1:]) if words and words[0].lower() == "bearer" else ""
 
@@ -326,7 +390,7 @@ def _read_session_key(environ: WSGIEnvironment) -> str:
 
 
 def _build_environ(scope: Message) -> WSGIEnvironment:
-    """Return the variables of PEP 3333, except for `wsgi.input`."""
+    """Convert an ASGI scope to a WSGI environ (PEP 3333). The caller must add `wsgi.input`."""
     environ: WSGIEnvironment = {
         "REQUEST_METHOD": scope["method"],
         "SCRIPT_NAME": "",
@@ -344,7 +408,7 @@ def _build_environ(scope: Message) -> WSGIEnvironment:
         "wsgi.run_once": False,
     }
     for header, raw_value in scope["headers"]:
-        if b"_" in header:  # X_Forwarded_For would pass for the proxy's X-Forwarded-For.
+        if b"_" in header:  # In WSGI, a forged X_Forwarded_For would look like the proxy's X-Forwarded-For.
             continue
         name = header.decode().upper().replace("-", "_")
         value = raw_value.decode("latin-1")
@@ -361,7 +425,11 @@ def _build_environ(scope: Message) -> WSGIEnvironment:
 
 
 def _run(application: WSGIApplication, environ: WSGIEnvironment, start: Message) -> Generator[Message, None, None]:
-    """Call the application, put the status and headers in `start`, and yield the body. Any thread may resume this."""
+    """Call the WSGI application, and yield the response body as ASGI messages of about `RESPONSE_PART_BYTES` each.
+
+    The status and headers are written into `start` before the first message is yielded. Each step of the generator
+    may run in a different thread.
+    """
 
     def start_response(status: str, headers: list[tuple[str, str]], _exc_info: object = None) -> Any:
         start.update(status=int(status[:3]), headers=_encode(headers))

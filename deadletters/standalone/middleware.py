@@ -1,4 +1,4 @@
-"""Middleware that lets the stand-alone web server carry many workers and still serve operators."""
+"""Middleware that keeps the stand-alone web server responsive for operators while many workers report to it."""
 
 from collections.abc import Callable
 
@@ -8,10 +8,14 @@ from django.urls import resolve
 from deadletters.base.requests import SENDER
 
 PATHS = [f"/api/v1/worker/{name}/" for name in ("heartbeats", "claims", "records")]
+"""The API endpoints to which the workers of connected services send their requests."""
 
 
 class WorkerMiddleware:
-    """Calls a worker's view directly. The later middleware is for browsers, and the view checks the token itself."""
+    """Passes a POST to a worker API endpoint straight to its view, skipping the remaining middleware to save time.
+
+    The skipped middleware (sessions, CSRF and so on) is only for browsers. The view checks the worker's token itself.
+    """
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponse]) -> None:
         self.get_response = get_response
@@ -26,9 +30,12 @@ class WorkerMiddleware:
 
 
 class AuthenticatedSenderMiddleware:
-    """Tells the gateway whose session or API token a request has. Each user gets one queue.
+    """Stores the authenticated user's ID in `request.META[SENDER]`, unless the view has already set that key.
 
-    It must follow `SessionPolicyMiddleware`, which loads the user within a timeout.
+    The web server's `gateway` reads the value to learn who owns the request's session or API token. It then puts all
+    later requests of that user in one queue, so that no user can take all the threads.
+
+    This middleware must come after `SessionPolicyMiddleware`, which loads the user with a statement timeout.
     """
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponse]) -> None:

@@ -1,7 +1,8 @@
 """Migrate the database, create the admin user, collect static files and add the demo's history.
 
-`deadletters run` runs this module as a subprocess. Its last line of output is JSON with the admin's password and
-the time that the worker needs to stop.
+`deadletters run` runs this module as a subprocess, which performs every step. The last line of its output is a JSON
+object with the admin's `password` and the longest `time_limit` of a task, which tells `deadletters run` how long to
+wait for the worker to stop. Other subcommands import only the steps that they need.
 """
 
 import fcntl
@@ -38,6 +39,7 @@ from queues.core.registry import registry
 from queues.setup.migrating import guard, reject_newer_database, reject_old_database
 
 ADVISORY_LOCK = 0x6465_6164_6C74_7273
+"""The key of the PostgreSQL advisory lock for migrations. It is "deadltrs" in ASCII."""
 LOCK_TIMEOUT_SECONDS = 600
 BROKER_TIMEOUT_SECONDS = 10
 
@@ -63,7 +65,10 @@ def main() -> int:
 
 
 def get_longest_time_limit() -> float:
-    """Return the seconds that a task or a handler may run. Celery's limit does not apply to handlers."""
+    """Return the longest time, in seconds, for which any Celery task or message handler may run.
+
+    Handlers have their own time limits, which can exceed Celery's limit.
+    """
     handlers = [registry.get(message_type) for message_type in registry.types()]
     handlers += [projection.handler for projection in registry.projections()]
     limits = [handler.time_limit.total_seconds() for handler in handlers if handler and handler.time_limit]
@@ -97,13 +102,13 @@ def migrate() -> None:
         with _migration_lock():
             reject_old_database()
             reject_newer_database()
-            # `migrate` would bury an error among its warnings, and warn about the migrations that it then applies.
+            # Run the system checks here, because Django's `migrate` would bury an error among the warnings.
             messages = [message for message in checks.run_checks(databases=["default"]) if not message.is_silenced()]
             if error := next((message for message in messages if message.is_serious()), None):
                 raise StartupError(f"{error.msg} {error.hint or ''} ({error.id})")
             call_command("migrate", interactive=False)
         for warning in messages:
-            if warning.id != "queues.W010":
+            if warning.id != "queues.W010":  # It says that the database needs `migrate`, which has just run.
                 sys.stderr.write(f"Warning: {warning.msg} {warning.hint or ''} ({warning.id})\n")
     except (ImproperlyConfigured, InvalidSetting) as exc:
         raise StartupError(f"Invalid setting: {exc}.") from exc
@@ -114,12 +119,17 @@ def migrate() -> None:
 
 
 def _limit_all_lock_waits(plan: Any, **_: Any) -> None:
+    """Give the planned migrations of all apps a lock timeout. This is a `pre_migrate` receiver."""
     for migration, _is_backwards in plan:
         guard(migration)
 
 
 def ensure_admin_user(login_file: Path) -> str | None:
-    """Create the admin user if there is no superuser. Return its password, or None if the login file lacks it."""
+    """Create the user "admin" if neither that user nor a superuser exists, and save the password in `login_file`.
+
+    Returns:
+        The password of "admin". None if there is no such user, or `login_file` does not have the current password.
+    """
     from django.contrib.auth.models import User
 
     saved_password = _read_password(login_file)
@@ -136,7 +146,10 @@ def ensure_admin_user(login_file: Path) -> str | None:
 
 
 def collect_static(root: Path) -> None:
-    """Hash and compress the static files if one of them has changed. Concurrent callers take turns."""
+    """Run `collectstatic` if a static file has changed since the last run.
+
+    The file `static.stamp` holds a hash of the files at the last run. It is also a lock for concurrent processes.
+    """
     root.parent.mkdir(parents=True, exist_ok=True)
     with root.with_name("static.stamp").open("a+") as stamp:
         fcntl.flock(stamp, fcntl.LOCK_EX)
@@ -163,8 +176,9 @@ def _check_broker() -> None:
 def _migration_lock() -> Iterator[None]:
     """Hold an advisory lock so that two hosts do not migrate at the same time.
 
-    The lock belongs to a transaction on a second connection, because PgBouncer cannot keep a session's locks. It is
-    polled, because a blocking call would hold a snapshot and deadlock with CREATE INDEX CONCURRENTLY.
+    It is a transaction-level lock on a second connection, because a session-level lock does not work through
+    PgBouncer. The lock is polled instead of awaited: a waiting query would hold a snapshot, and deadlock with a
+    CREATE INDEX CONCURRENTLY in the other host's migration.
     """
     deadline = time.monotonic() + LOCK_TIMEOUT_SECONDS
     with closing(connection.copy()) as holder:
@@ -193,6 +207,7 @@ def _read_password(login_file: Path) -> str | None:
 
 
 def _static_digest() -> str:
+    """Return a hash of Django's version and of each static file's name, modification time and size."""
     digest = hashlib.sha256(django.__version__.encode())
     for finder in get_finders():
         for name, storage in finder.list([]):
@@ -202,4 +217,4 @@ def _static_digest() -> str:
 
 
 if __name__ == "__main__":
-    sys.exit(report_errors(main, join_lines=True))  # The launcher shows only the last line.
+    sys.exit(report_errors(main, join_lines=True))  # `deadletters run` shows only an error's last line.

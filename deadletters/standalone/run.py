@@ -1,4 +1,9 @@
-"""`deadletters run`: start and supervise every process of the stand-alone product."""
+"""`deadletters run`: start and supervise every process of the stand-alone product on one machine.
+
+This process is called the *launcher*. It starts its own (embedded) PostgreSQL and Valkey, unless DATABASE_URL and
+CELERY_BROKER_URL name external servers. It then runs the set-up steps in `prepare`, starts the web server, a Celery
+worker and beat, and restarts any process that exits.
+"""
 
 import http.client
 import json
@@ -44,13 +49,14 @@ DEFAULT_VARIABLES = {
 
 
 def run() -> int:
-    """Run until SIGINT or SIGTERM, and return the exit code."""
+    """Start all processes and supervise them until SIGINT or SIGTERM. Return the exit code."""
     paths = DataPaths(data=data_dir(env.text("DEADLETTERS_DATA_DIR")))
     external_database_url = get_external_database_url()
     external_broker_url = get_external_broker_url()
     demo = is_demo_enabled()
     address = get_bind_address()
     port = env.number("DEADLETTERS_PORT", default=DEFAULT_PORT, minimum=1, maximum=65535)
+    # A server that listens on all interfaces is reached through the loopback address.
     local_address = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(address, address)  # noqa: S104
     url = f"http://[{local_address}]:{port}/" if ":" in address else f"http://{local_address}:{port}/"
     check_free_space(make_data_dir(paths.data))
@@ -89,6 +95,7 @@ def run() -> int:
 
 
 def _children_environment(paths: DataPaths) -> dict[str, str]:
+    """Return the environment variables that the launcher sets for its child processes."""
     return {
         "DEADLETTERS_DATA_DIR": str(paths.data),
         "DEADLETTERS_SECRET_KEY": env.text("DEADLETTERS_SECRET_KEY") or secret_key(paths.data),
@@ -105,7 +112,8 @@ def _ready_file(paths: DataPaths) -> Path:
 def _prepare(environment: dict[str, str]) -> tuple[str | None, float]:
     """Run the set-up steps in a subprocess, so that the launcher never loads the Django apps.
 
-    Return the administrator's password, or None if the login file lacks it, and the time limit of a task in seconds.
+    Returns:
+        The password of the admin user, or None if it is unknown, and the longest time limit of a task in seconds.
     """
     command = [sys.executable, "-m", "deadletters.standalone.prepare"]
     result = subprocess.run(command, env=environment, capture_output=True, text=True, errors="replace", check=False)
@@ -121,12 +129,15 @@ def _prepare(environment: dict[str, str]) -> tuple[str | None, float]:
 
 
 def _build_children(paths: DataPaths, environment: dict[str, str], time_limit: float, *, demo: bool) -> list[Child]:
+    """Return the processes to supervise: the web server, the worker, beat and, in the demo, the order generator."""
+
     def child(name: str, *arguments: str, stop: processes.StopSignals = STOP_SIGNALS) -> Child:
         argv = [sys.executable, "-m", "deadletters.standalone", *(arguments or [name])]
-        log = paths.logs / f"{name}.log" if demo else None  # The demo's failures would bury its password.
+        log = paths.logs / f"{name}.log" if demo else None  # On the terminal, errors would bury the password.
         command = processes.Command(argv=argv, directory=Path.cwd(), log=log, environment=environment, stop=stop)
         return Child(name=name, command=command)
 
+    # After SIGTERM, Celery finishes its running tasks, which can take `time_limit` seconds. SIGQUIT interrupts them.
     worker_signals = ((signal.SIGTERM, time_limit + 10), (signal.SIGQUIT, 3), (signal.SIGKILL, 5))
     children = [child("web"), child("worker", stop=worker_signals), child("beat")]
     if demo:

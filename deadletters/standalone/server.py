@@ -1,4 +1,8 @@
-"""The web server. A client has a connection only while it makes a request, so there is no limit on idle workers."""
+"""Start the Granian web server.
+
+HTTP keep-alive is off, so a client holds a connection only during a request. Any number of idle clients can therefore
+use the server without exhausting its connections.
+"""
 
 import resource
 from importlib import import_module
@@ -10,16 +14,19 @@ from granian.http import HTTP1Settings
 
 APPLICATION_MODULE = "deadletters.standalone.asgi"
 MAX_OPEN_FILES = 10_240
-"""The most that macOS allows. Many systems start a process with 1,024."""
+"""The limit on open files that the server asks for. macOS allows no more, and many systems default to 1,024."""
 BACKLOG = 4096
 HEADER_SECONDS = 3
 MAX_HEADER_BYTES = 64 * 1024
-"""Twice as much as nginx accepts. With Granian's default, the headers of all connections could take 3 GB."""
+"""The size limit for a request's headers, which is twice nginx's limit.
+
+With Granian's default limit, the headers of all connections together could take 3 GB of memory.
+"""
 
 
 def serve(address: str, port: int, workers: int = 1) -> None:
     """Serve the dashboard until SIGINT or SIGTERM."""
-    import_module(APPLICATION_MODULE)  # Forked workers then share its memory.
+    import_module(APPLICATION_MODULE)  # Import before forking, so that Granian's processes share the memory.
     Granian(
         f"{APPLICATION_MODULE}:application",
         address=address,
@@ -27,9 +34,12 @@ def serve(address: str, port: int, workers: int = 1) -> None:
         interface=Interfaces.ASGINL,
         workers=workers,
         backlog=BACKLOG,
-        backpressure=_raise_file_limit() * 3 // 4,  # The rest is for templates, static files and the database.
+        # The most connections per process. A quarter of the open files is left for templates, static files and the
+        # database.
+        backpressure=_raise_file_limit() * 3 // 4,
         http=HTTPModes.http1,  # To detect HTTP/2, Granian would wait for the first bytes without a timeout.
-        # Each response announces that its connection ends. An idle timeout would race with a proxy's next request.
+        # Close each connection after its response. With keep-alive, an idle timeout could close a connection just as
+        # a proxy sends its next request.
         http1_settings=HTTP1Settings(
             keep_alive=False, header_read_timeout=HEADER_SECONDS * 1000, max_buffer_size=MAX_HEADER_BYTES
         ),
@@ -41,7 +51,7 @@ def serve(address: str, port: int, workers: int = 1) -> None:
 
 
 def _raise_file_limit() -> int:
-    """Return the number of files that the server may open, after raising it as far as needed and allowed."""
+    """Raise the limit on open files to `MAX_OPEN_FILES`, or to the hard limit if lower. Return that number."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     limit = MAX_OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, MAX_OPEN_FILES)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, limit), hard))

@@ -1,6 +1,7 @@
 """Settings of the stand-alone product, read from environment variables.
 
-If DATABASE_URL or CELERY_BROKER_URL is unset, the embedded PostgreSQL or Valkey is used.
+If DATABASE_URL or CELERY_BROKER_URL is unset, the settings point to the embedded PostgreSQL or Valkey server, which
+`deadletters run` starts. Structured settings, such as connectors, come from a TOML file (see `config_file`).
 """
 
 import logging
@@ -47,6 +48,7 @@ env.reject_renamed(old_name="DEADLETTERS_EPISODE_QUIET_SECONDS", new_name="DEADL
 DEBUG = env.flag("DEADLETTERS_DEBUG", default=False)
 ALLOWED_HOSTS = env.comma_list("DEADLETTERS_ALLOWED_HOSTS", ["127.0.0.1", "localhost", "[::1]"])
 CSRF_TRUSTED_ORIGINS = env.comma_list("DEADLETTERS_TRUSTED_ORIGINS", [])
+# The name of the deployed build, which is recorded with each failure.
 GENERATION = env.text("DEADLETTERS_GENERATION") or embedded.source_revision(BASE_DIR)
 DEMO = is_demo_enabled()
 
@@ -112,6 +114,8 @@ TEMPLATES = [
 DATABASES = {"default": database_settings(DATABASE_URL)}
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 
+# A *drain* is a Celery task that runs the handlers of queued messages. It starts handlers for up to DRAIN_SECONDS, and
+# the last one may run for HANDLER_SECONDS, so Celery's time limit must exceed the sum.
 DRAIN_SECONDS = 10
 HANDLER_SECONDS = 300
 CELERY_TASK_ACKS_LATE = True
@@ -120,7 +124,8 @@ CELERY_TASK_TIME_LIMIT = DRAIN_SECONDS + HANDLER_SECONDS + 10
 CELERY_TASK_SERIALIZER = "json"
 CELERY_ACCEPT_CONTENT = ["json"]
 CELERY_WORKER_PREFETCH_MULTIPLIER = 1
-CELERY_WORKER_CANCEL_LONG_RUNNING_TASKS_ON_CONNECTION_LOSS = False  # Leases make it safe to finish a drain.
+# A drain can safely finish without the broker, because its claim on the messages is a lease in PostgreSQL.
+CELERY_WORKER_CANCEL_LONG_RUNNING_TASKS_ON_CONNECTION_LOSS = False
 CELERY_BROKER_CONNECTION_RETRY_ON_STARTUP = True
 CELERY_BROKER_CONNECTION_MAX_RETRIES = None
 CELERY_BEAT_SCHEDULER = "deadletters.standalone.beat:Scheduler"
@@ -138,7 +143,8 @@ _redis_options = {
 _amqp_options = {**connections.get_broker_timeouts()["amqp"], "socket_settings": connections.get_socket_keepalives()}
 CELERY_BROKER_TRANSPORT_OPTIONS = {
     **(_redis_options if CELERY_BROKER_URL.startswith(("redis", "sentinel")) else _amqp_options),
-    # Fail fast if the broker is unreachable. Periodic polling finds messages whose wake-up was lost.
+    # Fail fast if the broker is unreachable. If the task that wakes a worker cannot be sent, periodic polling still
+    # finds the queued messages.
     "max_retries": 1,
     "interval_start": 0,
     "interval_step": 0.1,
@@ -162,7 +168,8 @@ USE_I18N = False  # No translations are shipped, and lookups cost about 10% of r
 
 STATIC_URL = "static/"
 STATIC_ROOT = DATA_DIR / "static"
-SILENCED_SYSTEM_CHECKS = ["deadletters.W004"]  # The web server collects the static files when it starts.
+# W004 asks for `collectstatic`, which the web server runs when it starts.
+SILENCED_SYSTEM_CHECKS = ["deadletters.W004"]
 STORAGES: dict[str, dict[str, object]] = {
     "default": {"BACKEND": "django.core.files.storage.FileSystemStorage"},
     "staticfiles": {"BACKEND": "whitenoise.storage.CompressedManifestStaticFilesStorage"},
@@ -202,6 +209,7 @@ CACHES = {
     },
 }
 ACCOUNT_ADAPTER = "deadletters.standalone.accounts.adapters.AccountAdapter"
+# In allauth's notation, "5/5m/key" is 5 attempts in 5 minutes for one username. `AccountAdapter` uses "login_username".
 ACCOUNT_RATE_LIMITS = {"login": "30/m/ip", "login_failed": "10/m/ip,5/5m/key", "login_username": "5/5m/key"}
 ACCOUNT_SESSION_REMEMBER = True
 ACCOUNT_EMAIL_VERIFICATION = "none"
@@ -239,7 +247,7 @@ if env.text("DEADLETTERS_DEPLOY_RETRY_DAYS").lower() != "none":
 DEADLETTERS: dict[str, Any] = {
     "ENVIRONMENT": env.text("DEADLETTERS_ENVIRONMENT"),
     "DEPLOY_RETRY_DAYS": _deploy_retry_days,
-    "RETENTION_DAYS": {
+    "RETENTION_DAYS": {  # The variable is a comma-separated list of `status=days` pairs.
         status: int(days) if days.isdecimal() else days  # The system check reports an invalid value.
         for status, _, days in (period.partition("=") for period in env.comma_list("DEADLETTERS_RETENTION_DAYS", []))
     },
@@ -271,12 +279,14 @@ if DEMO:
     DEADLETTERS.setdefault("SUBJECT_LINKS", {"order": "https://shop.example.com/orders/{id}/"})
 _capture_options = env.json_object("DEADLETTERS_CAPTURE_OPTIONS")
 if env.flag("DEADLETTERS_CAPTURE_CELERY", default=DEMO):
-    # The spool lasts as long as an embedded database, about which the launcher warns.
+    # The connector warns if its spool (the directory of unsent reports) is on a temporary disk. With an embedded
+    # database, `deadletters run` already gives that warning for the whole data directory.
     _is_database_embedded = DATABASES["default"]["HOST"] == str(DataPaths(data=DATA_DIR).sockets)
     _options = {"warn_if_temporary": not _is_database_embedded}
     _options |= _capture_options
     if "celery" not in DEADLETTERS.get("CONNECTORS", {}):
-        OPTIONS_FROM_ENVIRONMENT = {"celery": _capture_options}  # The pages then show how to change the variable.
+        # With this setting, the dashboard's advice refers to DEADLETTERS_CAPTURE_OPTIONS instead of a settings file.
+        OPTIONS_FROM_ENVIRONMENT = {"celery": _capture_options}
     DEADLETTERS["CONNECTORS"] = {
         "celery": {"BACKEND": "deadletters.connectors.celery.CeleryConnector", "OPTIONS": _options},
         **DEADLETTERS.get("CONNECTORS", {}),
@@ -303,17 +313,23 @@ logging.captureWarnings(True)
 
 
 def is_worth_logging(record: logging.LogRecord) -> bool:
-    """Return False for the line in which beat announces a tick, unless the level is DEBUG."""
+    """Return False for the line that beat logs whenever it sends the frequent `queues.tick` task.
+
+    At the DEBUG log level, every record is kept.
+    """
     return LOG_LEVEL == "DEBUG" or not record.getMessage().endswith(" (queues.tick)")
 
 
 def is_unexpected_response(record: logging.LogRecord) -> bool:
-    """Return False if a worker was told to wait, which can happen hundreds of times a second, unless at DEBUG."""
+    """Return False for the log record of a 429 response to a worker, which can occur hundreds of times a second.
+
+    At the DEBUG log level, every record is kept.
+    """
     is_wait = getattr(record, "status_code", None) == 429 and "/api/v1/worker/" in record.getMessage()
     return LOG_LEVEL == "DEBUG" or not is_wait
 
 
-# The web server pickles this for its workers where they are not forked, as on Python 3.14. It cannot contain a lambda.
+# LOGGING must not contain a lambda. Granian pickles it for worker processes that are not forked, as on Python 3.14.
 LOGGING = {
     "version": 1,
     "disable_existing_loggers": False,
@@ -331,7 +347,7 @@ LOGGING = {
         "no_waits": {"()": "django.utils.log.CallbackFilter", "callback": is_unexpected_response},
     },
     "handlers": {
-        # Celery replaces sys.stderr with an object that logs.
+        # Write to the original stderr, because Celery replaces `sys.stderr` with an object that logs.
         "console": {"class": "logging.StreamHandler", "formatter": "structlog", "stream": "ext://sys.__stderr__"},
     },
     "loggers": {
@@ -339,7 +355,7 @@ LOGGING = {
         "django.request": {"filters": ["no_waits"]},
         # At DEBUG, these log the secret parts of an alert channel's URL.
         **{name: {"level": "INFO" if LOG_LEVEL == "DEBUG" else LOG_LEVEL} for name in ("apprise", "urllib3")},
-        # At INFO, each of these logs a line for every tick, which is 50,000 lines on an idle day.
+        # At INFO, each of these loggers writes a line for every `queues.tick` task: 50,000 lines on an idle day.
         "celery.beat": {"filters": ["no_ticks"]},
         **{
             name: {"level": "WARNING" if LOG_LEVEL == "INFO" else LOG_LEVEL}

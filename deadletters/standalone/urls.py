@@ -15,7 +15,7 @@ admin.site.unregister(AuthToken)  # Its pages would create tokens that never exp
 audited_admin.register()
 
 urlpatterns = [
-    # The admin's own forms for these two are not throttled, so they are shadowed.
+    # These two routes override the admin's own sign-in and password forms, which have no rate limit.
     path("admin/login/", admin_login),
     path("admin/password_change/", RedirectView.as_view(pattern_name="password_change")),
     path("admin/", admin.site.urls),

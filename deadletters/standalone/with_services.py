@@ -1,4 +1,4 @@
-"""`deadletters services`: run a command while the embedded servers are running."""
+"""`deadletters services`: start PostgreSQL and Valkey, run a command such as the tests, and stop the servers again."""
 
 import os
 import signal
@@ -20,7 +20,8 @@ SETTINGS = "deadletters.standalone.settings"
 def run_with_services(argv: Sequence[str], *, is_durable: bool = False) -> int:
     """Run a command with DATABASE_URL and CELERY_BROKER_URL set, and return its exit code.
 
-    A server is embedded only if its variable is unset. Unless DEADLETTERS_DATA_DIR is set, the data is temporary.
+    PostgreSQL and Valkey are started for the duration of the command, unless their variable is already set. Their
+    data is temporary, unless DEADLETTERS_DATA_DIR is set.
 
     Args:
         argv: The command and its arguments.
@@ -43,9 +44,10 @@ def run_with_services(argv: Sequence[str], *, is_durable: bool = False) -> int:
 
 
 def _run(argv: Sequence[str], environment: dict[str, str], bin_dir: Path | None) -> int:
+    """Run the command with the additional `environment`, and PostgreSQL's `bin_dir` on PATH. Return its exit code."""
     environment = os.environ | environment
     if environment.get("DJANGO_SETTINGS_MODULE") == SETTINGS:
-        del environment["DJANGO_SETTINGS_MODULE"]  # Set by our Celery app; let the command choose.
+        del environment["DJANGO_SETTINGS_MODULE"]  # Importing `celery.py` set it. The command may want other settings.
     path = environment.get("PATH", os.defpath)
     if bin_dir is not None and str(bin_dir) not in path.split(os.pathsep):
         environment["PATH"] = f"{bin_dir}{os.pathsep}{path}"  # An older pg_dump would refuse to read this server.
@@ -58,7 +60,7 @@ def _run(argv: Sequence[str], environment: dict[str, str], bin_dir: Path | None)
         raise StartupError(f"The command {argv[0]!r} cannot be run.") from None
     with _forward_signals(process):
         code = process.wait()
-    return code if code >= 0 else 128 - code
+    return code if code >= 0 else 128 - code  # Popen reports signal N as -N, and a shell as 128 + N.
 
 
 @contextmanager

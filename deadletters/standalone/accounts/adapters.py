@@ -1,4 +1,4 @@
-"""The sign-in rules, as django-allauth adapters."""
+"""The sign-in rules for passwords, second factors and OpenID Connect, as django-allauth adapters."""
 
 from typing import Any
 
@@ -26,6 +26,7 @@ from queues.logs import get_logger
 log = get_logger(__name__)
 
 THROTTLED = "too_many_login_attempts"
+"""allauth's error code for a sign-in that exceeds a rate limit."""
 
 
 class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]  # allauth is untyped
@@ -35,22 +36,31 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]  # allauth is
         return False
 
     def get_client_ip(self, request: HttpRequest) -> str:
-        """Throttle by the address that the audit log records. Clients without one share a limit."""
+        """Return the IP address by which sign-in is throttled, which is the same address that the audit log records.
+
+        Clients whose address is unknown all get "::", so they share one rate limit.
+        """
         return get_client_address(request) or "::"
 
     def get_reauthentication_methods(self, user: Any) -> list[dict[str, Any]]:
-        """Once a user has a second factor, the password can neither remove it nor show the recovery codes."""
+        """Return the ways in which a signed-in user can confirm their identity before a sensitive action.
+
+        The password is left out for a user who has a second factor. Otherwise the password alone would be enough to
+        remove the second factor or to see the recovery codes.
+        """
         methods: list[dict[str, Any]] = super().get_reauthentication_methods(user)
         # "reauthenticate" is allauth's ID for the password method.
         return [method for method in methods if method["id"] != "reauthenticate" or not is_mfa_enabled(user)]
 
     def authenticate(self, request: HttpRequest, **credentials: Any) -> Any:
+        """Check a password, with a rate limit for each username. Return the user, or None after auditing a failure."""
         username = credentials.get("username", "")
         # An unknown name is not logged, because it may be a password that was typed into the wrong field.
         user_id = User.objects.filter(username=username).values_list("pk", flat=True).first()
         known_name = username if user_id else None
         with structlog.contextvars.bound_contextvars(username=known_name):
-            # allauth counts failures per username and Host header, whose port the client can vary.
+            # allauth's own limit counts failures per username and Host header. A client could evade that limit by
+            # varying the port in the header, so this second limit counts by username alone.
             if not ratelimit.consume(request, action="login_username", key=username):
                 raise self.validation_error(THROTTLED)
             user = super().authenticate(request, **credentials)
@@ -62,15 +72,20 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]  # allauth is
         return user
 
     def pre_login(self, request: HttpRequest, user: Any, **kwargs: Any) -> Any:
-        """Note the version of the second factors before allauth decides whether to ask for one."""
+        """Store the user's `FactorVersion` number in the session, before allauth decides whether to ask for a code.
+
+        `login` compares the number, to detect a second factor that was added or removed during the sign-in.
+        """
         request.session[sessions.FACTOR_VERSION] = sessions.get_factor_version(user.pk)
         return super().pre_login(request, user, **kwargs)
 
     def login(self, request: HttpRequest, user: Any) -> None:
+        """Complete the sign-in, or start it again if the user's second factors have changed since `pre_login`."""
         if request.session.get(sessions.FACTOR_VERSION) != sessions.get_factor_version(user.pk):
             logout(request)
             raise ImmediateHttpResponse(redirect("login"))
-        # Treat the previous sign-in as the previous visit, because a session does not last until the next day.
+        # The dashboard keeps the time of the user's previous visit in the session. A session usually expires before
+        # the next day, so a new session starts with the time of the previous sign-in.
         last_login = user.last_login
         super().login(request, user)
         if last_login:
@@ -83,10 +98,13 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]  # allauth is
 
 
 class MFAAdapter(DefaultMFAAdapter):  # type: ignore[misc]  # allauth is untyped
-    """Decides who has a second factor, and keeps users from removing one that is required."""
+    """Decides whether a user has a second factor, and keeps users from removing a required second factor."""
 
     def is_mfa_enabled(self, user: Any, types: Any = None) -> bool:
-        """Recovery codes without an app are not a second factor, because sign-in never asks for them."""
+        """Return True if the user has an authenticator app and, if `types` is given, an authenticator of those types.
+
+        Recovery codes alone do not count, because sign-in asks for a code only if the user has an app.
+        """
         has_app = super().is_mfa_enabled(user, [Authenticator.Type.TOTP])
         return bool(has_app and (types is None or super().is_mfa_enabled(user, types)))
 
@@ -112,6 +130,6 @@ class OIDCAdapter(DefaultSocialAccountAdapter):  # type: ignore[misc]  # allauth
     def on_authentication_error(
         self, request: HttpRequest, provider: Any, error: Any = None, exception: Any = None, extra_context: Any = None
     ) -> None:
-        # The exception's message can quote the provider's response, tokens included.
+        # Log only the exception's type. Its message can quote the provider's response, tokens included.
         exception_type = exception and type(exception).__name__
         log.warning("oidc_sign_in_failed", error=str(error), exception_type=exception_type)

@@ -9,7 +9,7 @@ from django.contrib import admin
 from django.db.models import Model
 from django.http import HttpRequest
 
-# allauth has registered these, because it comes first in INSTALLED_APPS.
+# allauth has already registered these models, because it comes before this app in INSTALLED_APPS.
 admin.site.unregister([Authenticator, EmailAddress, SocialAccount, SocialApp, SocialToken])
 
 
@@ -26,12 +26,19 @@ class AuthenticatorAdmin(mfa_admin.AuthenticatorAdmin):  # type: ignore[misc]  #
         return False
 
     def has_delete_permission(self, request: HttpRequest, obj: Authenticator | None = None) -> bool:
-        """Administrators change their own factors like any user: with a code, and only if the settings allow it."""
+        """Forbid administrators to delete their own authenticators here.
+
+        They must use the account pages like other users. Those pages ask for a code, and do not remove a required
+        second factor.
+        """
         return super().has_delete_permission(request, obj) and (obj is None or obj.user_id != request.user.pk)
 
 
 @admin.register(SocialAccount)
 class SocialAccountAdmin(oidc_admin.SocialAccountAdmin):  # type: ignore[misc]  # allauth is untyped
-    """Lets an administrator link an existing user to the provider. allauth's form rejects empty claims."""
+    """Lets an administrator link an existing user to an account at the OpenID Connect provider.
+
+    `extra_data`, which holds the provider's claims, is read-only because allauth's form would reject an empty value.
+    """
 
     readonly_fields = ("extra_data",)

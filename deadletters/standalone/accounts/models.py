@@ -5,9 +5,13 @@ from django.db import models
 
 
 class FactorVersion(models.Model):
-    """Counts the changes to a user's second factors. A session is valid only for the number with which it began.
+    """Counts the changes to a user's second factors, so that a change can sign out the user's other sessions.
 
-    A user without a row has the number 0. There is no constraint, because deleting a user also changes the factors.
+    A session stores `number` at sign-in, and is valid only while that copy matches. A user without a row has the
+    number 0.
+
+    `user` has no foreign key constraint. Deleting a user deletes the user's authenticators, which counts as a change
+    and writes this row during the deletion.
     """
 
     user = models.OneToOneField(

@@ -25,29 +25,35 @@ EVENTS = {
     mfa_signals.authenticator_removed: ("second_factor_removed", "account_factor_removed"),
     mfa_signals.authenticator_reset: ("recovery_codes_replaced", "account_codes_replaced"),
 }
-"""The log event and the audit action of each signal."""
+"""Maps each allauth signal to the name of its log event and the name of its audit action."""
 
 
 @receiver(user_logged_in)
 def start_session(request: HttpRequest, user: Any, **_: Any) -> None:
+    """Set a new session's deadline and activity time, and store the user's `FactorVersion` number in the session."""
     sessions.set_session_deadline(request)
     sessions.record_activity(request)
     request.session.setdefault(sessions.FACTOR_VERSION, sessions.get_factor_version(user.pk))
-    request.session.clear_expired()  # Saves scheduling `clearsessions`.
+    request.session.clear_expired()  # Delete all expired sessions, so that nobody has to run `clearsessions`.
 
 
 @receiver([post_save, post_delete], sender=Authenticator)
 def handle_factor_change(instance: Authenticator, created: bool = True, raw: bool = False, **_: Any) -> None:
-    """End the user's other sessions, whether the user, an administrator or a script made the change."""
-    if not created or raw:  # Using a code saves its row too.
+    """End a user's other sessions when an authenticator is added or deleted.
+
+    This listens to model signals, so it also covers changes by an administrator or a script. `post_delete` does not
+    send `created`, so the default of True makes a deletion count as a change.
+    """
+    if not created or raw:  # An update is not a change of factors: allauth saves the row whenever a code is used.
         return
-    if instance.type == Authenticator.Type.TOTP:  # Recovery codes belong to one set-up of the app.
+    if instance.type == Authenticator.Type.TOTP:  # Old recovery codes must not outlast the app that they came with.
         Authenticator.objects.filter(user_id=instance.user_id, type=Authenticator.Type.RECOVERY_CODES).delete()
     sessions.end_other_sessions(instance.user_id, context.request)
 
 
 @receiver(list(EVENTS))
 def record_event(signal: Signal, request: HttpRequest, user: Any, authenticator: Any = None, **_: Any) -> None:
+    """Write the log record and the audit entry for one of the signals in `EVENTS`."""
     event, action = EVENTS[signal]
     log.info(event, username=user.get_username(), ip=get_client_address(request))
     actor = Actor(name=user.get_username(), id=str(user.pk))

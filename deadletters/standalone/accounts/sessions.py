@@ -1,4 +1,8 @@
-"""When a session ends, and what it may do before its user has a required second factor."""
+"""Decide when a session ends, and make users set up a second factor if the settings require one.
+
+A session ends at a fixed time after sign-in, after `IDLE_MINUTES` without activity, or when the user's second factors
+change. To detect such a change, the session stores the user's *factor version*, a counter of those changes.
+"""
 
 import time
 from collections.abc import Callable
@@ -25,15 +29,19 @@ from deadletters.web.common.errors import timed_out
 from deadletters.web.common.http import wants_fragment
 
 FACTOR_VERSION = "deadletters_factor_version"
-"""Session key: the user's `FactorVersion` when the sign-in began."""
+"""The session key for the user's `FactorVersion` number at the start of the sign-in."""
 ACTIVE_AT = "deadletters_active_at"
-"""Session key: the Unix time of the user's latest request, if idle sessions are ended."""
+"""The session key for the Unix time of the user's latest activity. It is unused if `IDLE_MINUTES` is 0."""
 
 ENROLMENT_URL_NAMES = {"mfa_index", "mfa_activate_totp", "account_reauthenticate", "logout"}
+"""The only pages that a user can open until they have set up a required second factor."""
 
 
 class SessionPolicyMiddleware:
-    """Ends outdated and idle sessions, and keeps a user who must set up a second factor on the pages for that."""
+    """Signs out idle and outdated sessions, and redirects users who lack a required second factor to its set-up page.
+
+    A session is outdated if the user's second factors have changed since the sign-in.
+    """
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
         self.get_response = get_response
@@ -48,10 +56,12 @@ class SessionPolicyMiddleware:
                 if not is_timeout(error):
                     raise
                 return timed_out(request)
-        with attribute_to(request):  # For sign-in and the admin pages of other apps.
+        # Add the client's address to audit entries, including those of sign-in and of other apps' admin pages.
+        with attribute_to(request):
             return self.get_response(request)
 
     def process_view(self, request: Any, *_view: Any) -> HttpResponseBase | None:
+        """Redirect a user who still has to set up a second factor to the page for that."""
         match = request.resolver_match
         # The API accepts only tokens, so a session makes no difference to it.
         if (
@@ -64,7 +74,10 @@ class SessionPolicyMiddleware:
 
 
 def is_second_factor_required(user: Any) -> bool:
-    """Return True if a user may not be without a second factor. Without a password, that is up to the provider."""
+    """Return True if the user must have a second factor.
+
+    Users without a password are exempt. They sign in through the OpenID Connect provider, which applies its own rules.
+    """
     return bool(settings.REQUIRE_SECOND_FACTOR and user.is_authenticated and user.has_usable_password())
 
 
@@ -74,7 +87,7 @@ def set_session_deadline(request: HttpRequest) -> None:
 
 
 def record_activity(request: HttpRequest) -> None:
-    """Restart the idle time."""
+    """Store the current time as the user's latest activity, which restarts the idle timeout."""
     if not settings.IDLE_MINUTES:
         return
     now = int(time.time())
@@ -83,12 +96,15 @@ def record_activity(request: HttpRequest) -> None:
 
 
 def get_factor_version(user_id: int) -> int:
-    """Return the number that a valid session of the user has."""
+    """Return the user's count of second-factor changes. A session is valid only if it stores the same number."""
     return FactorVersion.objects.filter(pk=user_id).values_list("number", flat=True).first() or 0
 
 
 def end_other_sessions(user_id: int, request: HttpRequest | None) -> None:
-    """End a user's sessions and unfinished sign-ins, except for the session of `request`, which gets a new key."""
+    """Invalidate a user's sessions and unfinished sign-ins, by increasing the user's `FactorVersion` number.
+
+    If `request` comes from that user, its session stays valid and gets a new session key.
+    """
     FactorVersion.objects.get_or_create(pk=user_id)
     FactorVersion.objects.filter(pk=user_id).update(number=F("number") + 1)
     if request and request.user.pk == user_id:
@@ -97,6 +113,7 @@ def end_other_sessions(user_id: int, request: HttpRequest | None) -> None:
 
 
 def _check_session(request: Any) -> None:
+    """Sign the user out if the session has expired. Otherwise record activity and set `request.needs_second_factor`."""
     if not request.user.is_authenticated:
         return
     if message := _explain_expiry(request):
@@ -109,6 +126,7 @@ def _check_session(request: Any) -> None:
 
 
 def _explain_expiry(request: Any) -> str:
+    """Return the message that tells the user why the session must end, or "" if the session is still valid."""
     if request.session.get(FACTOR_VERSION, 0) != get_factor_version(request.user.pk):
         return _("You were signed out, because your two-factor authentication has changed.")
     if settings.IDLE_MINUTES:
@@ -119,5 +137,9 @@ def _explain_expiry(request: Any) -> str:
 
 
 def _is_activity(request: HttpRequest) -> bool:
-    """An open page polls with htmx, so such a GET counts only if polling.js says that the user caused it."""
+    """Return True if the user caused the request, as opposed to a page that refreshes itself.
+
+    Open pages poll with htmx GET requests. Such a request counts only if it has the `X-User-Activity` header, which
+    `polling.js` adds when the user caused the request.
+    """
     return request.method == "POST" or not wants_fragment(request) or "X-User-Activity" in request.headers

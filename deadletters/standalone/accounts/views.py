@@ -30,6 +30,8 @@ log = get_logger(__name__)
 
 
 class LoginView(account_views.LoginView):  # type: ignore[misc]  # allauth is untyped
+    """The sign-in page, with the username field focused and a fixed deadline for the new session."""
+
     def get_form(self, form_class: Any = None) -> Any:
         form = super().get_form(form_class)
         form.fields["login"].widget.attrs.update(autofocus=True, autocapitalize="none")
@@ -42,12 +44,17 @@ class LoginView(account_views.LoginView):  # type: ignore[misc]  # allauth is un
 
 
 class SecondFactorView(mfa_views.IndexView):  # type: ignore[misc]  # allauth is untyped
+    """The page that lists a user's second factors. `is_required` tells the template that the user must have one."""
+
     def get_context_data(self, **kwargs: Any) -> dict[str, Any]:
         return {**super().get_context_data(**kwargs), "is_required": is_second_factor_required(self.request.user)}
 
 
 class PasswordChangeView(auth_views.PasswordChangeView):
-    """Throttled, so that a stolen session cannot be used to guess the current password."""
+    """Django's password change page, with an audit entry and a rate limit.
+
+    The rate limit keeps an attacker with a stolen session from guessing the current password.
+    """
 
     template_name = "deadletters/accounts/password_change.html"
 
@@ -80,14 +87,15 @@ def admin_login(request: HttpRequest) -> HttpResponse:
 def oidc_login(request: HttpRequest, provider_id: str) -> Any:
     """Send the browser to the OpenID Connect provider. Unlike allauth's view, this cannot link an existing account."""
     provider = _get_provider(request, provider_id)
-    if throttled := ratelimit.consume_or_429(request, action="login"):  # Each attempt stores a session.
+    if throttled := ratelimit.consume_or_429(request, action="login"):  # Each attempt stores a session row.
         return throttled
     try:
         response = provider.redirect(request, process="login", next_url=get_next_redirect_url(request))
     except RequestException as exc:
         return render_authentication_error(request, provider, exception=exc)
     if url := response.get("Location"):
-        # Browsers apply the `form-action 'self'` policy to redirects after a POST, but not to a refresh.
+        # The Content Security Policy has `form-action 'self'`, so browsers block a redirect to the provider after a
+        # POST. They do allow a page with a Refresh header.
         response = render(request, "socialaccount/redirect.html", {"url": url, "provider": provider})
         response["Refresh"] = f"0; url={url}"
     return response
@@ -95,7 +103,10 @@ def oidc_login(request: HttpRequest, provider_id: str) -> Any:
 
 @never_cache
 def oidc_callback(request: HttpRequest, provider_id: str) -> Any:
-    """Complete an OpenID Connect sign-in. allauth does not handle a failure to fetch the discovery document."""
+    """Complete an OpenID Connect sign-in, or show an error page if the provider is unreachable.
+
+    allauth's own view does not catch a failure to fetch the provider's discovery document.
+    """
     provider = _get_provider(request, provider_id)
     try:
         return oidc_views.callback(request, provider_id)
@@ -104,7 +115,7 @@ def oidc_callback(request: HttpRequest, provider_id: str) -> Any:
 
 
 def too_many_requests(request: HttpRequest) -> HttpResponse:
-    """Return 429. allauth calls this as `handler429`."""
+    """Render the error page for an exceeded rate limit, with status 429. allauth finds this view as `handler429`."""
     log.warning("sign_in_throttled", path=request.path, ip=get_adapter().get_client_ip(request))
     message = _("There were too many attempts. Wait a minute and try again.")
     return error_response(request, ERROR_TEMPLATE, message, status=429, title=_("Too many attempts"))

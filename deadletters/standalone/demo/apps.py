@@ -1,4 +1,4 @@
-"""The demo shop."""
+"""Django app configuration of the demo shop."""
 
 from django.apps import AppConfig
 

@@ -1,9 +1,10 @@
 """A week of history for the demo: incidents, deployments, notes and finished recovery runs.
 
-It ends with a bad deploy that needs attention, an outage that the default policies recover, and messages that retry.
+The history ends with a bad deploy that needs attention, an outage that the default policies recover, and messages that
+are still retrying. `INCIDENTS` and the constants after it describe the failures, and `create_history` creates them.
 
 The errors come from the demo's real handlers and tasks. The letters are dead-lettered and recovered by the same SQL
-functions as in production, which accept the current time as an argument.
+functions as in production. Those functions accept the current time as an argument, so the history can be backdated.
 """
 
 import json
@@ -84,17 +85,20 @@ EARLIER_BUILDS = {
 """The time since each build was deployed."""
 CURRENT_BUILD_AGE = timedelta(minutes=45)
 RECOVERY_DELAY = timedelta(minutes=2)
-"""The time until the scheduled recoveries are due, in which a visitor can sign in and see them waiting."""
+"""How long the automatic recoveries are postponed, so that a visitor has time to sign in and see them waiting."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Incident:
-    """A series of failures with one cause.
+    """Describes a series of failures with one cause, to be created in the demo's history.
 
     Attributes:
         scenario: The order scenario that makes the handler fail.
-        age: The time since the first failure.
+        count: The number of failures.
+        age: How long ago the incident began.
+        duration: The period over which the failures are spread.
         country: The only affected country, if any.
+        owner: The operator who owns the failures' group, and who wrote `note`.
         recovered_after: The time from the last failure to the recovery run, if there was one.
         failed_again: The number of letters that failed in that run.
     """
@@ -156,7 +160,8 @@ INCIDENTS = (
         ticket="SHOP-412",
         note="The receipt template still used {title}. It has been corrected, so these can be recovered.",
     ),
-    # The README and the tutorial name one of these orders. Its number depends on the incidents up to here.
+    # The README and the tutorial name one of this incident's orders. Changing an earlier incident changes the random
+    # numbers, and with them that order's number.
     Incident(
         message_type="shop.CalculateTax",
         scenario="expired tax rate",
@@ -193,8 +198,9 @@ RETRYING = Incident(
     age=timedelta(minutes=5),
     duration=timedelta(minutes=2),
 )
+"""Messages that are left in the inbox, where they keep failing and retrying while the demo runs."""
 RETRYING_ATTEMPTS = 20
-"""With the default backoff, these take about an hour."""
+"""The attempt cap of the `RETRYING` messages. With the default backoff, 20 attempts take about an hour."""
 TASK_INCIDENT = Incident(
     message_type=book_revenue.name,
     scenario="success",
@@ -203,11 +209,14 @@ TASK_INCIDENT = Incident(
     duration=timedelta(days=1, hours=17, minutes=55),
     country="JP",
 )
+"""Failures of a plain Celery task, as opposed to a message handler."""
 BANK_OUTAGE_HOURS = range(14, 2, -1)
+"""How many hours ago each failed call of `refresh_exchange_rate` ran."""
 KILLED_REPORTS = ("AT", "CH", "DE", "DK", "ES", "FR", "IT", "JP", "NO", "SE")
+"""The countries whose `build_sales_report` calls were lost when a worker crashed."""
 KILLED_WORKER_AGE = timedelta(minutes=2)
 HOURLY_RUNS = {refresh_exchange_rate.name: 1, build_sales_report.name: len(KILLED_REPORTS)}
-"""The other tasks run once for each order."""
+"""How many times an hour these tasks run. A task that is not listed runs once for each order."""
 
 
 @transaction.atomic
@@ -216,7 +225,9 @@ def create_history() -> int:
     if DeadLetter.objects.exists():
         return 0
     now = database_now()
+    # The delivery log has a partition for each month, and the history may begin in the previous month.
     execute("SELECT queues_create_log_partitions(1, %s)", [now - WEEK])
+    # A `Generation` row records the deployment of a build.
     for build, age in {**EARLIER_BUILDS, conf().generation: CURRENT_BUILD_AGE}.items():
         Generation.objects.update_or_create(
             service=conf().service,
@@ -254,14 +265,15 @@ def create_history() -> int:
             subject_type="order", expression="arguments.order_id", message_type=book_revenue.name
         )
         store_records(connector, Batch(messages=list(_generate_task_failures(random, now))))
-    _add_task_counts(database_now())  # A crash has the time of its report, which may be in the next hour.
+    # Read the clock again. A crash is dated when it is reported, which may be in a later hour than `now`.
+    _add_task_counts(database_now())
 
     for order, _ in _generate_failures(RETRYING, random, now):
         send(RETRYING.message_type, order, stream=get_stream(order), max_attempts=RETRYING_ATTEMPTS)
 
     scheduled = DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING, next_recovery_at__isnull=False)
     scheduled.update(next_recovery_at=Now() + RECOVERY_DELAY)
-    # Otherwise the retry after a deploy would recover most of the history as soon as the demo starts.
+    # Postpone the automatic retry of letters after a deploy. It would recover most of the history as the demo starts.
     Generation.objects.update(next_scan_at=Now() + timedelta(hours=6))
     update_groups()
     update_index()
@@ -306,6 +318,7 @@ def _generate_task_failures(random: Random, now: datetime) -> Iterator[ImportedM
 
 
 def _capture_failure(task: Task, *args: Any, **kwargs: Any) -> Failure:
+    """Run a Celery task that is expected to raise, and return its exception as a `Failure`."""
     try:
         task.run(*args, **kwargs)
     except Exception as exc:
@@ -315,8 +328,12 @@ def _capture_failure(task: Task, *args: Any, **kwargs: Any) -> Failure:
 
 
 def _add_task_counts(now: datetime) -> None:
-    """Add the counts that workers would have reported in each hour: the history's failures among the shop's runs."""
+    """Store each task's hourly counts of failed and successful runs for the past week, as workers would report them.
+
+    The failures are counted from the history. The rest of the task's simulated runs in that hour count as successes.
+    """
     occurrences = Occurrence.objects.values_list("dead_letter__source_table", "dead_letter__message_type")
+    # The keys are `(source, task, hour)`.
     failures = Counter(occurrences.annotate(hour=TruncHour("dead_lettered_at", tzinfo=UTC)).iterator())
     tasks = {(source, task) for source, task, _ in failures}
     current_hour = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
@@ -364,11 +381,15 @@ def _describe_task(
 def _dead_letter(
     message_id: UUID, incident: Incident, order: dict[str, Any], failed_at: datetime, now: datetime, cycle: int = 1
 ) -> UUID:
-    """Run the handler to get its error, log the attempts and dead-letter the message. Return the letter's id."""
+    """Turn a queued inbox message into a dead letter that failed at `failed_at`, and return the letter's ID.
+
+    The real handler is run with `order` to get the error, and the failed attempts are written to the delivery log.
+    `cycle` is 1 for a message's first delivery, and 2 for a failure after a recovery.
+    """
     try:
         testing.run(incident.message_type, order)
     except Exception as exc:
-        traceback = exc.__traceback__
+        traceback = exc.__traceback__  # Drop the frames above the handler's own.
         while traceback and ".handlers." not in traceback.tb_frame.f_globals["__name__"]:
             traceback = traceback.tb_next
         error = exc.with_traceback(traceback)
@@ -401,7 +422,7 @@ def _dead_letter(
         for attempt in range(1, attempts + 1)
     )
     fingerprint = compute_fingerprint(failure.text, cause=cause, reason=reason, message_type=incident.message_type)
-    move = {
+    move = {  # The description of the failure that the SQL function needs to move the message out of the inbox.
         "dead_letter_id": str(uuid4()),
         "source_id": str(message_id),
         "failure_reason": reason,
@@ -446,7 +467,7 @@ def _recover(
     orders: Sequence[dict[str, Any]],
     now: datetime,
 ) -> None:
-    """Record a finished recovery run of the incident's letters."""
+    """Record a finished recovery run of the incident's letters. The last `incident.failed_again` letters fail again."""
     started_at = now - incident.age + incident.duration + (incident.recovered_after or timedelta(0))
     finished_at = started_at + timedelta(seconds=40)
     plan = Plan()
@@ -484,6 +505,7 @@ def _recover(
     )
 
     recovered_count = len(letter_ids) - incident.failed_again
+    # Queue the letters' messages again. Then simulate success by deleting the messages, as a worker would.
     execute(
         "SELECT deadletters_send_recovery_items(%s, %s, %s, NULL, interval '1 hour', false, %s)",
         [[item.pk for item in items], run.actor, run.kind, started_at],

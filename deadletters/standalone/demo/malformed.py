@@ -12,11 +12,14 @@ RAW_PAYLOADS = {
     "too deep": b'{"order_id": "%s", "tree": ' + b"[" * 400 + b"]" * 400 + b"}",
     "exact bytes": b'{"order_id": "%s", "note": "nul \\u0000 and half \\ud83d", "cents": 1e3, "cents": 1999}',
 }
-"""Payloads by scenario. "exact bytes" is valid JSON that jsonb cannot store exactly."""
+"""The malformed payloads, by the name of the demo scenario. `%s` stands for the order ID.
+
+The payload of "exact bytes" is valid JSON, but PostgreSQL's jsonb type cannot store it unchanged.
+"""
 
 
 def send_bytes(scenario: str, order_id: str) -> None:
-    """Insert the scenario's payload into the inbox, bypassing the validation in `send`."""
+    """Insert a scenario's malformed payload into the inbox table, bypassing the validation in `queues.send`."""
     raw = RAW_PAYLOADS[scenario] % order_id.encode()
     execute(
         "INSERT INTO wh_inbox (message_id, message_type, event_data, envelope_raw, envelope_bytes)"

@@ -33,7 +33,10 @@ class CustomerBalance(models.Model):
 
 
 class FailedOrder(models.Model):
-    """An order whose payment is dead-lettered. Created by a hook and deleted when the payment succeeds."""
+    """An order whose payment has become a dead letter.
+
+    The `fail_order` hook creates the row, and `charge_card` deletes it when the payment succeeds.
+    """
 
     order_id = models.TextField(primary_key=True)
     reason = models.TextField()

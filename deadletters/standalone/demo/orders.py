@@ -15,7 +15,10 @@ SCENARIOS = (
     *("mail refused", "mailbox full", "old template", "plain ascii", "huge picture", "worker crash", "slow report"),
     *("retired command", "discount invoice", "not a number", "not text", "too deep", "exact bytes"),
 )
-"""The failures that handlers simulate. They are drawn without replacement, so that each appears soon."""
+"""The failures that the demo's handlers can simulate. An order names one of them in its `scenario` key.
+
+`generate_orders` uses every scenario once, in random order, before it repeats any.
+"""
 
 FAILURES_PER_FIVE_ORDERS = 2
 FIRST_ORDER_NUMBER = 100_000

@@ -1,4 +1,4 @@
-"""A style guide that shows the shared components. It is only served when DEBUG is on."""
+"""A page for developers that shows the dashboard's shared UI components. It is only served when DEBUG is on."""
 
 from django import forms
 from django.conf import settings
@@ -30,7 +30,7 @@ class ExampleVersionedForm(VersionedActionForm):
 @require_permission(permissions.VIEW)
 @require_http_methods(["GET", "HEAD", "POST"])
 def styleguide(request: HttpRequest) -> HttpResponse:
-    """Render the components. The popover's form can be submitted; it is validated but saves nothing."""
+    """Render an example of each UI component. Submitting the example form validates it, but saves nothing."""
     if not settings.DEBUG:
         raise Http404
     popover_form = ExampleForm(request.POST or None, auto_id="popover_%s")

@@ -1,4 +1,4 @@
-"""Plain Celery tasks, whose failures the Celery connector captures."""
+"""The demo shop's plain Celery tasks. They fail on purpose, and the Celery connector captures their failures."""
 
 import json
 
@@ -18,7 +18,7 @@ class LoyaltyServiceError(Exception):
     name="shop.award_loyalty_points", autoretry_for=[LoyaltyServiceError], max_retries=2, default_retry_delay=1
 )
 def award_loyalty_points(order_id: str, *, customer: str, points: int) -> None:
-    """Fail while the loyalty service is down. Recovery succeeds once it is back."""
+    """Pretend to award loyalty points. The task fails while the simulated loyalty service is down."""
     with attributed(Subject("order", order_id), Subject("customer", customer), points=points):
         if is_down("loyalty service"):
             raise LoyaltyServiceError("The loyalty service answered 503 Service Unavailable")
@@ -26,17 +26,24 @@ def award_loyalty_points(order_id: str, *, customer: str, points: int) -> None:
 
 @shared_task(name="shop.book_revenue")  # type: ignore[untyped-decorator]
 def book_revenue(order_id: str, customer_id: str, country: str, cents: int) -> str:
-    """Fail for orders from Japan. The task names no subjects, so they have to come from rules."""
+    """Pretend to book an order's revenue. The task fails for orders from Japan, which has no revenue account.
+
+    The task does not call `attributed`, to show how a `SubjectRule` finds the affected order in a task's arguments.
+    """
     return f"Account {REVENUE_ACCOUNTS[country]}: {cents} cents from {customer_id} for order {order_id}"
 
 
 @shared_task(name="shop.refresh_exchange_rate")  # type: ignore[untyped-decorator]
 def refresh_exchange_rate(currency: str, *, response: str = '{"NOK": 0.085}') -> float:
-    """Run every hour with the same argument, so an outage of the bank leaves identical calls."""
+    """Return a currency's exchange rate from `response`, which stands in for the reply of a bank.
+
+    In the demo's history, this task runs hourly with the same argument. An outage of the bank therefore leaves several
+    letters for identical calls.
+    """
     return float(json.loads(response)[currency])
 
 
 @shared_task(name="shop.build_sales_report")  # type: ignore[untyped-decorator]
 def build_sales_report(country: str) -> str:
-    """Never fail. In the demo's history, its worker was killed."""
+    """Pretend to build a sales report. The task never raises, but the demo's history has calls whose worker crashed."""
     return f"sales-{country}.csv"

@@ -1,4 +1,7 @@
-"""The system account that runs the servers when the launcher is root, because PostgreSQL refuses to run as root."""
+"""Choose the system account that runs PostgreSQL and Valkey when the `deadletters` command is run as root.
+
+Another account is needed because PostgreSQL refuses to run as root.
+"""
 
 import os
 import pwd
@@ -15,11 +18,12 @@ from deadletters.standalone.embedded.paths import DataPaths, lock_cache_dir
 
 ACCOUNT = "deadletters"
 NOBODY = 65534
+"""The uid of the user `nobody`."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class ServerUser:
-    """An unprivileged user."""
+    """The unprivileged system user that runs PostgreSQL and Valkey."""
 
     uid: int
     gid: int
@@ -40,8 +44,9 @@ class ServerUser:
 def get_server_user(paths: DataPaths) -> ServerUser | None:
     """Return the user that should run the servers, or None for the current user.
 
-    Root uses the owner of the existing data, or else the `deadletters` account, which it creates if necessary. Data
-    that belongs to `nobody` is handed over to that account, because unrelated services also run as `nobody`.
+    The result is None unless this process runs as root. In that case it is the owner of the existing data, or else the
+    `deadletters` account, which is created if necessary. Data that belongs to `nobody` is handed over to the
+    `deadletters` account, because unrelated services also run as `nobody`.
 
     Raises:
         StartupError: The account does not exist and cannot be created.

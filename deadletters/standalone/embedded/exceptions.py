@@ -1,4 +1,4 @@
-"""Errors of the embedded services."""
+"""Start-up errors that the user can fix, and how the `deadletters` command reports them without a traceback."""
 
 import errno
 import sys
@@ -22,7 +22,10 @@ class StartupError(Exception):
 
 
 def report_errors(command: Callable[[], int], *, join_lines: bool = False) -> int:
-    """Return a command's exit code. After an error that the user can fix, print its message and return 1."""
+    """Call `command` and return its exit code. If it raises an error that the user can fix, print that and return 1.
+
+    With `join_lines`, the error message is printed as a single line.
+    """
     try:
         return command()
     except StartupError as exc:

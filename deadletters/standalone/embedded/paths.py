@@ -22,7 +22,10 @@ MIN_FREE_MEGABYTES = 100  # Enough to create a database, or for its write-ahead 
 
 
 def data_dir(configured: str) -> Path:
-    """Return `configured` as an absolute path, or the platform's default if it is empty. Creates nothing."""
+    """Return the path of the data directory, without creating it.
+
+    `configured` is the value of DEADLETTERS_DATA_DIR. If it is empty, the platform's default location is used.
+    """
     if configured:
         return Path(configured).expanduser().resolve()
     if os.geteuid() == 0:
@@ -44,7 +47,10 @@ def cache_dir() -> Path:
 
 @contextmanager
 def lock_cache_dir() -> Iterator[None]:
-    """Create the cache directory and lock it. The holder's downloads have a timeout, which bounds the wait."""
+    """Create the cache directory, and hold an exclusive lock on it during the block.
+
+    Waiting for the lock needs no timeout, because the downloads that run under the lock have their own.
+    """
     directory = cache_dir()
     if not directory.exists():
         directory.mkdir(parents=True, exist_ok=True)
@@ -55,6 +61,7 @@ def lock_cache_dir() -> Iterator[None]:
 
 
 def _get_home(variable: str) -> Path:
+    """Return the user's home directory. If there is none, raise a StartupError that advises setting `variable`."""
     try:
         return Path.home()
     except RuntimeError as exc:
@@ -73,6 +80,7 @@ class DataPaths:
 
     @property
     def login(self) -> Path:
+        """The file that holds the generated password of the admin user."""
         return self.data / "login"
 
     @property
@@ -128,7 +136,10 @@ def ensure_private_dir(path: Path, *, mode: int = 0o700, owner: tuple[int, int] 
 
 
 def make_data_dir(data: Path) -> Path:
-    """Create the data directory. Root makes it traversable because the servers run as another user."""
+    """Create the data directory, which is normally private to the current user.
+
+    When run as root, other users are allowed to traverse the directory, because the servers run as another user.
+    """
     if os.geteuid() != 0:
         return ensure_private_dir(data)
     try:
@@ -172,13 +183,13 @@ def write_private(path: Path, text: str, *, replace: bool = True) -> None:
     try:
         temp_path.touch(mode=0o600, exist_ok=False)
         temp_path.write_text(text + "\n")
-        if os.geteuid() == 0:
+        if os.geteuid() == 0:  # Give the file to the directory's owner, who could not read it otherwise.
             parent = path.parent.stat()
             os.chown(temp_path, parent.st_uid, parent.st_gid)
         if replace:
             temp_path.replace(path)
         else:
-            os.link(temp_path, path)
+            os.link(temp_path, path)  # Unlike a rename, this fails if the file exists.
     finally:
         temp_path.unlink(missing_ok=True)
 

@@ -26,17 +26,17 @@ from deadletters.standalone.embedded.urls import DATABASE, ROLE, database_passwo
 SUPERUSER = "postgres"
 START_TIMEOUT_SECONDS = 60.0
 STOP_SIGNALS: processes.StopSignals = ((signal.SIGINT, 20), (signal.SIGQUIT, 5), (signal.SIGKILL, 5))
-"""A fast shutdown, then an immediate shutdown, which needs crash recovery at the next start."""
+"""SIGINT is PostgreSQL's fast shutdown. SIGQUIT is its immediate shutdown, which needs crash recovery afterwards."""
 
 SETTINGS = {
-    "listen_addresses": "",
+    "listen_addresses": "",  # No TCP. Clients use the Unix socket.
     "unix_socket_permissions": "0700",
     "max_connections": "100",
     "shared_buffers": "128MB",
-    "jit": "off",  # compiling costs more than our short statements take
+    "jit": "off",  # Compiling takes longer than running our short statements.
     "timezone": "UTC",
     "log_timezone": "UTC",
-    "lc_messages": "C",  # the launcher reads some messages
+    "lc_messages": "C",  # This package looks for English phrases in the server's messages.
 }
 NON_DURABLE_SETTINGS = {"fsync": "off", "synchronous_commit": "off", "full_page_writes": "off"}
 """Faster settings for temporary data."""
@@ -44,7 +44,7 @@ NON_DURABLE_SETTINGS = {"fsync": "off", "synchronous_commit": "off", "full_page_
 
 @dataclass(kw_only=True)
 class Postgres:
-    """A PostgreSQL server. The caller must hold the data directory lock."""
+    """An embedded PostgreSQL server. To start or stop it, the caller must hold the data directory's lock."""
 
     paths: DataPaths
     server_user: ServerUser | None
@@ -53,6 +53,7 @@ class Postgres:
     process: subprocess.Popen[bytes] | None = field(default=None, init=False)
 
     def __post_init__(self) -> None:
+        """Find the server program. Existing data needs the major version that created it."""
         version_file = self.paths.postgres / "PG_VERSION"
         if not version_file.exists():
             self.program = find_program([POSTGRES], get_requested_version(), self.server_user)
@@ -141,7 +142,11 @@ class Postgres:
             raise server_error("PostgreSQL", result.stderr, self.log, self.paths.data)
 
     def _try_start(self, deadline: float) -> bool:
-        """Start the server. Return False if a killed server still holds the shared memory and a retry may work."""
+        """Start the server once, and return True when it accepts connections.
+
+        Return False if the caller should try again, because the processes of a killed server still hold its shared
+        memory. Raises StartupError for any other failure, or after `deadline` (a `time.monotonic()` value).
+        """
         log_offset = self.log.stat().st_size if self.log.exists() else 0
         self.process = processes.start(self.command())
         while self.process.poll() is None:
@@ -180,7 +185,7 @@ class Postgres:
         """Create the application's role and database if missing, and reset the password if it is out of date."""
         with suppress(psycopg.OperationalError):
             psycopg.connect(database_url(self.paths.data), connect_timeout=5).close()
-            return
+            return  # The application can already connect.
         try:
             with psycopg.connect(self._superuser_conninfo(), autocommit=True, connect_timeout=5) as connection:
                 _create_role_and_database(connection, database_password(self.paths.data))
@@ -217,7 +222,10 @@ def _quote_path(directory: Path) -> str:
 
 
 def get_requested_version() -> int | None:
-    """Return the major version for a new data directory or an external server, if the user chose one."""
+    """Return the major version in DEADLETTERS_POSTGRES_VERSION, or None if that variable is unset.
+
+    It selects the server for a new data directory, and the `pg_dump` and `pg_restore` for an external server.
+    """
     value = os.environ.get("DEADLETTERS_POSTGRES_VERSION", "").strip()
     if value and not (value.isdecimal() and int(value) >= POSTGRES.min_version):
         raise StartupError(

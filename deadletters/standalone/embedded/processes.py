@@ -1,4 +1,8 @@
-"""Start and stop child processes, and find orphans left by an earlier launcher."""
+"""Start and stop child processes, so that none outlives the process that started it (the *launcher*).
+
+If the launcher is killed, Linux signals its children through `PR_SET_PDEATHSIG`. On other systems, the `watchdog`
+process does that. A child that survives anyway is an *orphan*, which the next launcher finds and stops.
+"""
 
 import ctypes
 import os
@@ -16,9 +20,10 @@ from deadletters.standalone.embedded import watchdog
 from deadletters.standalone.embedded.account import ServerUser
 
 PR_SET_PDEATHSIG = 1
+"""The option of Linux's `prctl()` that sets the signal which a process receives when its parent exits."""
 POLL_SECONDS = 0.02
 CHILD_MARKER_ENV = "_DEADLETTERS_CHILD_OF"
-"""Set to the data directory in each child's environment, so that the next launcher can find orphans."""
+"""An environment variable that marks a child with the path of its data directory, so that `find_orphans` finds it."""
 
 StopSignals = Sequence[tuple[signal.Signals, float]]
 """Escalating signals, each with the number of seconds to wait before sending the next."""
@@ -38,7 +43,7 @@ class Command:
 
 
 def start(command: Command) -> subprocess.Popen[bytes]:
-    """Start a child that stops when this process exits, even by SIGKILL.
+    """Start a child process that stops when this process exits, even if this process is killed with SIGKILL.
 
     Call this from the main thread: Linux signals the child when the thread that started it exits.
     """
@@ -91,20 +96,24 @@ def stop_pid(pid: int, signals: StopSignals) -> None:
 
 
 def is_running(pid: int) -> bool:
-    """Return True if the process exists and is not a zombie."""
+    """Return True if the process exists and has not finished exiting. A zombie normally counts as finished."""
     if Path("/proc/self/stat").exists():
         with suppress(OSError):
             # The fields after the program's name, which is in parentheses. See `man 5 proc`.
             fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
             is_zombie_or_dead = fields[0] in "ZX"
-            # Field 17 is the number of threads. A zombie keeps its sockets open until its last thread has exited.
+            # Index 17 is the number of threads. A zombie keeps its sockets open until its last thread has exited.
             return not is_zombie_or_dead or int(fields[17]) > 1
         return False
     return bool(_ps(pid, "stat").lstrip("Z+"))
 
 
 def runs_in_directory(pid: int, directory: Path) -> bool:
-    """Return True if the process is running in `directory`. This guards against reused pids."""
+    """Return True if the process is running and has `directory` as its working directory.
+
+    This tells a server apart from an unrelated process that has reused its pid. On systems without /proc, the
+    process's command line must mention the directory instead.
+    """
     if not is_running(pid):
         return False
     if Path("/proc/self/cwd").exists():
@@ -139,6 +148,7 @@ def signal_on_parent_exit(signum: signal.Signals) -> Callable[[], None] | None:
 
 
 _watchdog_stdin: IO[bytes] | None = None
+"""The pipe to the watchdog process, or None until `watch` has started that process."""
 
 
 def watch(pid: int, signum: signal.Signals | None) -> None:
@@ -156,5 +166,6 @@ def watch(pid: int, signum: signal.Signals | None) -> None:
 
 
 def _ps(pid: int, column: str) -> str:
+    """Return one column of the output of `ps` for a process, or "" if the process does not exist."""
     command = ["/bin/ps", "-o", f"{column}=", "-p", str(pid)]
     return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()

@@ -1,4 +1,7 @@
-"""Lock a data directory and manage its servers as a unit."""
+"""Lock a data directory, and start and stop its embedded PostgreSQL and Valkey servers together.
+
+A *launcher*, such as `deadletters run`, takes `lock_data_dir`, calls `create_services`, and starts the result.
+"""
 
 import fcntl
 import os
@@ -28,7 +31,10 @@ class DataDirLock:
     descriptor: int
 
     def record_owner(self, url: str) -> None:
-        """Write this process's pid and URL to the lock file, for a second launcher to report."""
+        """Write this process's pid and the dashboard's URL to the lock file.
+
+        A second process that fails to get the lock shows them in its "already running" error.
+        """
         os.ftruncate(self.descriptor, 0)
         os.pwrite(self.descriptor, f"{os.getpid()}\n{url}\n".encode(), 0)
 

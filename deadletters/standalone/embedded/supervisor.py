@@ -30,6 +30,7 @@ class Child:
     started_at: float = 0.0
     backoff_seconds: float = INITIAL_BACKOFF_SECONDS
     restart_at: float | None = None
+    """When to restart the process after it has exited. None if no restart is pending."""
 
     def start(self) -> None:
         self.process = processes.start(self.command)
@@ -47,11 +48,12 @@ class Child:
 
 @dataclass(kw_only=True)
 class Supervisor:
-    """Keeps the children and the embedded servers running. Must be used from the main thread."""
+    """Keeps the child processes and the embedded PostgreSQL and Valkey running. Use it only from the main thread."""
 
     services: Services
     children: Sequence[Child]
     report: Callable[[str], None]
+    """Shows a message, such as the notice of a restart, to the user."""
     _force_stop: bool = field(default=False, init=False)
     _rotated_at: float = field(default=0.0, init=False)
 
@@ -84,7 +86,7 @@ class Supervisor:
                 rotate(log)
 
     def stop(self) -> None:
-        """Stop the children gracefully, then the servers. A second signal skips the grace period."""
+        """Stop the children gracefully, then the servers. SIGINT or SIGTERM during the wait ends the grace period."""
         for signum in (signal.SIGINT, signal.SIGTERM):
             signal.signal(signum, self._request_force_stop)
         running = [child for child in self.children if child.process is not None]
@@ -100,6 +102,7 @@ class Supervisor:
         self._force_stop = True
 
     def _wait_for(self, child: Child) -> None:
+        """Give a child its grace period after the first stop signal, then send the remaining signals if necessary."""
         assert child.process is not None
         _first_signal, grace_seconds = child.command.stop[0]
         deadline = time.monotonic() + grace_seconds
@@ -116,7 +119,8 @@ class Supervisor:
 
     def _schedule_restart(self, child: Child) -> None:
         assert child.process is not None
-        processes.stop(child.process, ())  # Surviving subprocesses would keep the port open.
+        # Kill the rest of the child's process group. Subprocesses of the web server would keep its port open.
+        processes.stop(child.process, ())
         check_free_space(self.services.paths.data)
         if time.monotonic() - child.started_at > BACKOFF_RESET_SECONDS:
             child.backoff_seconds = INITIAL_BACKOFF_SECONDS

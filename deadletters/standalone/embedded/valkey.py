@@ -20,11 +20,11 @@ from deadletters.standalone.embedded.paths import DataPaths, write_private
 START_TIMEOUT_SECONDS = 30.0
 STOP_SIGNALS: processes.StopSignals = ((signal.SIGTERM, 10), (signal.SIGKILL, 5))
 SETTINGS = {
-    "port": "0",
+    "port": "0",  # No TCP. Clients use the Unix socket.
     "unixsocketperm": "700",
     "appendonly": "yes",
     "appendfsync": "everysec",
-    "save": "",
+    "save": "",  # No snapshots. The append-only file holds the data.
     "maxmemory-policy": "noeviction",
     "daemonize": "no",
 }
@@ -40,7 +40,11 @@ class Valkey:
     process: subprocess.Popen[bytes] | None = field(default=None, init=False)
 
     def __post_init__(self) -> None:
-        """Choose the program that wrote the existing data, because the file formats differ between versions."""
+        """Find the server program, Valkey or Redis.
+
+        Existing data needs the program and major version that wrote it, because their file formats differ. The file
+        `broker-version` records both, for example "Valkey 9".
+        """
         version_file = self.paths.data / "broker-version"
         if not any(self.paths.valkey.iterdir()):
             self.program = find_program([VALKEY, REDIS], None, self.server_user)
@@ -79,7 +83,7 @@ class Valkey:
             self.process = None
 
     def _stop_orphan(self) -> None:
-        """Stop a server that an earlier launcher left listening on the socket."""
+        """Stop a server that is left over from an earlier run and still listens on the socket."""
         pid = self._server_pid()
         if pid and processes.runs_in_directory(pid, self.paths.valkey):
             processes.stop_pid(pid, STOP_SIGNALS)

@@ -1,6 +1,8 @@
-"""A helper process that signals the launcher's children when the launcher exits.
+"""A helper process that stops the child processes of the `deadletters` command if that command is killed.
 
-It reads `PID SIGNAL` lines until standard input closes, then sends the signals. Signal 0 cancels an earlier line.
+On Linux the kernel does this, so the watchdog only runs on other systems. The command writes a `PID SIGNAL` line to the
+watchdog's standard input for each child. When the command exits, the input closes, and the watchdog sends each signal.
+A later line with signal 0 cancels the request for that pid.
 """
 
 import os

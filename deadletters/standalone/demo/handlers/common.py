@@ -7,7 +7,7 @@ from queues import Subject
 
 
 def get_subjects(payload: Mapping[str, Any]) -> tuple[Subject, ...]:
-    """Return the order and customer subjects, under which the dashboard lists a failure."""
+    """Return the payload's order and customer as subjects, so that operators can find a failure by either."""
     return Subject("order", payload["order_id"]), Subject("customer", payload.get("customer", "a guest"))
 
 

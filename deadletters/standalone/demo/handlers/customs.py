@@ -1,4 +1,7 @@
-"""Customs declarations. Simulates embargoes, unknown tariffs and malformed XML."""
+"""The demo shop's handler for customs declarations.
+
+It fails on purpose, as the order's `scenario` selects: with an embargo, an unknown tariff or malformed XML.
+"""
 
 from typing import Any
 from xml.etree import ElementTree

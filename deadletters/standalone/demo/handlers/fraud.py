@@ -1,4 +1,7 @@
-"""Fraud checks, as a concurrent async handler. Simulates a remote scoring model with periodic outages."""
+"""The demo shop's fraud check, which is an example of an async handler that runs several messages at once.
+
+It fails on purpose, as the order's `scenario` selects, and during the periodic outages of a simulated scoring service.
+"""
 
 import asyncio
 from datetime import date
@@ -35,7 +38,7 @@ async def check_fraud(message: Message) -> None:
 
 async def _call_model(order: dict[str, Any], attempt: int) -> None:
     await asyncio.sleep(0.005)  # Stands in for an HTTP request.
-    needs_check = order["order_id"].endswith(("3", "6"))  # the others are known customers
+    needs_check = order["order_id"].endswith(("3", "6"))  # Other orders are treated as from known customers.
     if (needs_check and is_down("fraud model")) or (order.get("scenario") == "flaky model" and attempt == 1):
         raise ModelUnavailable("POST https://fraud.example/score?api_key=sk-live-9f3 returned 503")
 

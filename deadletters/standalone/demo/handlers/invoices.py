@@ -1,4 +1,8 @@
-"""Invoices. Simulates a bug that the next release fixes."""
+"""The demo shop's handler for invoices. It shows a bug that the next release fixes.
+
+The demo simulates a new release every few minutes, and every second release has the bug (see `outages`). The bug
+affects orders with the scenario "discount invoice", and orders whose ID ends in 7.
+"""
 
 from typing import Any
 

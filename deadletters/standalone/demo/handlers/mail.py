@@ -1,4 +1,7 @@
-"""Receipts. Simulates SMTP errors, an outdated template and encoding errors."""
+"""The demo shop's handler for e-mail receipts. No mail is really sent.
+
+It fails on purpose, as the order's `scenario` selects: with an SMTP error, an outdated template or an encoding error.
+"""
 
 import smtplib
 from typing import Any

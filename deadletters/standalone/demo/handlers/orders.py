@@ -1,4 +1,8 @@
-"""Order placement, which sends all the other messages of an order."""
+"""The demo shop's first handler, which validates an order and sends the messages that fulfil it.
+
+The order's `scenario` names a failure to simulate. This module either raises that failure, or sends a message that
+will fail later.
+"""
 
 from typing import Any
 
@@ -44,7 +48,7 @@ def _start_fulfilment(order: dict[str, Any]) -> None:
     if order.get("scenario") == "gift":
         event["total"] = None  # The order_totals perspective does not expect this.
     if order.get("scenario") == "unknown field":
-        event["lines"] = 0
+        event["lines"] = 0  # This violates a check constraint of the `OrderTotal` model.
     append_event(stream, "shop.OrderPlaced", event)
     destination = "shop.warehosue" if order.get("scenario") == "misspelt destination" else "shop.warehouse"
     publish("shop.PickOrder", order, destination=destination, stream=stream, max_attempts=3)
@@ -52,10 +56,11 @@ def _start_fulfilment(order: dict[str, Any]) -> None:
 
 
 def _send_scenario_messages(order: dict[str, Any]) -> None:
+    """Send the additional messages that some scenarios need in order to fail."""
     if order.get("scenario") in RAW_PAYLOADS:
         send_bytes(order["scenario"], order["order_id"])
     if order.get("scenario") == "retired command":
-        send("shop.NotifyFax", {"order_id": order["order_id"]})
+        send("shop.NotifyFax", {"order_id": order["order_id"]})  # This message type has no handler.
     if order.get("scenario") in ("huge picture", "worker crash"):
         for number in range(4):  # Only one of the four fails; the others must be unaffected.
             send("shop.ResizePicture", {**order, "number": number})

@@ -1,4 +1,7 @@
-"""Payments. Demonstrates `Terminal`, `Delay`, transient errors and a dead-letter hook."""
+"""The demo shop's handler for payments, which fails on purpose as the order's `scenario` selects.
+
+It demonstrates `Terminal`, `Delay`, transient errors and a dead-letter hook.
+"""
 
 from datetime import timedelta
 from typing import Any
@@ -68,6 +71,11 @@ def _await_bank(payment: dict[str, Any], delays: int) -> None:
 
 
 def _call_gateway(payment: dict[str, Any], message: Message) -> None:
+    """Simulate a payment gateway with two transient errors.
+
+    "gateway timeout" fails until the letter is recovered, which increases `cycle`. "flaky gateway" fails only on the
+    first attempt.
+    """
     if payment.get("scenario") == "gateway timeout" and message.meta.cycle == 1:
         raise TimeoutError("POST https://shop:s3cret@pay.example/charges timed out after 10 s")
     if payment.get("scenario") == "flaky gateway" and message.meta.attempts == 1:
@@ -75,13 +83,19 @@ def _call_gateway(payment: dict[str, Any], message: Message) -> None:
 
 
 def _get_decimal_places(payment: dict[str, Any]) -> int:
-    """Look up the currency. Raises `KeyError` in the "unknown currency" scenario; XTS is the code for testing."""
+    """Return the number of decimal places of the payment's currency.
+
+    The "unknown currency" scenario raises `KeyError` for XTS, the currency code that is reserved for testing.
+    """
     currency = "XTS" if payment.get("scenario") == "unknown currency" else "CHF"
     return {"CHF": 2, "NOK": 2, "JPY": 0}[currency]
 
 
 def _build_event(paid: dict[str, Any], payment: dict[str, Any]) -> dict[str, Any]:
-    """Return the event payload, which some scenarios make invalid for the perspective."""
+    """Return the payload of the `shop.PaymentReceived` event, which is normally `paid`.
+
+    Two scenarios corrupt the amount, so that the `customer_balances` perspective fails on the event.
+    """
     if payment.get("scenario") == "paid in text":
         return {**paid, "cents": f"{payment['cents'] / 100:.2f} CHF"}
     return {**paid, "cents": -payment["cents"]} if payment.get("scenario") == "refunded too much" else paid

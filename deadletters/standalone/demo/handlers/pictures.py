@@ -1,4 +1,4 @@
-"""Pictures and reports. Simulates memory errors, a worker crash and a slow handler."""
+"""The demo shop's handlers for pictures and reports. They simulate a memory error, a worker crash and a full disk."""
 
 import os
 import signal
@@ -28,8 +28,8 @@ def _decode(picture: dict[str, Any]) -> None:
 
 @handles("shop.WriteReport", max_attempts=2)
 def write_report(message: Message) -> None:
-    """Write a slow report that fails until it is recovered."""
+    """Pretend to write a slow report, and fail with a full disk. The handler succeeds when the letter is recovered."""
     with attributed(*get_subjects(message.payload)):
         time.sleep(SLOW_SECONDS)
-        if message.meta.cycle == 1:
+        if message.meta.cycle == 1:  # Each recovery increases `cycle`.
             raise OSError(28, "No space left on device", f"/srv/reports/{message.payload['order_id']}.pdf")

@@ -1,4 +1,4 @@
-"""Perspectives (projections) that maintain order totals and customer balances."""
+"""The demo shop's perspectives: handlers that keep the tables of order totals and customer balances up to date."""
 
 from django.db.models import F
 
@@ -14,7 +14,7 @@ from queues import Message, Subject, attributed, projects
     max_attempts=3,
 )
 def order_totals(message: Message) -> None:
-    """Store an order's total. Deliberately fails for gifts, which have none."""
+    """Store an order's total. This deliberately fails for a gift order, whose event has no total."""
     event = message.payload
     with attributed(Subject("order", event["order_id"])):
         cents = event["total"]["cents"]
@@ -27,8 +27,8 @@ def order_totals(message: Message) -> None:
     "customer_balances",
     "shop.PaymentReceived",
     independent_streams=False,
-    after_death="continue",
-    commutative=True,
+    after_death="continue",  # Later events do not wait for an event that has become a dead letter.
+    commutative=True,  # Payments can be added in any order.
     reset=lambda: CustomerBalance.objects.all().delete(),
     max_attempts=3,
 )

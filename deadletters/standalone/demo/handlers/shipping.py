@@ -1,4 +1,8 @@
-"""Shipping. Simulates missing addresses, carrier errors and a periodic warehouse outage."""
+"""The demo shop's handler for shipping.
+
+It fails on purpose with a bad address or a carrier error, as the order's `scenario` selects, and during the periodic
+outages of the north warehouse.
+"""
 
 from typing import Any
 

@@ -1,4 +1,7 @@
-"""Stock. Simulates missing stock and database errors."""
+"""The demo shop's handlers for stock.
+
+They fail on purpose, as the order's `scenario` selects: with missing stock, or with a real database error.
+"""
 
 from typing import Any
 
@@ -28,7 +31,7 @@ def reserve_stock(message: Message) -> None:
 
 @handles("shop.PickOrder", max_attempts=3)
 def pick_order(message: Message) -> None:
-    """Pick an order in the warehouse, which gets it through the outbox."""
+    """Pretend to pick an order's items in the warehouse. This message is published through the outbox."""
     with attributed(*get_subjects(message.payload)):
         _ = [line["sku"] for line in message.payload["lines"]]
 

@@ -1,4 +1,8 @@
-"""Tax. Simulates missing and expired rates, invalid amounts and infinite recursion."""
+"""The demo shop's handler for tax.
+
+It fails on purpose, as the order's `scenario` selects: with a missing or expired rate, an invalid amount or infinite
+recursion.
+"""
 
 from decimal import Decimal
 from typing import Any
@@ -7,7 +11,7 @@ from deadletters.standalone.demo.handlers.common import get_stream, get_subjects
 from queues import Message, Subject, attributed, handles, send
 
 RATES = {"CH": Decimal("8.1"), "NO": Decimal(25), "JP": Decimal(10)}
-PARENTS = {"zürich": "switzerland", "switzerland": "alps", "alps": "switzerland"}
+PARENTS = {"zürich": "switzerland", "switzerland": "alps", "alps": "switzerland"}  # Deliberate bug: a cycle.
 
 
 class RateUnknown(LookupError):

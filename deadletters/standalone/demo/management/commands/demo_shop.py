@@ -19,6 +19,7 @@ from queues.logs import get_logger
 log = get_logger(__name__)
 
 MESSAGES_PER_ORDER = 12
+"""Roughly how many messages one order causes. It converts `--rate` to the pause between orders."""
 
 
 class Command(BaseCommand):
@@ -40,6 +41,7 @@ class Command(BaseCommand):
                 return
 
     def _send_order(self, order: dict[str, Any]) -> None:
+        """Queue an order's first message and two Celery tasks. A database or broker outage is only logged."""
         close_old_connections()
         try:
             with transaction.atomic():
