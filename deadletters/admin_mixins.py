@@ -78,15 +78,17 @@ class FailuresMixin(_Admin):
     def render_change_form(
         self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
     ) -> HttpResponse:
-        obj, form = context.get("original"), context["adminform"]
+        obj = context.get("original")
+        form = context["adminform"]
         if obj is not None and request.user.has_perm(VIEW):
             field = _build_column(self, lambda: [obj], is_list=False)
             # Some themes turn each fieldset into a tab, so the field joins the first one, unless that may be collapsed.
             fieldsets = list(form.fieldsets)
             if not fieldsets or fieldsets[0][1].get("classes"):
                 fieldsets.insert(0, (None, {"fields": []}))
-            (heading, options), *others = fieldsets
-            form.fieldsets = [(heading, {**options, "fields": [field, *options["fields"]]}), *others]
+            heading, options = fieldsets[0]
+            fieldsets[0] = (heading, {**options, "fields": [field, *options["fields"]]})
+            form.fieldsets = fieldsets
             form.readonly_fields = [*form.readonly_fields, field]
         return super().render_change_form(request, context, *args, **kwargs)
 
@@ -96,7 +98,9 @@ def get_admin_url(request: HttpRequest, subject_type: str, subject_id: str) -> s
     if mask_subject(subject_type, subject_id) != subject_id:
         return ""
     for model_admin in list(_model_admins):
-        field, opts, site = _get_id_field(model_admin), model_admin.opts, model_admin.admin_site
+        field = _get_id_field(model_admin)
+        opts = model_admin.opts
+        site = model_admin.admin_site
         if model_admin.subject_type != subject_type or field is None:
             continue
         # Any other field, such as a payment's order, names an object of another model.
@@ -132,15 +136,17 @@ def _build_column(
     @cache
     def load_counts() -> Mapping[str, Unfinished]:
         ids = [subject_id for subject_id in map(get_id, list_objects()) if subject_id is not None]
-        return load_section("failures of objects", lambda: _read_counts(subject_type, ids)).value or {}
+        section = load_section("failures of objects", lambda: _read_counts(subject_type, ids))
+        return section.value or {}
 
     @admin.display(description=_("Failures"))
     def failures(obj: Model) -> str:
-        subject_id, url = get_id(obj), ""
+        subject_id = get_id(obj)
         if subject_id is None:
             return model_admin.get_empty_value_display()
         if mask_subject(subject_type, subject_id) != subject_id:  # Its count would tell that letters have this secret.
             return str(_("Hidden, because the ID looks like a secret"))
+        url = ""
         with suppress(NoReverseMatch):  # The dashboard is served elsewhere.
             url = get_subject_url(subject_type, subject_id)
         context = {"unfinished": load_counts().get(subject_id), "url": url, "is_list": is_list}

@@ -39,5 +39,7 @@ def _open_celery_connector(app: Celery) -> Any:
     from deadletters.connectors.celery.connector import CeleryConnector, LocalDashboard
     from deadletters.connectors.registry import get_connectors
 
-    connector = next((each for each in get_connectors().values() if isinstance(each, CeleryConnector)), None)
-    return (connector.capture, LocalDashboard(connector, app)) if connector else None
+    for connector in get_connectors().values():
+        if isinstance(connector, CeleryConnector):
+            return connector.capture, LocalDashboard(connector, app)
+    return None

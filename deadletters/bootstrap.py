@@ -32,19 +32,22 @@ def before_migrate(app_config: AppConfig, using: str, **_: Any) -> None:
         return
     with transaction.atomic(using):
         groups = list(Group.objects.using(using).filter(name__in=GROUPS))
-        known = _get_permissions(using) if groups else {}
-        if VIEW in known:  # Otherwise this is not an upgrade, and the groups are the host's own.
-            new = {name: pk for name, pk in _create_permissions(app_config, using).items() if name not in known}
+        old_permissions = _get_permissions(using) if groups else {}
+        if VIEW in old_permissions:  # Otherwise this is not an upgrade, and the groups are the host's own.
+            all_permissions = _create_permissions(app_config, using)
+            new_permissions = {name: pk for name, pk in all_permissions.items() if name not in old_permissions}
             for group in groups:
-                group.permissions.add(*(new[name] for name in GROUPS[group.name] if name in new))
+                group.permissions.add(
+                    *(new_permissions[name] for name in GROUPS[group.name] if name in new_permissions)
+                )
 
 
 def after_migrate(app_config: AppConfig, using: str, apps: Apps = global_apps, **arguments: Any) -> None:
     """Handle `post_migrate`. `flush` sends it too, with the command's options but without a plan."""
     from django.contrib.auth.models import Group
 
-    has_letters = is_migrated("deadletters", using)
-    if has_letters:
+    has_dashboard_tables = is_migrated("deadletters", using)
+    if has_dashboard_tables:
         create_default_policies(using, apps)
         record_settings()
         # After a flush, the rules' audit entries would take the IDs of a dump's. The next check of alerts adds them.
@@ -52,7 +55,8 @@ def after_migrate(app_config: AppConfig, using: str, apps: Apps = global_apps, *
         if not is_flush:
             create_default_alert_rules()
     # A router may keep the groups in another database. They are then created when that database is migrated.
-    if using == router.db_for_write(Group) and (has_letters or using != DEFAULT_DB_ALIAS) and has_table("auth.Group"):
+    is_auth_database = using == router.db_for_write(Group)
+    if is_auth_database and (has_dashboard_tables or using != DEFAULT_DB_ALIAS) and has_table("auth.Group"):
         create_auth_groups(app_config, using)
 
 
@@ -60,11 +64,11 @@ def create_auth_groups(app_config: AppConfig, using: str) -> None:
     """Create the missing auth groups with their permissions."""
     from django.contrib.auth.models import Group
 
-    available = _create_permissions(app_config, using)  # Django's own receiver may run later.
-    for name, permissions in GROUPS.items():
-        group, created = Group.objects.using(using).get_or_create(name=name)
+    permission_ids = _create_permissions(app_config, using)  # Django's own receiver may run later.
+    for group_name, permission_names in GROUPS.items():
+        group, created = Group.objects.using(using).get_or_create(name=group_name)
         if created:
-            group.permissions.add(*(available[name] for name in permissions if name in available))
+            group.permissions.add(*(permission_ids[name] for name in permission_names if name in permission_ids))
 
 
 def _create_permissions(app_config: AppConfig, using: str) -> dict[str, int]:
@@ -89,9 +93,9 @@ def delete_auth_groups(**_: Any) -> None:
     from django.contrib.auth.models import Group, Permission
 
     if has_table("auth.Group"):
-        other_permissions = Permission.objects.exclude(content_type__app_label__in=APP_LABELS)
+        host_permissions = Permission.objects.exclude(content_type__app_label__in=APP_LABELS)
         groups = Group.objects.filter(name__in=GROUPS, permissions__content_type__app_label__in=APP_LABELS)
-        groups.exclude(permissions__in=other_permissions).delete()
+        groups.exclude(permissions__in=host_permissions).delete()
 
 
 def create_default_policies(using: str, apps: Apps = global_apps) -> None:

@@ -137,17 +137,20 @@ def check_static_files(**_: Any) -> list[CheckMessage]:
 
 def _check_url_order() -> list[CheckMessage]:
     """Check that no earlier pattern matches those URLs of the dashboard and the API that take no arguments."""
-    taken = []
-    for module in filter(None, map(sys.modules.get, ("deadletters.urls", "deadletters.api.urls"))):  # If included.
+    shadowed_urls = []
+    for module_name in ("deadletters.urls", "deadletters.api.urls"):
+        module = sys.modules.get(module_name)
+        if module is None:  # The project does not include these URLs.
+            continue
         for pattern in module.urlpatterns:
             with suppress(NoReverseMatch):
                 url = reverse(f"{module.app_name}:{pattern.name}")
                 match = resolve_path(url)
                 if match and (match.app_name, match.url_name) != (module.app_name, pattern.name):
-                    taken.append((url, match.route))
-    if not taken:
+                    shadowed_urls.append((url, match.route))
+    if not shadowed_urls:
         return []
-    url, route = min(taken)
+    url, route = min(shadowed_urls)
     message = f"Requests for {url} never reach Deadletters, because the earlier URL pattern {route!r} matches them."
     hint = "Move Deadletters' URLs to the start of urlpatterns, or include them under another prefix."
     return [checks.Warning(message, hint=hint, id="deadletters.W003")]

@@ -220,14 +220,13 @@ def _is_path(value: object) -> bool:
 def conf() -> Conf:
     """Return the current settings. Raises InvalidSetting for an unknown key or an invalid value."""
     values: dict[str, Any] = {name.lower(): value for name, value in getattr(settings, "DEADLETTERS", {}).items()}
-    allowed = {field.name for field in fields(Conf)}
+    known_names = {attribute.name for attribute in fields(Conf)}
     for name, value in values.items():
         if name in REMOVED_SETTINGS:
             raise InvalidSetting(name.upper(), value, f"unset: {REMOVED_SETTINGS[name]}")
-        if name not in allowed:
-            raise InvalidSetting(
-                name.upper(), value, "a known setting: " + ", ".join(sorted(key.upper() for key in allowed))
-            )
+        if name not in known_names:
+            known_keys = ", ".join(sorted(key.upper() for key in known_names))
+            raise InvalidSetting(name.upper(), value, f"a known setting: {known_keys}")
     return Conf(**values)
 
 

@@ -19,7 +19,7 @@ from deadletters.triage.groups.recount import correct_counts
 from queues.models import CounterDelta, CounterTotal, InboxMessage, OutboxMessage, PerspectiveEvent
 from queues.setup import fixtures
 
-_HISTORY: dict[type[Model], list[str]] = {
+_HISTORY_FIELDS: dict[type[Model], list[str]] = {
     models.OperatorAction: [field.attname for field in models.OperatorAction._meta.fields],
     models.AuditText: ["before", "after", "reason"],
     models.DeadLetter: ["recovery_status", "occurrence_count"],
@@ -34,7 +34,7 @@ _UNIQUE_FIELDS = {
 }
 """The unique fields of other apps' models, to which `migrate` and `flush` add rows for us."""
 
-_COUNTED = (
+_RECOUNTED_MODELS = (
     *(models.DeadLetter, models.GroupCount, models.GroupDelta, models.SourceCount),
     *(models.DeadLetterSubject, models.SubjectCount, models.SubjectDelta),
     *(InboxMessage, OutboxMessage, PerspectiveEvent, CounterTotal, CounterDelta),
@@ -44,9 +44,9 @@ _connections_to_recount: WeakSet[Any] = WeakSet()
 
 def connect_receivers() -> None:
     """Prepare the dashboard's tables for `loaddata`."""
-    for model in _HISTORY:
+    for model in _HISTORY_FIELDS:
         pre_save.connect(_keep_history, sender=model)
-    for model in _COUNTED:
+    for model in _RECOUNTED_MODELS:
         pre_save.connect(_recount_on_commit, sender=model)
     for model in apps.get_models():
         if model._meta.label in _UNIQUE_FIELDS:
@@ -59,18 +59,19 @@ def connect_receivers() -> None:
 def _keep_history(*, sender: type[Model], instance: Model, raw: bool, using: str, **_: Any) -> None:
     if not raw:
         return
-    stored = sender._base_manager.using(using).filter(pk=instance.pk).values(*_HISTORY[sender]).first() or {}
-    for name, value in stored.items():
-        loaded = getattr(instance, name)
-        is_omitted = hasattr(loaded, "resolve_expression")  # It is the database's default.
-        if not is_omitted and _to_json_precision(loaded) != _to_json_precision(value):
+    stored_rows = sender._base_manager.using(using).filter(pk=instance.pk)
+    stored_values = stored_rows.values(*_HISTORY_FIELDS[sender]).first() or {}
+    for name, stored_value in stored_values.items():
+        fixture_value = getattr(instance, name)
+        is_omitted = hasattr(fixture_value, "resolve_expression")  # It is the database's default.
+        if not is_omitted and _to_json_precision(fixture_value) != _to_json_precision(stored_value):
             raise CommandError(
                 f"The database has another version of {sender._meta.label} {instance.pk}, and a fixture cannot rewrite "
                 "its history. Nothing was loaded. To keep the letters and the audit log, give loaddata the options "
                 "`--exclude deadletters --exclude queues`. To delete all of the project's data and replace it, run "
                 "`manage.py flush` first."
             )
-        setattr(instance, name, value)
+        setattr(instance, name, stored_value)
 
 
 def _to_json_precision(value: object) -> object:
@@ -98,7 +99,8 @@ def _make_way_for_group(*, instance: Group, raw: bool, using: str, **_: Any) -> 
     """
     if not raw:
         return
-    for group in Group.objects.using(using).filter(Q(pk=instance.pk) ^ Q(name=instance.name), name__in=GROUPS):
+    has_same_id_or_name_but_not_both = Q(pk=instance.pk) ^ Q(name=instance.name)
+    for group in Group.objects.using(using).filter(has_same_id_or_name_but_not_both, name__in=GROUPS):
         has_members = hasattr(group, "user_set") and group.user_set.exists()
         if has_members or models.SourceLimit.objects.filter(auth_group_id=group.pk).exists():
             raise CommandError(
@@ -118,6 +120,7 @@ def _recount_on_commit(*, raw: bool, using: str, **_: Any) -> None:
 
 
 def _recount() -> None:
-    if (connection := connections[DEFAULT_DB_ALIAS]) in _connections_to_recount:
+    connection = connections[DEFAULT_DB_ALIAS]
+    if connection in _connections_to_recount:
         _connections_to_recount.remove(connection)
         correct_counts()

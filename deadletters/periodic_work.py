@@ -63,7 +63,7 @@ class AlertRulesFailed(Exception):
 def list_work() -> list[periodic.PeriodicJob]:
     """Return the periodic work. `run-scheduled` follows this order, so one pass can import and recover a letter."""
     return [
-        *_list_imports(),
+        *_list_import_jobs(),
         PeriodicJob(name="find lost tasks", function=running.find_lost_tasks, seconds=reception.CHECK_INTERVAL.seconds),
         PeriodicJob(
             name="apply subject rules", function=apply_subject_rules, is_needed=scan.is_needed, only_if_needed=True
@@ -89,7 +89,7 @@ def list_work() -> list[periodic.PeriodicJob]:
     ]
 
 
-def _list_imports() -> list[periodic.PeriodicJob]:
+def _list_import_jobs() -> list[periodic.PeriodicJob]:
     try:
         connectors = get_connectors()
     except ImproperlyConfigured:  # Let one entry fail with this error, so that the other work still runs.
@@ -123,8 +123,9 @@ def _has_new_workers() -> Q:
 
     `OuterRef("started_at")` refers to the work's own row in `queues_due_work`.
     """
-    instances = ServiceInstance.objects.filter(started_at__gt=OuterRef("started_at"))
-    return Q(Exists(instances)) | Q(Exists(SourceWorker.objects.filter(first_seen_at__gt=OuterRef("started_at"))))
+    new_queue_workers = ServiceInstance.objects.filter(started_at__gt=OuterRef("started_at"))
+    new_source_workers = SourceWorker.objects.filter(first_seen_at__gt=OuterRef("started_at"))
+    return Q(Exists(new_queue_workers)) | Q(Exists(new_source_workers))
 
 
 def _has_due_runs() -> Q:
@@ -190,9 +191,9 @@ def apply_retention() -> int:
 
 def check_alerts() -> None:
     """Check the alert rules, and store their notifications in the outbox. Raises AlertRulesFailed."""
-    _notified, failed = check_rules()
-    if failed:
-        raise AlertRulesFailed(f"{failed} alert rule(s) could not be checked. See the worker's log.")
+    _notified, failed_count = check_rules()
+    if failed_count:
+        raise AlertRulesFailed(f"{failed_count} alert rule(s) could not be checked. See the worker's log.")
 
 
 def cleanup() -> None:

@@ -133,10 +133,9 @@ class Store:
 
     def get_max_attempts(self, dead_letter_id: UUID) -> int | None:
         """Return the `max_attempts` with which a letter's message was first sent."""
-        limit = (
-            DeadLetter.objects.filter(pk=dead_letter_id).values_list(KT("source_row__max_attempts"), flat=True).first()
-        )
-        return int(limit) if limit else None
+        letters = DeadLetter.objects.filter(pk=dead_letter_id)
+        max_attempts = letters.values_list(KT("source_row__max_attempts"), flat=True).first()
+        return int(max_attempts) if max_attempts else None
 
     def find_perspectives_with_letters(self) -> set[str]:
         """Return the keys of the perspectives that have a letter which is neither recovered nor given up."""
@@ -146,13 +145,15 @@ class Store:
             perspective_name=OuterRef("key"),
             recovery_status__range=_UNRESOLVED_RANGE,
         )
-        first = letters.order_by("recovery_status").values("recovery_status")[:1]  # Ordering selects the index.
-        return set(Perspective.objects.alias(first=first).filter(first__isnull=False).values_list("key", flat=True))
+        # Ordering selects the index.
+        first_status = letters.order_by("recovery_status").values("recovery_status")[:1]
+        perspectives = Perspective.objects.alias(first_status=first_status).filter(first_status__isnull=False)
+        return set(perspectives.values_list("key", flat=True))
 
     def count_given_up_events(self, limit: int) -> dict[str, int]:
         """Count up to `limit` of each perspective's dead events whose letters are closed or purged, by key."""
-        first, last = _UNRESOLVED_RANGE
-        rows = fetch_all(_GIVEN_UP_SQL, {"limit": limit, "first": first, "last": last})
+        first_status, last_status = _UNRESOLVED_RANGE
+        rows = fetch_all(_GIVEN_UP_SQL, {"limit": limit, "first": first_status, "last": last_status})
         return {row.key: row.events for row in rows}
 
     def reorder_events(self, perspective: str, limit: int) -> bool:
