@@ -136,11 +136,9 @@ ACCESS_RULES = {
 PUBLIC_URLS = {"healthz", "readyz", "metrics"}
 """URLs that need no login."""
 
-_VIEW, _TRIAGE, _RECOVER = (
-    {permissions.VIEW},
-    {permissions.VIEW, permissions.TRIAGE},
-    {permissions.VIEW, permissions.RECOVER},
-)
+_VIEW = {permissions.VIEW}
+_TRIAGE = {permissions.VIEW, permissions.TRIAGE}
+_RECOVER = {permissions.VIEW, permissions.RECOVER}
 API_RULES = {
     "letter_list": {"GET": _VIEW},
     "letter_detail": {"GET": _VIEW, "PATCH": _TRIAGE},

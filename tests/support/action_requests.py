@@ -50,12 +50,17 @@ def group_bulk_request(page, _letter):
 def group_merge_request(page, _letter):
     create_letter(error="endless loop")
     rollup.roll_up()
-    url = f"{get_url('group_merge')}?ids={''.join(group.pk.hex for group in FailureGroup.objects.all())}"
+    group_ids = "".join(group.pk.hex for group in FailureGroup.objects.all())
+    url = f"{get_url('group_merge')}?ids={group_ids}"
     return url, get_form_data(page.get(url))
 
 
 def message_request(name, /, **data):
-    return lambda _page, _letter: (get_url(name), {"reason": "endless loop", "digest": get_digest(1, False), **data})
+    def build(_page, _letter):
+        digest = get_digest(1, False)  # The form expects this for a message that is in cycle 1 and is not stopped.
+        return get_url(name), {"reason": "endless loop", "digest": digest, **data}
+
+    return build
 
 
 def message_bulk_request(page, _letter):
@@ -71,11 +76,12 @@ def restore_request(_page, _letter):
 
 
 def edit_request(page, letter):
-    url, data = get_url("payload_edit"), {"payload": '{"city": "Bonn"}', "reason": "the city"}
-    previewed = page.post(
-        url, {**get_form_data(page.get(url), "main form:has([name=payload])"), **data, "step": "preview"}, follow=True
-    )
-    return url, {**get_form_data(previewed, "main form:has([name=payload])"), **data, "step": "save"}
+    url = get_url("payload_edit")
+    form_selector = "main form:has([name=payload])"
+    changes = {"payload": '{"city": "Bonn"}', "reason": "the city"}
+    initial_data = get_form_data(page.get(url), form_selector)
+    preview = page.post(url, {**initial_data, **changes, "step": "preview"}, follow=True)
+    return url, {**get_form_data(preview, form_selector), **changes, "step": "save"}
 
 
 def bulk_request(page, letter):
@@ -96,7 +102,8 @@ def run_request(name, /, **data):
 
 
 def run_pause_request(page, letter):
-    page.post(*run_request("run_start", canary="0")(page, letter))
+    build_start_request = run_request("run_start", canary="0")
+    page.post(*build_start_request(page, letter))
     return get_url("run_action"), {"action": "pause"}
 
 

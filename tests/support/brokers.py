@@ -48,8 +48,10 @@ def drop_replies(broker_url: str, *, after: bytes, disconnect: bool) -> Iterator
                 broker.connect(target.path if is_unix_socket else (target.hostname, target.port))
                 sent = b""
                 while True:
-                    sender = select.select([self.request, broker], [], [])[0][0]
-                    if not (data := sender.recv(65536)):
+                    readable, _, _ = select.select([self.request, broker], [], [])
+                    sender = readable[0]
+                    data = sender.recv(65536)
+                    if not data:
                         return
                     if sender is self.request:
                         sent += data
@@ -62,8 +64,10 @@ def drop_replies(broker_url: str, *, after: bytes, disconnect: bool) -> Iterator
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler) as server:
         server.daemon_threads = True
         threading.Thread(target=server.serve_forever, args=[0.02]).start()
-        credentials = "".join(target.netloc.rpartition("@")[:2])
+        credentials, at_sign, _host = target.netloc.rpartition("@")
+        scheme = target.scheme.removesuffix("+socket")
+        _address, port = server.server_address
         try:
-            yield f"{target.scheme.removesuffix('+socket')}://{credentials}127.0.0.1:{server.server_address[1]}/"
+            yield f"{scheme}://{credentials}{at_sign}127.0.0.1:{port}/"
         finally:
             server.shutdown()

@@ -16,22 +16,23 @@ SELECT c.oid::regclass::text, coalesce(pg_partition_root(c.oid), c.oid)::regclas
 
 def find_in_database(*values: str) -> set[tuple[str, str]]:
     """Return the `(table, column)` pairs that contain one of the values, in any case and any common encoding."""
-    forms = {
-        form.lower()
+    encodings = {
+        encoded.lower()
         for value in values
-        for cased in (value, value.lower())
-        for form in (cased, quote(cased, safe=""), quote_plus(cased), json.dumps(cased)[1:-1], cased.encode().hex())
+        for text in (value, value.lower())
+        for encoded in (text, quote(text, safe=""), quote_plus(text), json.dumps(text)[1:-1], text.encode().hex())
     }
     matches = set()
     with connection.cursor() as cursor:
         cursor.execute(_COLUMNS_SQL)
         columns = cursor.fetchall()
-        queries = (
-            f"SELECT {index}, {f'''encode({column}, 'hex')''' if is_bytes else column}::text FROM {table}"
-            for index, (table, _root, column, is_bytes) in enumerate(columns)
-        )
+        queries = []
+        for index, (table, _parent_table, column, is_bytes) in enumerate(columns):
+            expression = f"encode({column}, 'hex')" if is_bytes else column
+            queries.append(f"SELECT {index}, {expression}::text FROM {table}")
         cursor.execute(" UNION ALL ".join(queries))
         for index, text in cursor.fetchall():
-            if text and any(form in text.lower() for form in forms):
-                matches.add(columns[index][1:3])
+            if text and any(encoded in text.lower() for encoded in encodings):
+                _table, parent_table, column, _is_bytes = columns[index]
+                matches.add((parent_table, column))
     return matches

@@ -44,18 +44,25 @@ def create_environment(directory: Path, wheel: Path | None, *packages: str) -> P
 
     def list_requirements(package: Distribution) -> set[str]:
         requirements = map(Requirement, package.requires or ())
-        return {each.name for each in requirements if not each.marker or each.marker.evaluate({"extra": ""})}
+        return {
+            requirement.name
+            for requirement in requirements
+            if not requirement.marker or requirement.marker.evaluate({"extra": ""})
+        }
 
-    missing, linked = set(packages), set()
+    missing = set(packages)
+    linked: set[str] = set()
     if wheel:
         with zipfile.ZipFile(wheel) as archive:
             archive.extractall(site)
         missing |= list_requirements(read_distribution(wheel))
     while missing:
-        linked.add(name := missing.pop())
+        name = missing.pop()
+        linked.add(name)
         package = distribution(name)
         missing |= list_requirements(package) - linked
-        for entry in {file.parts[0] for file in package.files} - {"..", "__pycache__"}:
+        top_level_entries = {file.parts[0] for file in package.files} - {"..", "__pycache__"}
+        for entry in top_level_entries:
             if not (site / entry).exists():
                 (site / entry).symlink_to(package.locate_file(entry))
     return directory / "bin" / "python"

@@ -27,18 +27,21 @@ def advance(**duration: float) -> None:
     """Move every stored time into the past, except those that stand for "never"."""
     age = timedelta(**duration)
     execute("SELECT queues_create_log_partitions(1, now() - interval '1 month')")
+    shift = f"interval '{age.total_seconds()} seconds'"
+    models = [model for label in ("queues", "deadletters") for model in apps.get_app_config(label).get_models()]
     statements = []
-    for model in (model for label in ("queues", "deadletters") for model in apps.get_app_config(label).get_models()):
-        fields = model._meta.concrete_fields
-        names = [
-            each.column for each in fields if isinstance(each, DateTimeField) and each.column not in _FIXED_COLUMNS
+    for model in models:
+        opts = model._meta
+        columns = [
+            field.column
+            for field in opts.concrete_fields
+            if isinstance(field, DateTimeField) and field.column not in _FIXED_COLUMNS
         ]
-        if names and model._meta.managed and not model._meta.proxy and model._meta.db_table not in _FIXED_TABLES:
-            shift = f"interval '{age.total_seconds()} seconds'"
-            values = (
-                f"{name} = CASE WHEN {name} < '8000-01-01' THEN {name} - {shift} ELSE {name} END" for name in names
+        if columns and opts.managed and not opts.proxy and opts.db_table not in _FIXED_TABLES:
+            assignments = (
+                f"{name} = CASE WHEN {name} < '8000-01-01' THEN {name} - {shift} ELSE {name} END" for name in columns
             )
-            statements.append(f"UPDATE {model._meta.db_table} SET {', '.join(values)}")
+            statements.append(f"UPDATE {opts.db_table} SET {', '.join(assignments)}")
     with connection.cursor() as cursor:
         cursor.execute(";".join(statements))
     circuits.reset()  # A process also suspends a destination for a few seconds.
@@ -89,7 +92,9 @@ class Timeline:
 
     def get_pages(self) -> list[tuple[int, str]]:
         """Return the minute and the action, "trigger" or "resolve", of each event that the pager has received."""
-        return [(minute, "resolve" if each.is_success else "trigger") for minute, each in self.sent["pager"]]
+        return [
+            (minute, "resolve" if notification.is_success else "trigger") for minute, notification in self.sent["pager"]
+        ]
 
     def list_opened_pages(self) -> list[Page]:
         """Return the pages that woke an operator. Like PagerDuty, ignore a trigger whose key is already open."""

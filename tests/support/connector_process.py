@@ -39,8 +39,10 @@ class KillingConnector(Connector):
     def __init__(self, name: str, *, config: dict[str, Any], step: str, skip: int) -> None:
         super().__init__(name)
         self.inner = import_string(config["BACKEND"])(name, **config.get("OPTIONS", {}))
-        self.label, self.supports_edits = self.inner.label, self.inner.supports_edits
-        self.step, self.skip = step, skip
+        self.label = self.inner.label
+        self.supports_edits = self.inner.supports_edits
+        self.step = step
+        self.skip = skip
 
     def reach(self, step: str) -> None:
         if step == self.step:
@@ -49,7 +51,9 @@ class KillingConnector(Connector):
             self.skip -= 1
 
     def fetch(self, cursor: Any) -> Generator[Batch, None, None]:
-        for batch in (batch for batch in self.inner.fetch(cursor) if batch.messages):
+        for batch in self.inner.fetch(cursor):
+            if not batch.messages:
+                continue
             self.reach("fetched")
             with connection.execute_wrapper(self.execute):
                 yield replace(batch, acknowledge=partial(self.acknowledge, batch))

@@ -62,7 +62,8 @@ class RabbitMQSource:
 
     def __init__(self, url: str, queue_type: str = "classic") -> None:
         self.queue = f"orders-{uuid4().hex[:8]}"
-        self.dead_letter_queue, self.sibling_queue = f"{self.queue}.dlq", f"{self.queue}.sibling"
+        self.dead_letter_queue = f"{self.queue}.dlq"
+        self.sibling_queue = f"{self.queue}.sibling"
         self.connection = Connection(url, transport_options={"confirm_publish": False})
         self.channel = self.connection.channel()
         self.channel.auto_decode = False
@@ -149,12 +150,13 @@ class SQSSource:
         client_options = {"endpoint_url": endpoint_url, **credentials}
         self.client = boto3.client("sqs", **client_options)
         self.fifo = fifo
-        name, suffix = f"orders-{uuid4().hex[:8]}", ".fifo" if fifo else ""
-        self.queue, self.dead_letter_queue = f"{name}{suffix}", f"{name}-dlq{suffix}"
+        name = f"orders-{uuid4().hex[:8]}"
+        suffix = ".fifo" if fifo else ""
+        self.queue = f"{name}{suffix}"
+        self.dead_letter_queue = f"{name}-dlq{suffix}"
         attributes = {"FifoQueue": "true"} if fifo else {}
-        self.dead_letter_url = self.client.create_queue(QueueName=self.dead_letter_queue, Attributes=attributes)[
-            "QueueUrl"
-        ]
+        response = self.client.create_queue(QueueName=self.dead_letter_queue, Attributes=attributes)
+        self.dead_letter_url = response["QueueUrl"]
         self.url = self.create_source_queue(self.queue)
         options = {"queues": [self.dead_letter_queue], "visibility_timeout": 2, "client": client_options}
         self.config = {"BACKEND": "deadletters.connectors.sqs.SQSConnector", "OPTIONS": options}
@@ -166,7 +168,8 @@ class SQSSource:
     def create_source_queue(self, name: str) -> str:
         arn = self._get_attributes(self.dead_letter_url)["QueueArn"]
         attributes = {"RedrivePolicy": json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": 1})}
-        attributes |= {"FifoQueue": "true"} if self.fifo else {}
+        if self.fifo:
+            attributes["FifoQueue"] = "true"
         return self.client.create_queue(QueueName=name, Attributes=attributes)["QueueUrl"]
 
     def add_failures(self, count: int, **request: Any) -> list[bytes]:
@@ -225,7 +228,8 @@ class WhizbangSource:
     """A schema with Whizbang's dead-letter table and recovery functions."""
 
     def __init__(self, url: str) -> None:
-        self.url, self.schema = url, f"Whizbang {uuid4().hex[:8]}"
+        self.url = url
+        self.schema = f"Whizbang {uuid4().hex[:8]}"
         self.connection = self.connect(autocommit=True)
         self.connection.execute(f'CREATE SCHEMA "{self.schema}"')
         self.connection.execute(SCHEMA_SQL)
@@ -338,7 +342,8 @@ class FolderSource:
     queue = "inbox"
 
     def __init__(self, directory: Path) -> None:
-        self.inbox, self.failed = directory / self.queue, directory / "failed"
+        self.inbox = directory / self.queue
+        self.failed = directory / "failed"
         self.inbox.mkdir()
         self.failed.mkdir()
         self.config = {"BACKEND": "tests.support.folder_connector.FolderConnector", "OPTIONS": {"path": str(directory)}}

@@ -63,10 +63,12 @@ class MemoryConnector(Connector):
         run_import(self)
 
 
-def configure_memory_connector(settings: Any, config: dict[str, Any] | None = None, **other: Any) -> MemoryConnector:
-    """Configure a connector named "memory". `other` are further keys of the DEADLETTERS setting."""
+def configure_memory_connector(
+    settings: Any, config: dict[str, Any] | None = None, **extra_settings: Any
+) -> MemoryConnector:
+    """Configure a connector named "memory". `extra_settings` are further keys of the DEADLETTERS setting."""
     connectors = {"memory": {"BACKEND": "tests.support.connectors.MemoryConnector", **(config or {})}}
-    settings.DEADLETTERS = {**getattr(settings, "DEADLETTERS", {}), "CONNECTORS": connectors, **other}
+    settings.DEADLETTERS = {**getattr(settings, "DEADLETTERS", {}), "CONNECTORS": connectors, **extra_settings}
     return get_connector("memory")
 
 

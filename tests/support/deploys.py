@@ -55,7 +55,8 @@ class Shop:
         """Replace the workers with those of `build`, and let them work."""
         ServiceInstance.objects.all().delete()
         self.settings.QUEUES = {**self.settings.QUEUES, "GENERATION": build}
-        self.build, self.error = build, error
+        self.build = build
+        self.error = error
         heartbeat.beat()
         self.work(minutes)
 

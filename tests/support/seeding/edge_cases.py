@@ -23,7 +23,7 @@ def _build_error(
     error: str | None,
     *,
     cause: Cause = Cause.ATTEMPTS_EXHAUSTED,
-    reason: int = 99,
+    reason: FailureReason = FailureReason.UNKNOWN,
     source: str = "wh_inbox",
     message_type: str = "shop.PlaceOrder",
     destination: str | None = None,
@@ -35,7 +35,7 @@ def _build_error(
         source=source,
         message_type=message_type,
         cause=cause,
-        reason=FailureReason(reason),
+        reason=reason,
         attempts=attempts,
         error=error,
         destination=destination,
@@ -67,11 +67,11 @@ def _errors_with_unusual_text() -> Iterator[SampleError]:
     yield _build_error("MemoryError: " + "A" * 20_000, message_type="shop.ImportCatalogue")
     yield _build_error("the printer rejected the job (order {n})", message_type="shop.PrintLabel")
     yield _build_error("  \n\n  SomethingBad: after blank lines, order {n}", message_type="shop.PrintLabel")
-    yield _build_error("Unknown", reason=99, message_type="X" * 480)
+    yield _build_error("Unknown", reason=FailureReason.UNKNOWN, message_type="X" * 480)
     yield _build_error(
         "System.InvalidOperationException: order {n}\r\n   at Shop.Orders.Place(Order order)\r\n   at Shop.Host.Run()",
         message_type="Shop.Orders.PlaceOrder, Shop",
-        reason=5,
+        reason=FailureReason.MAX_ATTEMPTS_EXCEEDED,
         is_external=True,
     )
     for function in ("read_total", "read_totals"):
@@ -84,23 +84,45 @@ def _errors_with_unusual_text() -> Iterator[SampleError]:
 
 
 def _errors_without_text() -> Iterator[SampleError]:
-    yield _build_error(None, cause=Cause.ATTEMPTS_EXHAUSTED, reason=5)
-    yield _build_error("", cause=Cause.TERMINAL, reason=99, attempts=1)
+    yield _build_error(None, cause=Cause.ATTEMPTS_EXHAUSTED, reason=FailureReason.MAX_ATTEMPTS_EXCEEDED)
+    yield _build_error("", cause=Cause.TERMINAL, reason=FailureReason.UNKNOWN, attempts=1)
     yield _build_error(
-        " \n ", cause=Cause.ATTEMPTS_EXHAUSTED, reason=2, source="wh_outbox", destination="shop.warehouse"
+        " \n ",
+        cause=Cause.ATTEMPTS_EXHAUSTED,
+        reason=FailureReason.TRANSPORT_EXCEPTION,
+        source="wh_outbox",
+        destination="shop.warehouse",
     )
-    yield _build_error(None, cause=Cause.IMPORTED, reason=17, source="broker", message_type="partner.PriceList")
+    yield _build_error(
+        None,
+        cause=Cause.IMPORTED,
+        reason=FailureReason.BROKER_DEAD_LETTER,
+        source="broker",
+        message_type="partner.PriceList",
+    )
 
 
 def _errors_for_each_cause() -> Iterator[SampleError]:
     yield _build_error(
-        "exceeded retry limit", cause=Cause.WORKER_LOST, reason=6, message_type="shop.ResizePicture", attempts=2
+        "exceeded retry limit",
+        cause=Cause.WORKER_LOST,
+        reason=FailureReason.LEASE_EXPIRED,
+        message_type="shop.ResizePicture",
+        attempts=2,
     )
     yield _build_error("Delayed for 3:00:00", cause=Cause.DELAY_CAP, message_type="shop.ChargeCard", attempts=101)
     yield _build_error("No live worker handles messages of type shop.OldCommand.", cause=Cause.NO_HANDLER, attempts=0)
-    yield _build_error("The payload cannot be read: NaN is not JSON", cause=Cause.UNREADABLE, reason=3, attempts=0)
     yield _build_error(
-        "The payload cannot be read: it nests deeper than 100 levels", cause=Cause.UNREADABLE, reason=3, attempts=0
+        "The payload cannot be read: NaN is not JSON",
+        cause=Cause.UNREADABLE,
+        reason=FailureReason.SERIALIZATION_ERROR,
+        attempts=0,
+    )
+    yield _build_error(
+        "The payload cannot be read: it nests deeper than 100 levels",
+        cause=Cause.UNREADABLE,
+        reason=FailureReason.SERIALIZATION_ERROR,
+        attempts=0,
     )
     yield _build_error("Moved by olga: duplicates of last week's import", cause=Cause.OPERATOR, attempts=0)
     yield _build_error(
@@ -112,7 +134,7 @@ def _errors_for_each_cause() -> Iterator[SampleError]:
     yield _build_error(
         "amqp.exceptions.NotFound [404]: NOT_FOUND - no exchange 'prices' in vhost '/'",
         cause=Cause.IMPORTED,
-        reason=17,
+        reason=FailureReason.BROKER_DEAD_LETTER,
         source="broker",
         destination="prices",
         message_type="partner.PriceList",
@@ -123,9 +145,9 @@ _RARE_REASONS = (0, 1, 7, 8, 10, 11, 12, 13, 14, 15, 16, 18)
 
 
 def _errors_for_rare_reasons() -> Iterator[SampleError]:
-    for reason in _RARE_REASONS:
-        name = FailureReason(reason).name.lower().replace("_", " ")
-        frames = [("platform/limits.py", f"check_{reason}")]
+    for reason in map(FailureReason, _RARE_REASONS):
+        name = reason.name.lower().replace("_", " ")
+        frames = [("platform/limits.py", f"check_{reason.value}")]
         yield _build_error(format_traceback(f"shop.platform.Refused: {name}, message {{n}}", frames), reason=reason)
 
 
@@ -146,8 +168,9 @@ class Body:
     size: int
 
 
+_JSON_ESCAPED_XSS = XSS.replace('"', '\\"')
 _READABLE = (
-    f'{{"order_id": "1", "note": "{XSS.replace(chr(34), chr(92) + chr(34))}"}}',
+    f'{{"order_id": "1", "note": "{_JSON_ESCAPED_XSS}"}}',
     f'{{"order_id": "2", "name": "{ARABIC}", "file": "{REVERSED}", "family": "{EMOJI}"}}',
     '{"order_id": "3", "name": "nul \\u0000 inside", "half": "\\ud83d"}',
     '{"order_id": "4", "order_id": "5", "total": 1e3}',

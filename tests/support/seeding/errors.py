@@ -30,7 +30,10 @@ def format_traceback(summary: str, frames: Sequence[tuple[str, str]], *, caused_
     """Format an error as the drainer does, from its summary line and `(file, function)` frames."""
     lines = [summary, HEADER]
     for file, function in frames:
-        lines.append(f'  File "/srv/shop/{file}", line {20 + len(file) * len(function) % 180}, in {function}')
+        line_number = 20 + len(file) * len(function) % 180  # Arbitrary, but always the same for one frame.
+        lines.append(f'  File "/srv/shop/{file}", line {line_number}, in {function}')
         lines.append(f"    {function}(message)")
     lines.append(summary)
-    return "\n".join([*lines, "", "Caused by:", caused_by] if caused_by else lines)
+    if caused_by:
+        lines += ["", "Caused by:", caused_by]
+    return "\n".join(lines)

@@ -189,8 +189,11 @@ def build_groups(groups: int, *, seed: int) -> list[SampleGroup]:
     ordinary = list(islice(_generate_errors(), max(groups - len(EDGE_CASE_ERRORS), 0)))
     random.shuffle(ordinary)
     samples = [*ordinary, *EDGE_CASE_ERRORS][:groups]  # Early groups get most letters; edge cases are large.
-    steady = count_steady_groups(groups)
-    return [_build_group(number, sample, number > steady, random) for number, sample in enumerate(samples, 1)]
+    steady_count = count_steady_groups(groups)
+    return [
+        _build_group(number, sample, is_temporary=number > steady_count, random=random)
+        for number, sample in enumerate(samples, 1)
+    ]
 
 
 def count_steady_groups(groups: int) -> int:
@@ -220,14 +223,16 @@ def _build_group(number: int, sample: SampleError, is_temporary: bool, random: R
 def _generate_errors() -> Iterator[SampleError]:
     """Yield an endless sequence of errors with distinct fingerprints."""
     for number in count():
-        iteration, handler = divmod(number, len(_HANDLERS))
-        inner, exception = divmod(iteration + handler * 7, len(_EXCEPTIONS))
-        yield _build_error(_HANDLERS[handler], _EXCEPTIONS[exception], inner)
+        iteration, handler_index = divmod(number, len(_HANDLERS))
+        variant, exception_index = divmod(iteration + handler_index * 7, len(_EXCEPTIONS))
+        yield _build_error(_HANDLERS[handler_index], _EXCEPTIONS[exception_index], variant)
 
 
-def _build_error(handler: _Handler, exception: _Exception, inner: int) -> SampleError:
-    repeated = inner // len(_INNER_FUNCTIONS)
-    function = _INNER_FUNCTIONS[inner % len(_INNER_FUNCTIONS)] + (f"_{repeated}" if repeated else "")
+def _build_error(handler: _Handler, exception: _Exception, variant: int) -> SampleError:
+    repetition, function_index = divmod(variant, len(_INNER_FUNCTIONS))
+    function = _INNER_FUNCTIONS[function_index]
+    if repetition:
+        function += f"_{repetition}"
     frames = [(handler.file, handler.function), (handler.file.replace("handlers", "rules"), function)]
     sample = SampleError(
         source=handler.source,
@@ -239,8 +244,6 @@ def _build_error(handler: _Handler, exception: _Exception, inner: int) -> Sample
         attempts=1 if exception.cause is Cause.TERMINAL else 10,
         error=format_traceback(exception.summary, frames, caused_by=exception.chained),
     )
-    return (
-        replace(sample, cause=Cause.IMPORTED, reason=FailureReason.BROKER_DEAD_LETTER)
-        if handler.source == _BROKER
-        else sample
-    )
+    if handler.source == _BROKER:
+        return replace(sample, cause=Cause.IMPORTED, reason=FailureReason.BROKER_DEAD_LETTER)
+    return sample

@@ -75,7 +75,7 @@ class _Loader:
         """Insert batches until none remain."""
         _create_temp_tables(build_groups(self.plan.groups, seed=self.plan.seed))
         params = _get_sql_params(self.plan)
-        while first := self._next():
+        while first := self._take_batch_start():
             last = min(first + BATCH_SIZE - 1, self.plan.count)
             with transaction.atomic():
                 _execute("letters", {**params, "first": first, "last": last})
@@ -89,7 +89,7 @@ class _Loader:
         finally:
             connection.close()
 
-    def _next(self) -> int | None:
+    def _take_batch_start(self) -> int | None:
         try:
             return self.batch_starts.popleft()
         except IndexError:
@@ -118,8 +118,8 @@ def analyze() -> None:
         cursor.execute(f"ANALYZE {TABLES}")
 
 
-def _create_temp_tables(samples: list[SampleGroup]) -> None:
-    rows = [_build_row(group) for group in samples]
+def _create_temp_tables(groups: list[SampleGroup]) -> None:
+    rows = [_build_row(group) for group in groups]
     bodies = [(number, body.json, body.raw, body.size) for number, body in enumerate(build_edge_case_bodies())]
     with transaction.atomic(), connection.cursor() as cursor:
         cursor.execute((SQL_DIR / "prepare.sql").read_text())
@@ -131,8 +131,8 @@ def _create_temp_tables(samples: list[SampleGroup]) -> None:
 def _build_row(group: SampleGroup) -> tuple[Any, ...]:
     sample = group.sample
     origin = (sample.source, sample.message_type, sample.destination, sample.perspective)
-    reason = (str(sample.cause), int(sample.reason), sample.attempts, sample.error)
-    return (group.number, *origin, *reason, group.fingerprint, group.version, group.min_age, group.max_age)
+    failure = (str(sample.cause), int(sample.reason), sample.attempts, sample.error)
+    return (group.number, *origin, *failure, group.fingerprint, group.version, group.min_age, group.max_age)
 
 
 def _get_sql_params(plan: Plan) -> dict[str, Any]:
