@@ -1,6 +1,9 @@
-"""Link the admin pages of a host project's own models to their failures, and back.
+"""Link the admin pages of a host project's own models to their failures in the dashboard, and back.
 
-This is not part of `deadletters.admin`, because importing that package registers our models on the default site.
+A handler attributes a failure to a *subject*, such as `Subject("order", 42)`. `FailuresMixin` shows the failures of
+that subject on the admin page of order 42. `get_admin_url` provides the opposite link, from the subject to that page.
+
+This module is not part of `deadletters.admin`, because importing that package registers our models on the default site.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -27,24 +30,29 @@ from deadletters.contents.subjects.queries import Unfinished, count_unfinished
 from deadletters.shortcuts import get_subject_url
 from queues.masking.text import MASK, mask_subject
 
+# The mixin has no base class at runtime, but the type checker needs to know the attributes of `ModelAdmin`.
 if TYPE_CHECKING:
     _Admin = admin.ModelAdmin[Any]
 else:
     _Admin = object
 
 _model_admins: "WeakKeyDictionary[FailuresMixin, None]" = WeakKeyDictionary()
-"""The instances of the mixin, in the order of their registration."""
+"""The instances of `FailuresMixin`, in the order of their registration. The dictionary serves as an ordered set."""
 
 
 class FailuresMixin(_Admin):
-    """Shows each object's unfinished letters and retrying messages, in the last column and at the top of its page.
+    """A `ModelAdmin` mixin that shows how many unresolved dead letters and retrying messages each object has.
 
-    List it before `ModelAdmin`. Users who may not view the dashboard see nothing of it. If the counts cannot be read
-    within SECTION_TIMEOUT_SECONDS, the page says that they are unknown.
+    The counts appear in the last column of the change list, and at the top of the change form. Users who may not view
+    the dashboard do not see them. If the query takes longer than SECTION_TIMEOUT_SECONDS, the page says that the counts
+    are unknown.
+
+    List the mixin before `ModelAdmin` in the base classes. Its attributes must match the type and ID that your handlers
+    pass to `Subject`, as in `Subject("order", order.pk)`.
 
     Attributes:
-        subject_type: The type of the objects' subjects, such as "order". Defaults to the model's name in lower case.
-        subject_id_field: The field that has the subject's ID. Both must match what handlers pass to `Subject`.
+        subject_type: The subject type, such as "order". Defaults to the model's name in lower case.
+        subject_id_field: The name of the model field that contains the subject's ID. Defaults to the primary key.
     """
 
     subject_type = ""
@@ -66,7 +74,8 @@ class FailuresMixin(_Admin):
             errors.append(checks.Error(message, hint=hint, obj=type(self), id="deadletters.E009"))
         return errors
 
-    # These two change the finished page, because many admins list their columns and fields without calling super().
+    # The next two methods add the counts after Django has built the change list or form. Overriding `get_list_display`
+    # and `get_fieldsets` would be unreliable, because many admins override those without calling super().
 
     def get_changelist_instance(self, request: HttpRequest) -> ChangeList:
         changelist = super().get_changelist_instance(request)
@@ -82,7 +91,8 @@ class FailuresMixin(_Admin):
         form = context["adminform"]
         if obj is not None and request.user.has_perm(VIEW):
             field = _build_column(self, lambda: [obj], is_list=False)
-            # Some themes turn each fieldset into a tab, so the field joins the first one, unless that may be collapsed.
+            # Add the field to the first fieldset, because some admin themes would turn a new fieldset into its own tab.
+            # If the first fieldset has CSS classes, it may be collapsed, so insert a new fieldset in that case.
             fieldsets = list(form.fieldsets)
             if not fieldsets or fieldsets[0][1].get("classes"):
                 fieldsets.insert(0, (None, {"fields": []}))
@@ -94,7 +104,10 @@ class FailuresMixin(_Admin):
 
 
 def get_admin_url(request: HttpRequest, subject_type: str, subject_id: str) -> str:
-    """Return the URL of a subject's object in an admin that has the mixin and that the user may view, or ""."""
+    """Return the admin URL of the host project's object that a subject refers to, such as order 42.
+
+    Returns "" if no admin with `FailuresMixin` shows that object to the user, or if the ID is masked as a secret.
+    """
     if mask_subject(subject_type, subject_id) != subject_id:
         return ""
     for model_admin in list(_model_admins):
@@ -103,11 +116,12 @@ def get_admin_url(request: HttpRequest, subject_type: str, subject_id: str) -> s
         site = model_admin.admin_site
         if model_admin.subject_type != subject_type or field is None:
             continue
-        # Any other field, such as a payment's order, names an object of another model.
+        # The ID must identify an object of this model. For example, if the admin of payments uses the foreign key
+        # `order` as its `subject_id_field`, the subject is an order and must not link to a payment.
         is_own_id = model_admin.subject_id_field == "pk" or (field.unique and not field.is_relation)
         if is_own_id and site.has_permission(request) and model_admin.has_view_or_change_permission(request):
             prefix = f"{site.name}:{opts.app_label}_{opts.model_name}"
-            with suppress(NoReverseMatch):  # This site is not served here.
+            with suppress(NoReverseMatch):  # The current URLconf does not include this admin site.
                 if field.primary_key:
                     return reverse(f"{prefix}_change", args=[quote(subject_id)])
                 return reverse(f"{prefix}_changelist", query={field.name: subject_id})
@@ -115,6 +129,7 @@ def get_admin_url(request: HttpRequest, subject_type: str, subject_id: str) -> s
 
 
 def _get_id_field(model_admin: FailuresMixin) -> "Field[Any, Any] | None":
+    """Return the model field that `subject_id_field` names, or None if that is not a column of the model's table."""
     name = model_admin.subject_id_field
     with suppress(FieldDoesNotExist):
         field = model_admin.opts.pk if name == "pk" else model_admin.opts.get_field(name)
@@ -126,7 +141,11 @@ def _get_id_field(model_admin: FailuresMixin) -> "Field[Any, Any] | None":
 def _build_column(
     model_admin: FailuresMixin, list_objects: Callable[[], Iterable[Model]], *, is_list: bool
 ) -> Callable[[Model], str]:
-    """Return a column for one response. It loads the counts of all objects when the first is rendered."""
+    """Return a callable for `list_display` or `readonly_fields` that renders the failure counts of an object.
+
+    To avoid a query per row, the callable loads the counts of all objects in `list_objects()` at once, and caches them.
+    Build a new callable for each response.
+    """
     subject_type = model_admin.subject_type
 
     def get_id(obj: Model) -> str | None:
@@ -144,10 +163,10 @@ def _build_column(
         subject_id = get_id(obj)
         if subject_id is None:
             return model_admin.get_empty_value_display()
-        if mask_subject(subject_type, subject_id) != subject_id:  # Its count would tell that letters have this secret.
+        if mask_subject(subject_type, subject_id) != subject_id:  # A count would reveal that letters have this secret.
             return str(_("Hidden, because the ID looks like a secret"))
         url = ""
-        with suppress(NoReverseMatch):  # The dashboard is served elsewhere.
+        with suppress(NoReverseMatch):  # The current URLconf does not include the dashboard.
             url = get_subject_url(subject_type, subject_id)
         context = {"unfinished": load_counts().get(subject_id), "url": url, "is_list": is_list}
         return render_to_string("admin/deadletters/failures.html", context)
@@ -157,5 +176,7 @@ def _build_column(
 
 def _read_counts(subject_type: str, subject_ids: list[str]) -> Mapping[str, Unfinished]:
     counts = count_unfinished(subject_type, subject_ids)
-    transaction.set_rollback(True)  # This undoes the section's time limit without another query.
+    # `load_section` has set a statement timeout in an atomic block. Rolling that block back restores the previous
+    # timeout, which would otherwise take another query.
+    transaction.set_rollback(True)
     return counts

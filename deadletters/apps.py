@@ -13,6 +13,7 @@ class DeadLettersConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
+        """Connect the dashboard to `migrate`, `loaddata`, Celery's workers and the `queues` app."""
         from deadletters import bootstrap, checks, fixtures, tasks  # noqa: F401 - registers checks and tasks
         from deadletters.alerts.channels import AlertTransport
         from deadletters.client.connecting import connect_by_default
@@ -23,19 +24,27 @@ class DeadLettersConfig(AppConfig):
         from queues.setup import definitions, migrating
         from queues.transports.routes import RESERVED_PREFIXES
 
-        definitions.register(self.label, sql.render_definitions)
+        definitions.register(self.label, sql.render_definitions)  # `migrate` installs these SQL functions.
         pre_migrate.connect(bootstrap.before_migrate, sender=self)
         post_migrate.connect(bootstrap.after_migrate, sender=self)
         migrating.before_removal.connect(bootstrap.delete_auth_groups, sender=self)
-        if apps.is_installed("django_celery_beat"):  # It saves this row after every change, even in bulk.
+        if apps.is_installed("django_celery_beat"):
+            # Notice when an administrator disables the recovery schedule. django-celery-beat saves its `PeriodicTasks`
+            # row after every change to a schedule, even after a bulk action.
             post_save.connect(disabling.after_schedule_change, sender="django_celery_beat.PeriodicTasks")
         pauses.recoveries_returned.connect(pausing.withdraw_returned)
         connect_by_default(_open_celery_connector)
         fixtures.connect_receivers()
+        # The outbox uses these transports for the destinations "connector:NAME" (recoveries) and "alert:NAME".
         RESERVED_PREFIXES.update({CONNECTOR_PREFIX: ConnectorTransport(), ALERT_PREFIX: AlertTransport()})
 
 
 def _open_celery_connector(app: Celery) -> Any:
+    """Return the two objects with which a Celery worker of this Django project reports its failed tasks.
+
+    The first captures the failures, and the second writes them to the dashboard's database. Returns None if no
+    `CeleryConnector` is configured, in which case the worker captures nothing.
+    """
     from deadletters.connectors.celery.connector import CeleryConnector, LocalDashboard
     from deadletters.connectors.registry import get_connectors
 

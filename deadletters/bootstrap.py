@@ -1,7 +1,7 @@
 """Create the default auth groups, recovery policies and alert rules during `migrate`.
 
-Existing rows are not modified, so changes made by an administrator are preserved. The exception is a permission that
-an upgrade introduces, which is granted once.
+Existing rows are not modified, so changes made by an administrator are preserved. There is one exception: when an
+upgrade introduces a permission, `before_migrate` grants it once to the default groups that should have it.
 """
 
 from typing import Any
@@ -21,19 +21,23 @@ APP_LABELS = ("deadletters", "queues")
 
 
 def before_migrate(app_config: AppConfig, using: str, **_: Any) -> None:
-    """Handle `pre_migrate`: give the existing default groups the permissions that the database does not know yet.
+    """Grant the permissions that an upgrade introduces to the existing default groups. Receives `pre_migrate`.
 
-    Later, Django's own receiver may have created them, and they could not be told from revoked ones.
+    A permission counts as new if it has no `Permission` row yet. That test only works before the migration, because
+    Django creates the missing rows in `post_migrate`. After that, a new permission would look like one that an
+    administrator has revoked from the group.
     """
     from django.contrib.auth.models import Group
 
-    reject_old_database(using)  # This receiver runs before that of `queues` if INSTALLED_APPS lists this app first.
+    # `queues` makes the same check, but its receiver runs later if INSTALLED_APPS lists `deadletters` first.
+    reject_old_database(using)
     if using != router.db_for_write(Group) or not has_table("auth.Group"):
         return
     with transaction.atomic(using):
         groups = list(Group.objects.using(using).filter(name__in=GROUPS))
         old_permissions = _get_permissions(using) if groups else {}
-        if VIEW in old_permissions:  # Otherwise this is not an upgrade, and the groups are the host's own.
+        # If VIEW does not exist, this is a first installation. Any groups with our names belong to the host project.
+        if VIEW in old_permissions:
             all_permissions = _create_permissions(app_config, using)
             new_permissions = {name: pk for name, pk in all_permissions.items() if name not in old_permissions}
             for group in groups:
@@ -43,14 +47,18 @@ def before_migrate(app_config: AppConfig, using: str, **_: Any) -> None:
 
 
 def after_migrate(app_config: AppConfig, using: str, apps: Apps = global_apps, **arguments: Any) -> None:
-    """Handle `post_migrate`. `flush` sends it too, with the command's options but without a plan."""
+    """Create the default recovery policies, alert rules and auth groups. Receives `post_migrate`.
+
+    The `flush` command sends that signal too. Its `arguments` then include the command's options, but no `plan`.
+    """
     from django.contrib.auth.models import Group
 
     has_dashboard_tables = is_migrated("deadletters", using)
     if has_dashboard_tables:
         create_default_policies(using, apps)
-        record_settings()
-        # After a flush, the rules' audit entries would take the IDs of a dump's. The next check of alerts adds them.
+        record_settings()  # SQL functions need a stored copy of the settings for subject rules.
+        # Creating alert rules writes audit entries. After a flush, their IDs could collide with those of a dump that is
+        # loaded next. So leave the rules to the next periodic check of the alerts.
         is_flush = "interactive" in arguments and "plan" not in arguments
         if not is_flush:
             create_default_alert_rules()
@@ -61,10 +69,11 @@ def after_migrate(app_config: AppConfig, using: str, apps: Apps = global_apps, *
 
 
 def create_auth_groups(app_config: AppConfig, using: str) -> None:
-    """Create the missing auth groups with their permissions."""
+    """Create each default auth group (see `GROUPS`) that does not exist, and grant it its permissions."""
     from django.contrib.auth.models import Group
 
-    permission_ids = _create_permissions(app_config, using)  # Django's own receiver may run later.
+    # Django's own `post_migrate` receiver may not have created the permissions yet.
+    permission_ids = _create_permissions(app_config, using)
     for group_name, permission_names in GROUPS.items():
         group, created = Group.objects.using(using).get_or_create(name=group_name)
         if created:
@@ -72,7 +81,7 @@ def create_auth_groups(app_config: AppConfig, using: str) -> None:
 
 
 def _create_permissions(app_config: AppConfig, using: str) -> dict[str, int]:
-    """Create the missing permissions, and return the IDs of all by full name."""
+    """Create the missing permissions of `deadletters` and `queues`. Return `{"app_label.codename": ID}` for all."""
     from django.contrib.auth.management import create_permissions
 
     for app in (app_config, global_apps.get_app_config("queues")):
@@ -89,7 +98,10 @@ def _get_permissions(using: str) -> dict[str, int]:
 
 
 def delete_auth_groups(**_: Any) -> None:
-    """Handle `before_removal`: delete the default groups, except those that also grant the host's own permissions."""
+    """Delete the default auth groups when the app is migrated to zero. Receives the signal `before_removal`.
+
+    A group is kept if it also grants any of the host project's own permissions.
+    """
     from django.contrib.auth.models import Group, Permission
 
     if has_table("auth.Group"):

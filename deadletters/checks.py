@@ -45,7 +45,7 @@ REQUIRED_CONTEXT_PROCESSORS = (
 
 @register()
 def check_settings(**_: Any) -> list[CheckMessage]:
-    """Load the settings at startup, so that an invalid value raises InvalidSetting immediately."""
+    """Load the settings, connectors and decoders, so that a wrong configuration raises an exception at startup."""
     conf()
     for name, connector in get_connectors().items():
         if isinstance(connector, BrokerConnector):
@@ -59,7 +59,7 @@ def check_settings(**_: Any) -> list[CheckMessage]:
 
 @register()
 def check_subject_rules(**_: Any) -> list[CheckMessage]:
-    """Validate the rules in the settings like those that users create."""
+    """Validate each entry of the SUBJECT_RULES setting with the field validators of the `SubjectRule` model."""
     messages: list[CheckMessage] = []
     for index, rule in enumerate(list_configured_rules()):
         try:
@@ -71,7 +71,7 @@ def check_subject_rules(**_: Any) -> list[CheckMessage]:
 
 @register()
 def check_alert_channels(**_: Any) -> list[CheckMessage]:
-    """Check the Apprise URLs. They contain credentials, so a message names only the channel."""
+    """Check the Apprise URLs in ALERT_CHANNELS. An error names only the channel, because URLs contain credentials."""
     hint = "Compare its scheme and parts with the service's page in the Apprise documentation."
     return [
         checks.Error(f"The alert channel {name!r} has an invalid Apprise URL.", hint=hint, id="deadletters.E006")
@@ -82,14 +82,20 @@ def check_alert_channels(**_: Any) -> list[CheckMessage]:
 
 @register()
 def check_links(**_: Any) -> list[CheckMessage]:
-    """Check the URL templates. While one is invalid, pages show none of these links."""
+    """Check the URL templates in the LINKS and SUBJECT_LINKS settings.
+
+    If any template is invalid, the pages show no links from either setting.
+    """
     hint = "Correct it in the DEADLETTERS setting, or in the file that DEADLETTERS_CONFIG names."
     return [checks.Error(problem, hint=hint, id="deadletters.E007") for problem in links.find_problems()]
 
 
 @register(deploy=True)
 def check_celery_spool(**_: Any) -> list[CheckMessage]:
-    """Check that failed tasks would outlive the worker's container."""
+    """Warn if a Celery worker could lose failures, for example because its spool is a temporary directory.
+
+    The spool is the directory in which a worker keeps its failed tasks until the dashboard has stored them.
+    """
     return [
         checks.Warning(warning, id="deadletters.W006")
         for connector in get_connectors().values()
@@ -100,7 +106,7 @@ def check_celery_spool(**_: Any) -> list[CheckMessage]:
 
 @register()
 def check_apps(**_: Any) -> list[CheckMessage]:
-    """Check the installed apps and the user model."""
+    """Check that the required apps are installed, and that the user model supports permissions and groups."""
     messages: list[CheckMessage] = [
         checks.Error(f"The dashboard needs {name}.", hint="Add it to INSTALLED_APPS.", id="deadletters.E001")
         for name in REQUIRED_APPS
@@ -115,7 +121,10 @@ def check_apps(**_: Any) -> list[CheckMessage]:
 
 @register(checks.Tags.urls)
 def check_pages(**_: Any) -> list[CheckMessage]:
-    """Check the URLs, middleware, templates and login page, unless this process does not serve the dashboard."""
+    """Check the URLs, middleware, templates, login page and admin site that the dashboard's pages need.
+
+    A process without a ROOT_URLCONF serves no pages, so nothing is checked there.
+    """
     try:
         if not getattr(settings, "ROOT_URLCONF", None) or not reverse("deadletters:overview"):
             return []
@@ -136,7 +145,10 @@ def check_static_files(**_: Any) -> list[CheckMessage]:
 
 
 def _check_url_order() -> list[CheckMessage]:
-    """Check that no earlier pattern matches those URLs of the dashboard and the API that take no arguments."""
+    """Warn if an earlier URL pattern of the host project shadows a URL of the dashboard or the API.
+
+    Only the URLs that take no arguments are tested.
+    """
     shadowed_urls = []
     for module_name in ("deadletters.urls", "deadletters.api.urls"):
         module = sys.modules.get(module_name)
@@ -165,6 +177,7 @@ def _check_middleware() -> list[CheckMessage]:
 
 
 def _check_templates() -> list[CheckMessage]:
+    """Check that a template backend finds the dashboard's templates, and has the required context processors."""
     for backend in engines.all():
         if not isinstance(backend, DjangoTemplates):
             continue
@@ -183,6 +196,7 @@ def _check_templates() -> list[CheckMessage]:
 
 
 def _check_login_url() -> list[CheckMessage]:
+    """Warn if LOGIN_URL is a path on this site that matches no URL pattern."""
     try:
         url = urlsplit(get_login_url())
         if url.netloc or is_reachable(url.path):
@@ -195,7 +209,7 @@ def _check_login_url() -> list[CheckMessage]:
 
 
 def _check_admin() -> list[CheckMessage]:
-    """Check that one of the project's admin sites has our pages. A project may also choose to have no admin."""
+    """Warn if the project has admin sites, but the dashboard's models are not registered on any of them."""
     url_names = set(_iter_admin_url_names(get_resolver()))
     if not url_names or "deadletters_alertrule_changelist" in url_names:
         return []
@@ -208,7 +222,10 @@ def _check_admin() -> list[CheckMessage]:
 
 
 def _iter_admin_url_names(resolver: URLResolver, *, is_in_admin: bool = False) -> Iterator[str | None]:
-    """Yield the URL names of every admin site. `reverse()` would look at only one of several sites."""
+    """Yield the URL names of every admin site under `resolver`.
+
+    `reverse("admin:...")` is no substitute, because it looks at only one site if the project has several.
+    """
     for pattern in resolver.url_patterns:
         if isinstance(pattern, URLResolver):
             yield from _iter_admin_url_names(pattern, is_in_admin=is_in_admin or pattern.app_name == "admin")

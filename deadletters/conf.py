@@ -1,4 +1,7 @@
-"""The `DEADLETTERS` setting, with defaults and validation."""
+"""The `DEADLETTERS` setting, with defaults and validation.
+
+Call `conf()` to read the settings. `docs/reference/settings.md` describes them for users.
+"""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -24,12 +27,14 @@ MAX_RETENTION_DAYS = 36_500
 MAX_DEPLOY_RETRY_DAYS = 36_500
 MIN_TOKEN_LENGTH = 16
 CLOSED_STATUSES = ("recovered", "redelivered", "given_up")
+"""The letter statuses that RETENTION_DAYS accepts as keys. The pages show "redelivered" as Unconfirmed."""
 MAX_OBSERVATION_SECONDS = 24 * 3600
 MAX_INCIDENT_QUIET_SECONDS = 24 * 3600
 REMOVED_SETTINGS = {
     "episode_quiet_seconds": "its new name is INCIDENT_QUIET_SECONDS",
     "wait_seconds": "a recovery policy now waits for an outage",
 }
+"""Settings of earlier versions, each with the explanation that its error message gives."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -49,55 +54,65 @@ class Conf:
     """The statement timeout for all other queries of a dashboard request. Exceeding it returns 503."""
 
     connectors: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
-    """`{name: {"BACKEND": dotted path, "OPTIONS": {...}}}`. The entries are validated by `connectors.registry`."""
+    """The connectors, as `{name: {"BACKEND": dotted path, "OPTIONS": {...}}}`. `connectors.registry` validates them."""
 
     subject_rules: Sequence[Mapping[str, str]] = ()
-    """`{"subject": type, "id": JMESPath expression}`, optionally limited by `type` and `source` patterns."""
+    """Rules that find a letter's subjects in its message, such as `{"subject": "order", "id": "body.order_id"}`.
+
+    "id" is a JMESPath expression. The optional patterns "type" and "source" limit a rule to some letters.
+    """
 
     decoders: Sequence[Mapping[str, str]] = ()
-    """`{"decoder": dotted path}` with `content_type`, `source` or `type` patterns, and optionally a `version`."""
+    """Functions that decode payloads in other formats, such as Protobuf.
+
+    Each entry has the function's dotted path as "decoder", and optionally a "version". At least one of the patterns
+    "content_type", "source" and "type" selects the letters to decode.
+    """
 
     links: Sequence[Mapping[str, str]] = ()
-    """URL templates for code, issues, logs and traces, by source. `display.links` checks this and `subject_links`."""
+    """URL templates that link a source's letters to code, issues, logs and traces. `checks.check_links` checks them."""
 
     subject_links: Mapping[str, str] = field(default_factory=dict)
     """URL templates of the application's own pages, by subject type."""
 
     observation_seconds: float = 120
-    """How long a run waits for redelivered canaries to fail again, if their consumer does not confirm them."""
+    """How long a recovery run waits to see whether its canaries, the letters that it sends as a trial, fail again.
+
+    This applies only if the consumer of those letters does not report its results.
+    """
 
     deploy_retry_days: int | None = 7
-    """How long deploys retry a message after it first became a dead letter. None removes the limit."""
+    """Deploys retry a message for this many days after it first became a dead letter. None removes the limit."""
 
     retention_days: Mapping[str, int] = field(default_factory=dict)
-    """Days to keep closed letters, for any of CLOSED_STATUSES. A status that is not listed is kept."""
+    """The number of days to keep closed letters, by status. Letters with a status that is not listed never expire."""
 
     retention_storage: str | None = None
-    """The key in STORAGES of the storage for archives. Without one, expired letters are not archived."""
+    """The alias in Django's STORAGES setting where expired letters are archived. With None, they are only deleted."""
 
     erasure_keys: Sequence[str] = field(default=(), repr=False)
-    """Keys for the hashes of erased subjects. The first is used for new erasures. The default is SECRET_KEY."""
+    """Secret keys for hashing the IDs of erased subjects. New erasures use the first key, or else SECRET_KEY."""
 
     metrics_token: str = field(default="", repr=False)
-    """The bearer token for the metrics endpoint. Without one, only signed-in users can read it."""
+    """The bearer token for the metrics endpoint. Without a token, only signed-in users can read the metrics."""
 
     alert_channels: Mapping[str, str] = field(default_factory=dict, repr=False)
     """Apprise URLs by name. Alert rules refer to the names."""
 
     incident_quiet_seconds: float = 3600
-    """How long a group must have had no new failure before the next one starts another incident."""
+    """How long a failure group must go without failures before its next failure starts a new incident."""
 
     base_url: str = ""
     """The scheme and host of the dashboard, such as "https://shop.example", for the links in notifications."""
 
     web_threads: int = 4
-    """The threads of each web process."""
+    """The number of threads in each web process. The uploads of one source may occupy half of them."""
 
     proxy_count: int = 0
     """The number of trusted proxies that append to X-Forwarded-For. With 0, that header is ignored."""
 
     send_content_security_policy: bool = True
-    """False leaves the Content-Security-Policy header of the dashboard's pages to the host project."""
+    """Whether the dashboard sends a Content-Security-Policy header. Set it to False if the host project sends one."""
 
     def __post_init__(self) -> None:
         if not isinstance(self.send_content_security_policy, bool):
@@ -110,6 +125,7 @@ class Conf:
         _check_alert_channels(self.alert_channels, self.base_url)
         _check_deploy_retry_days(self.deploy_retry_days)
         _check_retention(self.retention_days, self.retention_storage)
+        # These two values are secrets, so their errors show MASK instead.
         if not (isinstance(self.erasure_keys, list | tuple) and all(map(_is_key, self.erasure_keys))):
             raise InvalidSetting("ERASURE_KEYS", MASK, f"a list of strings of at least {MIN_TOKEN_LENGTH} characters")
         if not isinstance(self.metrics_token, str) or 0 < len(self.metrics_token) < MIN_TOKEN_LENGTH:
@@ -143,6 +159,7 @@ def _check_environment(name: object) -> None:
 
 
 def _check_alert_channels(channels: object, base_url: object) -> None:
+    """Validate ALERT_CHANNELS and BASE_URL. BASE_URL is required if there are channels, for links in notifications."""
     if not isinstance(channels, Mapping) or not all(
         re.fullmatch(r"[\w.-]{1,100}", str(name)) and isinstance(url, str) and "://" in url
         for name, url in channels.items()
@@ -203,6 +220,7 @@ def _check_decoders(entries: object) -> None:
         ):
             keys = '"decoder", at least one of "content_type", "source" and "type", and optionally "version"'
             raise InvalidSetting(name, entry, f"a dictionary of strings: {keys}")
+        # Matches "application/protobuf" or "*/*", but not "text/plain; charset=utf-8".
         if not re.fullmatch(r"[^\s/;]+/[^\s/;]+", entry.get("content_type", "*/*")):
             expected = "a media type without parameters, such as application/protobuf"
             raise InvalidSetting(f'{name}["content_type"]', entry["content_type"], expected)

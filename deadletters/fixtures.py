@@ -1,4 +1,9 @@
-"""Support for `loaddata`: a fixture must not undo what has happened since its dump, or leave wrong counts."""
+"""Make Django's `loaddata` command safe for the dashboard's tables.
+
+`loaddata` overwrites rows by primary key. An old dump could therefore rewrite the audit log, reopen a recovered letter,
+leave wrong counts, or collide with the default rows that `migrate` creates. The `pre_save` receivers in this module
+prevent that. They act only if `raw` is true, which means that the row comes from a fixture.
+"""
 
 from datetime import datetime
 from functools import partial
@@ -32,18 +37,24 @@ _UNIQUE_FIELDS = {
     "auth.Permission": ["content_type_id", "codename"],
     "django_celery_beat.PeriodicTask": ["name"],
 }
-"""The unique fields of other apps' models, to which `migrate` and `flush` add rows for us."""
+"""The unique fields of other apps' models in which `migrate` and `flush` create rows for Deadletters.
+
+Those rows may get other IDs than they have in a fixture.
+"""
 
 _RECOUNTED_MODELS = (
     *(models.DeadLetter, models.GroupCount, models.GroupDelta, models.SourceCount),
     *(models.DeadLetterSubject, models.SubjectCount, models.SubjectDelta),
     *(InboxMessage, OutboxMessage, PerspectiveEvent, CounterTotal, CounterDelta),
 )
+"""The tables of counts, and the tables whose rows they count. Loading any of them causes a recount."""
+
 _connections_to_recount: WeakSet[Any] = WeakSet()
+"""The database connections that have loaded a row of `_RECOUNTED_MODELS` since their last recount."""
 
 
 def connect_receivers() -> None:
-    """Prepare the dashboard's tables for `loaddata`."""
+    """Connect the signal receivers that protect the dashboard's tables during `loaddata`."""
     for model in _HISTORY_FIELDS:
         pre_save.connect(_keep_history, sender=model)
     for model in _RECOUNTED_MODELS:
@@ -53,17 +64,20 @@ def connect_receivers() -> None:
             pre_save.connect(_refuse_renumbered_row, sender=model)
     pre_save.connect(_make_way_for_group, sender=Group)
     fixtures.replace_defaults(models.RecoveryPolicy)
+    # A dump already contains the counts, so the triggers must not count its letters and subjects again.
     fixtures.suspend_triggers("deadletters.counted", models.DeadLetter, models.DeadLetterSubject)
 
 
 def _keep_history(*, sender: type[Model], instance: Model, raw: bool, using: str, **_: Any) -> None:
+    """Raise `CommandError` if a fixture would change any of the `_HISTORY_FIELDS` of an existing row."""
     if not raw:
         return
     stored_rows = sender._base_manager.using(using).filter(pk=instance.pk)
     stored_values = stored_rows.values(*_HISTORY_FIELDS[sender]).first() or {}
     for name, stored_value in stored_values.items():
         fixture_value = getattr(instance, name)
-        is_omitted = hasattr(fixture_value, "resolve_expression")  # It is the database's default.
+        # A field that the fixture leaves out has an expression for its `db_default` as its value.
+        is_omitted = hasattr(fixture_value, "resolve_expression")
         if not is_omitted and _to_json_precision(fixture_value) != _to_json_precision(stored_value):
             raise CommandError(
                 f"The database has another version of {sender._meta.label} {instance.pk}, and a fixture cannot rewrite "
@@ -71,15 +85,20 @@ def _keep_history(*, sender: type[Model], instance: Model, raw: bool, using: str
                 "`--exclude deadletters --exclude queues`. To delete all of the project's data and replace it, run "
                 "`manage.py flush` first."
             )
-        setattr(instance, name, stored_value)
+        setattr(instance, name, stored_value)  # Keep the stored value if the fixture omits or rounds it.
 
 
 def _to_json_precision(value: object) -> object:
+    """Truncate a datetime to milliseconds, as Django's JSON serializer does. Return any other value unchanged."""
     return value.replace(microsecond=value.microsecond // 1000 * 1000) if isinstance(value, datetime) else value
 
 
 def _refuse_renumbered_row(*, sender: type[Model], instance: Model, raw: bool, using: str, **_: Any) -> None:
-    """Replace a unique violation with advice. Renumbering the stored row could give users other permissions."""
+    """Raise `CommandError` with advice if a fixture's row already exists in the database under another ID.
+
+    Loading the row would otherwise fail with a bare unique violation. Changing the ID of the stored row is not a safe
+    alternative, because that could give users the wrong permissions.
+    """
     if not raw:
         return
     key = {name: getattr(instance, name) for name in _UNIQUE_FIELDS[sender._meta.label]}
@@ -93,9 +112,13 @@ def _refuse_renumbered_row(*, sender: type[Model], instance: Model, raw: bool, u
 
 
 def _make_way_for_group(*, instance: Group, raw: bool, using: str, **_: Any) -> None:
-    """Delete a default auth group that has only the ID or only the name of a fixture's group, and create it afterwards.
+    """Delete any default auth group that conflicts with a fixture's group, and create it again after the commit.
 
-    Otherwise a project's group would take over the permissions and members of the default group with its ID.
+    Two groups conflict if they have the same ID but different names, or the same name but different IDs. In the first
+    case, the fixture's group would overwrite the default group, and take over its permissions and members.
+
+    Raises:
+        CommandError: The default group is in use, because it has members or a `SourceLimit`.
     """
     if not raw:
         return
@@ -113,13 +136,20 @@ def _make_way_for_group(*, instance: Group, raw: bool, using: str, **_: Any) -> 
 
 
 def _recount_on_commit(*, raw: bool, using: str, **_: Any) -> None:
-    """Recount once after the fixtures. Their counts are wrong if they are partial, or the database has other rows."""
+    """Schedule a recount of the letters and messages for when `loaddata` commits.
+
+    The counts in a fixture are wrong if it has only some of the tables, or if the database already has other rows.
+    """
     if raw and using == DEFAULT_DB_ALIAS and connections[using].in_atomic_block:
         _connections_to_recount.add(connections[using])
         transaction.on_commit(_recount)
 
 
 def _recount() -> None:
+    """Correct the stored counts after `loaddata` has committed.
+
+    Every loaded row schedules a call of this function. The first call recounts, and the later calls do nothing.
+    """
     connection = connections[DEFAULT_DB_ALIAS]
     if connection in _connections_to_recount:
         _connections_to_recount.remove(connection)

@@ -1,9 +1,13 @@
-"""The dashboard's periodic work: `list_work` says what runs and how often, and the functions below do the work.
+"""The dashboard's periodic jobs.
 
-Automatic recovery takes two entries of that list. `recover_due_letters` adds the due letters to recovery runs, and
-`advance_runs` sends them. `deadletters.recovery` explains both.
+`list_work` says which jobs exist and how often they run, and the functions below it implement them.
+`queues.maintenance.periodic.PeriodicJob` describes the options. A job runs every 60 seconds by default, and sooner if
+its `is_needed` condition holds. A job that returns True has more to do, and is due again at once.
 
-All state is in the database, so each function is safe to repeat or interrupt.
+Automatic recovery consists of two jobs. `recover_due_letters` adds the due letters to recovery runs, and `advance_runs`
+sends them. `deadletters.recovery` explains both.
+
+All state is in the database, so each job is safe to repeat or interrupt.
 """
 
 import time
@@ -46,22 +50,30 @@ from queues.maintenance import periodic, polling
 from queues.models import ServiceInstance
 
 INDEX_SECONDS = 3
-"""Indexing time per run. It is below the default poll interval, so that a rebuild leaves time for other work."""
+"""The time limit of `update_index`. It is below the default poll interval, so a rebuild leaves time for other jobs."""
 SCAN_SECONDS = 3
+"""The time limit of `apply_subject_rules`."""
 SCAN_STEP_SECONDS = 0.25
-"""After each step of this length, the scan for subjects gives way to any messages that are due."""
+"""How often `apply_subject_rules` checks whether queued messages are due. If so, it stops to let them run."""
 SPOOL_INTERVAL_SECONDS = 45
-"""Workers import their own spool at once. The periodic import only finds the files of stopped workers."""
+"""The import interval for a connector that reads a spool, the directory in which workers save their failures.
+
+A live worker imports its own files at once, so the periodic import only finds the files of stopped workers.
+"""
 
 PeriodicJob = partial(periodic.PeriodicJob, role=DISPATCHER.role)
+"""Creates a job that only runs on the workers which consume the Celery queue for recovery."""
 
 
 class AlertRulesFailed(Exception):
-    """Some alert rules could not be checked. The others were."""
+    """Some alert rules could not be checked. The remaining rules were checked as usual."""
 
 
 def list_work() -> list[periodic.PeriodicJob]:
-    """Return the periodic work. `run-scheduled` follows this order, so one pass can import and recover a letter."""
+    """Return the dashboard's periodic jobs.
+
+    The `run-scheduled` command runs the jobs in this order, so a single pass can import a letter and then recover it.
+    """
     return [
         *_list_import_jobs(),
         PeriodicJob(name="find lost tasks", function=running.find_lost_tasks, seconds=reception.CHECK_INTERVAL.seconds),
@@ -90,9 +102,10 @@ def list_work() -> list[periodic.PeriodicJob]:
 
 
 def _list_import_jobs() -> list[periodic.PeriodicJob]:
+    """Return an import job for each connector that has to poll its source for failures."""
     try:
         connectors = get_connectors()
-    except ImproperlyConfigured:  # Let one entry fail with this error, so that the other work still runs.
+    except ImproperlyConfigured:  # Return a job that fails with this error, so that the other jobs still run.
         return [PeriodicJob(name="import letters", function=get_connectors)]
     return [
         PeriodicJob(
@@ -119,9 +132,9 @@ def _has_ungrouped() -> Q:
 
 
 def _has_new_workers() -> Q:
-    """Return the condition that a worker has appeared since this work last started.
+    """Return a condition that is true if a new worker has appeared since the job "check builds" last started.
 
-    `OuterRef("started_at")` refers to the work's own row in `queues_due_work`.
+    The condition is evaluated on the job's `DueWork` row, so `OuterRef("started_at")` is the job's last start.
     """
     new_queue_workers = ServiceInstance.objects.filter(started_at__gt=OuterRef("started_at"))
     new_source_workers = SourceWorker.objects.filter(first_seen_at__gt=OuterRef("started_at"))
@@ -133,32 +146,35 @@ def _has_due_runs() -> Q:
 
 
 def import_letters(connector: Connector) -> bool:
-    """Import from a connector for a few seconds. Return True if it has more."""
+    """Import failed messages from a connector for a few seconds. Return True if more remain."""
     try:
         return importer.run_import(connector, seconds=IMPORT_INTERVAL_SECONDS).has_more
     except importer.ImportRunning:
-        # Another process holds this import's lease, but may have been killed. Report a success only if the connector
-        # has imported recently.
+        # Another process holds the lease on this import, but that process may have been killed. So this job counts as
+        # successful only if the connector has imported recently. `NothingDone` is neither a success nor a failure.
         if ConnectorState.objects.filter(name=connector.name, last_import_at__gt=Now() - importer.LEASE).exists():
             return False
         raise periodic.NothingDone from None
 
 
 def roll_up_counts() -> None:
-    """Assign new letters to groups, and roll up the group and subject counts."""
+    """Assign new letters to failure groups, and add the pending changes to the counts of groups and subjects."""
     refingerprint.update_groups()
 
 
 def update_index() -> None:
-    """Spend a few seconds indexing the masked text of new and stale letters, groups and subjects.
+    """Update the search index for a few seconds, with the masked text of new and stale letters, groups and subjects.
 
-    The next call continues a backlog.
+    The next call continues with any rows that remain.
     """
     search.update_index(INDEX_SECONDS)
 
 
 def apply_subject_rules() -> bool:
-    """Apply the subject rules to unseen letters for a few seconds. Return True if more remain."""
+    """Find the subjects of letters to which the current subject rules have not been applied yet.
+
+    Stops after a few seconds, or as soon as queued messages are due. Returns True if more letters remain.
+    """
     deadline = time.monotonic() + SCAN_SECONDS
     while scan.continue_scan(SCAN_STEP_SECONDS):
         if time.monotonic() >= deadline or polling.find_due_sources():
@@ -167,37 +183,50 @@ def apply_subject_rules() -> bool:
 
 
 def apply_changes() -> bool:
-    """Apply changed policies and holds, and process "Retry now" requests. Return True if work remains."""
+    """Apply changed policies and holds to their letters, and start the recoveries that operators have requested.
+
+    Returns True if work remains.
+    """
     has_more_updates = apply.process_updates(seconds=conf().drain_seconds / 2)
     result = scheduler.scan_due_letters(seconds=conf().drain_seconds / 2, requested_only=True)
     return result.has_more or has_more_updates
 
 
 def recover_due_letters() -> bool:
-    """Add the letters that are due under the current policies and holds to runs. Return True if more are due."""
+    """Add the letters that are due for automatic recovery to recovery runs. Return True if more letters are due.
+
+    Pending changes to policies and holds are applied first, because they affect which letters are due.
+    """
     apply.process_updates(seconds=conf().drain_seconds / 2)
     return scheduler.scan_due_letters(seconds=conf().drain_seconds / 2).has_more
 
 
 def advance_runs() -> bool:
-    """Advance the active recovery runs for a few seconds. Return True if work remains."""
+    """Send the next letters of the active recovery runs, for a few seconds. Return True if work remains."""
     return dispatcher.dispatch_runs(seconds=conf().drain_seconds)
 
 
 def apply_retention() -> int:
-    """Delete expired letters for a few seconds, and return their number. The next call continues a backlog."""
+    """Delete the letters whose retention period has ended, and return how many were deleted.
+
+    Stops after a few seconds. The next call continues with any letters that remain.
+    """
     return sum(count for _status, count in retention.delete_expired(seconds=conf().drain_seconds))
 
 
 def check_alerts() -> None:
-    """Check the alert rules, and store their notifications in the outbox. Raises AlertRulesFailed."""
+    """Check the alert rules, and queue their notifications in the outbox.
+
+    Raises:
+        AlertRulesFailed: At least one rule could not be checked.
+    """
     _notified, failed_count = check_rules()
     if failed_count:
         raise AlertRulesFailed(f"{failed_count} alert rule(s) could not be checked. See the worker's log.")
 
 
 def cleanup() -> None:
-    """Delete old trend data, idempotency keys, successes, workers and counts, and age the state of new groups."""
+    """Delete expired bookkeeping rows, and change the state of older failure groups from "new" to "ongoing"."""
     rollup.cleanup()
     IdempotencyKey.objects.expired().delete()
     MessageSuccess.objects.expired().delete()

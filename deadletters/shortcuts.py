@@ -6,13 +6,14 @@ from deadletters.common.failures.failure import Subject
 from queues.masking.text import mask_subject
 
 MAX_LINKED_SUBJECT_LENGTH = 1_000
-"""A subject with more characters is not linked, because its URL would be too long."""
+"""The limit on the combined length of a subject's type and ID. A longer subject gets no link, to keep URLs short."""
 
 
 def get_subject_url(subject_type: str, subject_id: object) -> str:
-    """Return the path of a subject's page in the dashboard, without a query to the database.
+    """Return the URL of the dashboard page that lists the failures of a subject, such as one order.
 
-    The page checks the user's permissions, and exists even if nothing has failed.
+    This function makes no database query. The page exists even if the subject has no failures, and checks the user's
+    permissions itself.
 
     Args:
         subject_type: A type such as "order".

@@ -1,7 +1,15 @@
-"""The dead-letter store, which is the only way in which `queues` reaches the dashboard.
+"""The dead-letter store: the interface through which the `queues` app creates, reads and updates dead letters.
 
-`queues` may be installed alone, so it loads this module by the dotted path in its setting DEAD_LETTER_STORE.
-`queues.core.dead_letters.DeadLetterStore` describes the methods. Each runs in the caller's transaction.
+`queues` may be installed without the dashboard, so it loads `Store` by the dotted path in its DEAD_LETTER_STORE
+setting. `queues.core.dead_letters.DeadLetterStore` defines the methods. Each method runs in the caller's transaction.
+
+Terms:
+
+- To *settle* a letter is to update it with the result of its recovery.
+- A *cycle* numbers the stays of a message in its queue. Each recovery starts a new cycle.
+- A *run item* (`RecoveryItem`) tracks one letter in a recovery run.
+- A letter is *unresolved* while it is open, held or being recovered.
+- A *dead event* (`DeadEvent`) records that a perspective has dead-lettered an event and has not applied it since.
 """
 
 import json
@@ -44,16 +52,26 @@ from queues.models import Perspective
 from queues.store.controls import database_now
 
 COUNTS_TIMEOUT_SECONDS = 0.5
-"""The drain loop, which also renews leases, waits while counts are stored."""
+"""The statement timeout of `add_counts`. It is short because the calling drain loop cannot renew leases meanwhile."""
 
 _MAY_BE_DELIVERED = (OutcomeKind.SUCCESS, OutcomeKind.UNCONFIRMED)
 _RESCHEDULED = (OutcomeKind.DELAYED, OutcomeKind.FAILURE)
 
 _UNRESOLVED_RANGE = (int(min(UNRESOLVED)), int(max(UNRESOLVED)))
-"""These statuses are consecutive. Unlike a list, a range lets a scan of the index of perspectives stop early."""
+"""The first and last unresolved status. The unresolved statuses have consecutive numbers.
 
-# Counts each perspective's dead events that have no unresolved letter. An unresolved letter accounts for at most one
-# dead event, so reading twice the limit is enough to count up to the limit.
+Filtering by a range, unlike by a list, lets PostgreSQL stop early when it scans `wh_dead_letters_perspective`.
+"""
+
+# Counts, for each perspective, the dead events that have no unresolved letter:
+#
+# - The subquery `p` selects the perspectives that have any dead event.
+# - `unresolved` collects the event IDs of a perspective's unresolved letters. If there are more than `limit`, the
+#   perspective is left out. The condition on `left(..., 200)` matches the index, which has only that prefix.
+# - `lacking` subtracts those IDs from the dead events. That removes at most `limit` events, so reading twice `limit`
+#   is enough to count up to `limit`.
+#
+# `OFFSET 0` stops the planner from merging a subquery into the outer query.
 _GIVEN_UP_SQL = """
 SELECT p.key, least(%(limit)s, (
            SELECT count(*) FROM (
@@ -81,24 +99,29 @@ class Store:
     """Implements `queues.core.dead_letters.DeadLetterStore` on `wh_dead_letters`."""
 
     def lock(self, dead_letter_ids: Sequence[UUID]) -> None:
-        """Lock the letters in id order."""
+        """Lock the letters in ID order, which avoids deadlocks."""
         if dead_letter_ids:
             list(DeadLetter.objects.filter(pk__in=dead_letter_ids).locked().values_list("pk"))
 
     def move(self, messages: Sequence[FailedMessage]) -> Mapping[UUID, UUID]:
+        """Move failed messages from their queue to the dead letters. Return `{message ID: letter ID}`."""
         return creation.move_failed(messages)
 
     def settle(self, attempts: Sequence[RecoveryAttempt]) -> None:
-        """Update letters with the attempts of their recoveries, which all come from one source.
+        """Update letters with the results of attempts to recover them. All attempts must come from the same queue.
 
-        A message that is back in its queue leaves its letter in recovery, unless that recovery has been cancelled.
-        A message that has succeeded recovers its letter, unless the outbox has only forwarded it to another system.
+        - If the message has succeeded, its letter becomes recovered.
+        - If the outbox has only forwarded the message to another system, the result is not known yet. See
+          `_find_forwarded`.
+        - If the message is back in its queue, for example to be retried, its letter stays in recovery. But if the
+          recovery was cancelled or paused during the attempt, it is now withdrawn from the queue.
         """
         returned_ids = [attempt.dead_letter_id for attempt in attempts if attempt.outcome not in _MAY_BE_DELIVERED]
         if returned_ids:
             withdraw_cancelled(returned_ids)
             recoveries_returned.send(type(self), letter_ids=returned_ids)
             if attempts[0].source == OUTBOX:
+                # A report that the task has succeeded elsewhere may have been waiting for this attempt to end.
                 settle_awaited(returned_ids)
 
         forwarded = _find_forwarded(attempts)
@@ -116,56 +139,81 @@ class Store:
             wakeups.wake_dispatcher()
 
     def add_counts(self, source: str, counts: Mapping[str, Mapping[str, int]], age: float) -> None:
+        """Store how many messages of each type have succeeded or failed in the last `age` seconds."""
         with statement_timeout(COUNTS_TIMEOUT_SECONDS):
             task_counts.add_counts(source, counts, age)
 
     def settle_late_publish(self, message: MessageIdentity) -> None:
-        """Mark the letter of a published message as redelivered; see `deadletters_settle_late_publish`."""
+        """Record that a destination has accepted an outbox message that was dead-lettered while being published.
+
+        The letter normally becomes redelivered. The SQL function `deadletters_settle_late_publish` has the exceptions.
+        """
         execute("SELECT deadletters_settle_late_publish(%s, %s, %s, %s)", list(message))
 
     def load_recoveries(
         self, cycles: Sequence[tuple[UUID, int]], max_bytes: int
     ) -> Mapping[tuple[UUID, int], LoadedRecovery]:
-        """Return the token of each delivery cycle, with its letter if a connector is about to redeliver that."""
+        """Load the data that the outbox needs to publish recovered messages.
+
+        Args:
+            cycles: The `(letter ID, cycle)` of each message.
+            max_bytes: The size above which a letter is not preloaded.
+
+        Returns:
+            A `LoadedRecovery` for each pair that has a recovery token. The token identifies the recovery when the
+            consumer reports its result. If a connector will send the message, the letter is preloaded as well.
+        """
         secrets = find_token_secrets(cycles)
         letters = load_letters(list(secrets.values()), max_bytes)
         return {key: LoadedRecovery(format_token(secret), letters.get(secret)) for key, secret in secrets.items()}
 
     def get_max_attempts(self, dead_letter_id: UUID) -> int | None:
-        """Return the `max_attempts` with which a letter's message was first sent."""
+        """Return the `max_attempts` with which a letter's message was first sent, or None if it had none."""
         letters = DeadLetter.objects.filter(pk=dead_letter_id)
         max_attempts = letters.values_list(KT("source_row__max_attempts"), flat=True).first()
         return int(max_attempts) if max_attempts else None
 
     def find_perspectives_with_letters(self) -> set[str]:
-        """Return the keys of the perspectives that have a letter which is neither recovered nor given up."""
+        """Return the keys of the perspectives that have an open, held or recovering letter."""
+        # The index `wh_dead_letters_perspective` contains only the first 200 characters of the name.
         letters = DeadLetter.objects.alias(indexed_name=Left("perspective_name", 200)).filter(
             source_table=PERSPECTIVES,
             indexed_name=OuterRef("key"),
             perspective_name=OuterRef("key"),
             recovery_status__range=_UNRESOLVED_RANGE,
         )
-        # Ordering selects the index.
+        # This is an existence test. Ordering by status makes PostgreSQL use that index for it.
         first_status = letters.order_by("recovery_status").values("recovery_status")[:1]
         perspectives = Perspective.objects.alias(first_status=first_status).filter(first_status__isnull=False)
         return set(perspectives.values_list("key", flat=True))
 
     def count_given_up_events(self, limit: int) -> dict[str, int]:
-        """Count up to `limit` of each perspective's dead events whose letters are closed or purged, by key."""
+        """Count the dead-lettered events of each perspective whose letters have since been closed or deleted.
+
+        Returns:
+            The count by perspective key, capped at `limit`. A perspective is left out if it has no dead events, or
+            more than `limit` unresolved letters.
+        """
         first_status, last_status = _UNRESOLVED_RANGE
         rows = fetch_all(_GIVEN_UP_SQL, {"limit": limit, "first": first_status, "last": last_status})
         return {row.key: row.events for row in rows}
 
     def reorder_events(self, perspective: str, limit: int) -> bool:
+        """Update the queue positions of a perspective's letters, to match the order of the perspective's catch-up.
+
+        A catch-up queues the stored events that a perspective has not applied yet. Each call updates at most `limit`
+        letters, and returns True if more may remain.
+        """
         return bool(fetch_value("SELECT deadletters_reorder_events(%s, %s)", [perspective, limit]))
 
     def read(self, dead_letter_id: UUID) -> StoredBody | None:
-        """Return the current body of a letter, or None if it has been purged."""
+        """Return a letter's current payload (including edits), metadata and subjects, or None if it was deleted."""
         rows = fetch_all(_BODY_SQL, [dead_letter_id])
         if not rows:
             return None
         event_data, metadata, raw = rows[0]
-        # The subject rules may not have seen the letter yet. Storing their result would lock it while a hook runs.
+        # The subject rules may not have been applied to this letter yet, so apply them here. The result is not saved,
+        # because that would keep the letter locked while the caller runs a dead-letter hook.
         findings = find_subjects([dead_letter_id], load_rules().rules)
         return StoredBody(
             event_data=event_data,
@@ -176,12 +224,21 @@ class Store:
         )
 
     def is_recovery_scheduled(self, dead_letter_id: UUID) -> bool:
-        """Return True if a policy is going to send a letter, or its recovery is under way."""
+        """Return True if a policy is going to recover the letter, or a recovery of the letter is already under way."""
         decision = decide([dead_letter_id], now=database_now()).get(dead_letter_id)
         return decision is not None and decision.is_recovery_scheduled
 
     def hide_secrets(self, source: str, errors: Sequence[tuple[UUID, str]], *, for_page: bool = False) -> list[str]:
-        """Given (message id, error) pairs, return the errors without the values that are masked in their messages."""
+        """Mask the secrets that error texts quote from their own messages.
+
+        Args:
+            source: The queue table of the messages.
+            errors: `(message ID, error text)` pairs.
+            for_page: Avoid reading large messages, and return a notice in place of their errors.
+
+        Returns:
+            The masked error texts, in the order of `errors`.
+        """
         if for_page:
             hidden = hide_in_message_errors(source, [(message_id, error) for message_id, error in errors if error])
             return [hidden[message_id, error] if error else error for message_id, error in errors]
@@ -189,10 +246,14 @@ class Store:
         return [secrets[message_id].hide(error) for message_id, error in errors]
 
     def add_rejected(self, messages: Sequence[RejectedMessage]) -> None:
+        """Create dead letters for messages from a broker that cannot be stored in the inbox."""
         creation.add_rejected(messages)
 
     def find_unrecovered(self, source: str, source_ids: Sequence[UUID]) -> set[UUID]:
-        """Return the message ids that have an unrecovered letter, including ids replaced by a payload edit."""
+        """Return the message IDs among `source_ids` that have an unrecovered letter.
+
+        Editing a payload can give its message a new ID, so the letters' original IDs are matched too.
+        """
         letters = DeadLetter.objects.unrecovered().filter(source_table=source)
         current_ids = letters.filter(source_id__in=source_ids).values_list("source_id", flat=True)
         original_ids = letters.filter(original_id__in=source_ids).values_list("original_id", flat=True)
@@ -200,14 +261,17 @@ class Store:
 
 
 def _mark_recovered(attempts: Sequence[RecoveryAttempt]) -> int:
-    """Close the letters of successful attempts. Return the number of run items that have ended."""
+    """Mark the letters of successful attempts as recovered. Return the number of recovery run items that this ends."""
     letter_ids = [attempt.dead_letter_id for attempt in attempts]
     skip_reasons = {str(attempt.dead_letter_id): attempt.skip_reason for attempt in attempts if attempt.skip_reason}
     return int(fetch_value("SELECT deadletters_settle_recovered(%s, %s)", [letter_ids, json.dumps(skip_reasons)]))
 
 
 def _mark_redelivered(forwarded: Mapping[RecoveryAttempt, str]) -> int:
-    """Store the result of `_find_forwarded`. Return the number of run items that have ended."""
+    """Record that the outbox has forwarded recovered messages to another system.
+
+    `forwarded` is the result of `_find_forwarded`. Returns the number of recovery run items that this ends.
+    """
     messages = [
         {"dead_letter_id": str(attempt.dead_letter_id), "cycle": attempt.cycle, "state": state}
         for attempt, state in forwarded.items()
@@ -218,7 +282,11 @@ def _mark_redelivered(forwarded: Mapping[RecoveryAttempt, str]) -> int:
 def _find_forwarded(attempts: Sequence[RecoveryAttempt]) -> dict[RecoveryAttempt, str]:
     """Return the attempts in which the outbox has, or may have, handed a message to another system.
 
-    Each attempt maps to a `state` of `deadletters_settle_redelivered`.
+    Each attempt maps to one of the states that the SQL function `deadletters_settle_redelivered` accepts:
+
+    - "unconfirmed": It is not known whether the other system has received the message.
+    - "awaits_receipt": The system has accepted the message, and its consumer will confirm when it has processed it.
+    - "redelivered": The system has accepted the message, and no confirmation will follow.
     """
     published = [attempt for attempt in attempts if attempt.source == OUTBOX and attempt.outcome in _MAY_BE_DELIVERED]
     if not published:

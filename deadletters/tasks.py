@@ -1,6 +1,7 @@
 """The dashboard's Celery tasks. All state is in the database, so each task is safe to repeat or interrupt.
 
-Importing this module also registers the recovery schedule and the work in `deadletters.periodic_work`.
+Importing this module also registers the recovery schedule with Celery beat, and the periodic jobs that
+`deadletters.periodic_work` lists.
 """
 
 from contextlib import suppress
@@ -18,24 +19,26 @@ from queues.workers.connections import NoFreeConnection, connect_for_periodic_wo
 
 @queues_task(name=SCHEDULER.task)
 def recover_due(task: Task) -> None:
-    """Run the periodic work that is due, which includes the recovery scan, `periodic_work.recover_due_letters`.
+    """Run the periodic jobs that are due, including the job that starts automatic recoveries.
 
-    This task does not call the scan directly, because its messages can arrive late, pile up in the broker, or be sent
-    as wake-ups while the schedule is disabled. The beat entry `RECOVERY_SCHEDULE` and the time of the last scan decide
-    whether a scan is due.
+    This task does not call that job (`periodic_work.recover_due_letters`) directly, because receiving the task does not
+    mean that the job is due. The task can arrive late or pile up in the broker, and it is also sent to wake a worker
+    while the recovery schedule is disabled. Instead, the job's due time is computed from its last run and the beat
+    entry `RECOVERY_SCHEDULE`.
     """
     poller.poll_or_merge(task)
 
 
 @queues_task(name=DISPATCHER.task)
 def dispatch_runs(task: Task) -> None:
-    """Advance the active recovery runs. Requeues itself while work remains."""
-    # Without a free connection, the runs are left to the periodic work "dispatch runs", in any process.
+    """Send the next letters of the active recovery runs. The task queues itself again while work remains."""
+    # If this process has no free database connection, the periodic job "dispatch runs" advances the runs later.
     with suppress(NoFreeConnection), connect_for_periodic_work():
         if periodic_work.advance_runs():
             wakeups.send(DISPATCHER)
     if not task.request.called_directly:
-        poller.poll_if_due(task)  # Beat's tasks may be waiting in the broker behind many copies of this task.
+        # Beat's tasks may be waiting in the broker behind many copies of this task, so poll on their behalf.
+        poller.poll_if_due(task)
 
 
 schedule.ENTRIES.append(RECOVERY_SCHEDULE)
