@@ -7,12 +7,21 @@ from deadletters.base import permissions
 from deadletters.triage.letters.actions import TRIAGE_PERMISSIONS
 
 Kind = Literal["page", "fragment", "file", "action"]
-"""A fragment is requested by htmx. A normal request for it leads to the full page."""
+"""The kind of response that a URL gives.
+
+- "page": A full HTML page, or a redirect to one.
+- "fragment": A part of a page, for htmx. A request without htmx leads to the full page.
+- "file": A download, which is recorded in the audit log.
+- "action": The result of a form that htmx may submit. htmx never gets a full page in response.
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
 class AccessRule:
-    """A user needs the view permission and at least one of `permissions` to use any of `methods`."""
+    """The HTTP methods that a URL accepts, and the permissions that it requires.
+
+    A user needs the view permission, and at least one of `permissions`.
+    """
 
     permissions: tuple[str, ...]
     methods: tuple[str, ...]
@@ -170,6 +179,6 @@ API_RULES = {
     "receipts": {"POST": {permissions.REPORT}},
     "schema": {"GET": set()},
 }
-"""The permissions that each method of an API URL needs, all of them, in addition to a token."""
+"""The permissions that each method of an API URL requires. A request needs a token, and all of these permissions."""
 WORKER_API_RULES = {f"worker_{name}": {"POST"} for name in ("records", "claims", "heartbeats", "checks")}
-"""The methods of the API URLs that accept only the token of a source."""
+"""The methods of the API URLs for other services' workers. These accept only a source's token, not a user's."""

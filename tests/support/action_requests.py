@@ -1,6 +1,8 @@
-"""A valid request for every POST endpoint.
+"""Build a valid request for every POST endpoint, for tests that check one rule across all actions.
 
-`REQUEST_BUILDERS` maps a URL name to a function that takes a client and a letter and returns `(url, data)`.
+`REQUEST_BUILDERS` maps a URL name to a builder. A builder takes a signed-in test client (`page`) and a letter, creates
+any other rows that the endpoint needs, and returns the `(url, data)` to post. If an action has several steps, such as a
+preview and a confirmation, the builder submits all but the last.
 """
 
 from uuid import uuid4
@@ -29,6 +31,8 @@ EXPORTS = ("letter_list_export", "letter_export", "audit_export", "affected_expo
 
 
 def letter_request(name, /, **data):
+    """Return a request builder for the URL `name`. The request has `data` and the hidden fields of a letter's form."""
+
     def build(_page, letter):
         return get_url(name), {**get_hidden_fields(name, letter), **data}
 
@@ -36,6 +40,8 @@ def letter_request(name, /, **data):
 
 
 def group_request(name, /, **data):
+    """Return a request builder for the URL `name`, which acts on the only failure group in the database."""
+
     def build(_page, _letter):
         return get_url(name), {"row_version": FailureGroup.objects.get().row_version, **data}
 
@@ -56,6 +62,8 @@ def group_merge_request(page, _letter):
 
 
 def message_request(name, /, **data):
+    """Return a request builder for the URL `name`. The request has the fields of an action on a queued message."""
+
     def build(_page, _letter):
         digest = get_digest(1, False)  # The form expects this for a message that is in cycle 1 and is not stopped.
         return get_url(name), {"reason": "endless loop", "digest": digest, **data}
@@ -94,6 +102,8 @@ def row_request(_page, letter):
 
 
 def run_request(name, /, **data):
+    """Return a request builder for the URL `name`, which acts on a recovery run. The run is created if necessary."""
+
     def build(_page, letter):
         run = RecoveryRun.objects.first() or create_run([letter])
         return get_url(name), {"row_version": run.row_version, "count": "1", **data}
@@ -208,7 +218,7 @@ DOWNLOADS = {"payload_download", "letter_reveal", "source_add", "source_rotate",
 
 
 def prepare_request(page, name):
-    """Create the rows that an endpoint needs. Return `(url, data)` and the number of audit entries so far."""
+    """Create the rows that the endpoint `name` needs. Return `((url, data), number of audit entries so far)`."""
     letter = create_letter(subjects=[("order", "42")])
     rollup.roll_up()
     url_and_data = REQUEST_BUILDERS[name](page, letter)

@@ -95,12 +95,13 @@ def create_group(letter: DeadLetter) -> FailureGroup:
 
 
 def _create_queue_rows() -> dict[type[Model], Any]:
+    """Create a row for every admin page of the `queues` app, and return the primary keys by model."""
     stream = uuid4()
     PerspectiveCursor.objects.create(stream_id=stream, perspective_name="totals", error=ERROR_TEXT)
     Stream.objects.create(queue="wh_inbox", stream_id=stream, due_at=NOON)
     PerspectiveSubscription.objects.create(perspective_name="totals", event_type="shop.Placed")
     event = StoredEvent(event_id=uuid4(), stream_id=stream, event_type="shop.Placed", version=1, event_data={})
-    event.save()
+    event.save()  # A trigger queues the `PerspectiveEvent` for the subscription above.
     log = DeliveryLogEntry.objects.create(
         source="wh_inbox", message_id=uuid4(), attempt=1, outcome="failure", failure_message=ERROR_TEXT
     )

@@ -1,4 +1,4 @@
-"""A client for the REST API, and a webhook that receives redeliveries."""
+"""A test client for the REST API, and a local webhook server that receives recovered messages."""
 
 import json
 import threading
@@ -20,7 +20,7 @@ WEBHOOK_SECRET = "c2VjcmV0LWZvci10ZXN0cy1vbmx5LTAxMjM0NTY3ODk="
 
 
 class APIClient:
-    """Makes requests with a token for a new user in one of the default groups. Paths are relative to `ROOT`."""
+    """A REST API client that authenticates as a new user in the auth group `group`. Paths are relative to `ROOT`."""
 
     def __init__(self, group: str | None, name: str = "") -> None:
         self.user = create_user(name or f"{group}-bot".lower(), group)
@@ -53,7 +53,14 @@ def get_invalid_fields(response: Any) -> list[str | None]:
 
 @dataclass
 class Webhook:
-    """Records `(headers, content)` of each request, calls `on_request` with the handler, and answers with `status`."""
+    """The state of the local HTTP server that `serve_webhook` starts.
+
+    Attributes:
+        url: The URL that the server listens on.
+        status: The status of each response. With None, the server sends nothing, so `on_request` can write a response.
+        on_request: Called with the request handler, before the response is sent.
+        requests: The `(headers, body)` of each request so far.
+    """
 
     url: str = ""
     status: int | None = 204
@@ -67,7 +74,7 @@ class Webhook:
 
 @contextmanager
 def serve_webhook(settings: Any) -> Iterator[Webhook]:
-    """Start a webhook, and configure it as the connector "billing"."""
+    """Run a local HTTP server during the block, and configure a webhook connector named "billing" that posts to it."""
     webhook = Webhook()
 
     class Handler(BaseHTTPRequestHandler):

@@ -15,6 +15,7 @@ from queues.transports.base import OutgoingMessage
 
 
 def build_outgoing(destination: str = "orders", **fields: Any) -> OutgoingMessage:
+    """Return a message for a transport to publish. `fields` override the defaults."""
     defaults = {
         "message_id": uuid4(),
         "message_type": "test.Good",
@@ -34,7 +35,7 @@ def build_outgoing(destination: str = "orders", **fields: Any) -> OutgoingMessag
 
 @contextmanager
 def drop_replies(broker_url: str, *, after: bytes, disconnect: bool) -> Iterator[str]:
-    """Run a local proxy to a broker, and yield its URL.
+    """Run a local proxy that simulates lost replies from a broker, and yield the proxy's URL.
 
     Once a client has sent the bytes `after`, the proxy discards the broker's replies on that connection. With
     `disconnect` it closes the connection at the first such reply; otherwise the client has to time out.

@@ -49,7 +49,7 @@ def find_accessibility_problems(page: Page) -> list[str]:
 
 
 def find_overflow(page: Page) -> list[str]:
-    """Return the elements that make the page scroll horizontally."""
+    """Return a description of up to five elements that make the page scroll horizontally."""
     return [f"{page.url}: {element} overflows" for element in page.evaluate(FIND_OVERFLOW)[:5]]
 
 

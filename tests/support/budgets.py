@@ -1,7 +1,10 @@
 """Lift the product's time budgets, so that the result of a test does not depend on the speed of the machine.
 
-A time budget is the time after which the product leaves work unfinished. A test that is about one sets it again.
-Other processes keep their budgets and resume their work, so tests wait for them with `eventually`.
+A time budget is a limit after which the product stops and leaves work unfinished, such as a query timeout. If a test
+is about one of these budgets, that test sets its own value.
+
+Only the test process is patched. Subprocesses keep the real budgets and may need several passes to finish their work,
+so tests wait for them with `eventually`.
 """
 
 from dataclasses import dataclass
@@ -62,7 +65,8 @@ _BUDGETS = (
 )
 
 
-# These change the defaults, because many tests replace the whole of DEADLETTERS or QUEUES.
+# These subclasses change the defaults of the settings. Overriding the values would not be enough, because many tests
+# replace the whole DEADLETTERS or QUEUES dictionary.
 @dataclass(frozen=True, kw_only=True)
 class _DashboardSettings(dashboard_settings.Conf):
     section_timeout_seconds: float = dashboard_settings.MAX_SECTION_TIMEOUT_SECONDS
@@ -75,11 +79,13 @@ class _QueueSettings(queue_settings.QueueSettings):
 
 
 def lift_budgets(patch: pytest.MonkeyPatch) -> None:
+    """Raise the time budgets and the upload rate limits so far that no test reaches them."""
     for name in _BUDGETS:
         patch.setattr(name, AMPLE_SECONDS)
-    patch.setattr("deadletters.connectors.remote.upload_pace.FREE_RATE", 1_000_000)  # A quick test is not a flood.
-    patch.setattr("deadletters.connectors.remote.throttle.BURST", 10**9)  # Tests do not wait between requests.
-    # The stand-alone product's settings spell out these three defaults.
+    # Tests send requests without pausing, which the real rate limits would treat as a flood.
+    patch.setattr("deadletters.connectors.remote.upload_pace.FREE_RATE", 1_000_000)
+    patch.setattr("deadletters.connectors.remote.throttle.BURST", 10**9)
+    # The tests use the stand-alone product's settings, which set these three keys. Remove them so the defaults apply.
     patch.delitem(settings.DEADLETTERS, "SECTION_TIMEOUT_SECONDS")
     patch.delitem(settings.DEADLETTERS, "PAGE_TIMEOUT_SECONDS")
     patch.delitem(settings.QUEUES, "DRAIN_SECONDS")

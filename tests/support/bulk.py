@@ -1,4 +1,4 @@
-"""Submit the two steps of a bulk action."""
+"""Submit the two steps of a bulk action on letters: request the confirmation page, and then confirm it."""
 
 from tests.support.html import get_form_data
 from tests.support.urls import get_url
@@ -9,5 +9,5 @@ def request_confirmation(client, action="hold", **data):
 
 
 def confirm(client, confirmation, **data):
-    """Submit the confirmation page, with `data` entered in its fields."""
+    """Submit the form in `confirmation`, the response of `request_confirmation`, with `data` entered in its fields."""
     return client.post(get_url("bulk_apply"), {**get_form_data(confirmation, "#bulk-confirm"), **data})

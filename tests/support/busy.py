@@ -1,4 +1,4 @@
-"""Act on the database while a drain is running."""
+"""Read or change the database from a second thread, while the test's own thread is busy draining a queue."""
 
 import threading
 from collections.abc import Callable, Iterator
@@ -26,4 +26,4 @@ def call_every_second(function: Callable[[], object]) -> Iterator[None]:
             yield
         finally:
             has_ended.set()
-    calls.result()
+    calls.result()  # Raises any exception from `function`.

@@ -1,11 +1,12 @@
-"""Search every column of every table, as PostgreSQL's catalogue lists them."""
+"""Search the whole database for a value, using PostgreSQL's system catalogue to list the tables and columns."""
 
 import json
 from urllib.parse import quote, quote_plus
 
 from django.db import connection
 
-# Partitions and other tables without a model are included. A partition is reported under its parent's name.
+# Returns (table, parent table, quoted column name, is bytea) for each column of every table and materialized view,
+# including those without a Django model. The parent of a table that is not a partition is the table itself.
 _COLUMNS_SQL = """
 SELECT c.oid::regclass::text, coalesce(pg_partition_root(c.oid), c.oid)::regclass::text, quote_ident(a.attname),
        a.atttypid = 'bytea'::regtype
@@ -15,7 +16,11 @@ SELECT c.oid::regclass::text, coalesce(pg_partition_root(c.oid), c.oid)::regclas
 
 
 def find_in_database(*values: str) -> set[tuple[str, str]]:
-    """Return the `(table, column)` pairs that contain one of the values, in any case and any common encoding."""
+    """Return the `(table, column)` pairs that contain any of the values, ignoring case.
+
+    A value is also found if it is URL-encoded, JSON-escaped, or stored as bytes or in hexadecimal. A match in a
+    partition is reported under the name of its parent table.
+    """
     encodings = {
         encoded.lower()
         for value in values

@@ -1,4 +1,4 @@
-"""Detect whether a request changed any data."""
+"""Detect whether a request changed any data, by comparing `table_checksums()` before and after the request."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Act as a drainer in another process: claim messages and send heartbeats."""
+"""Imitate another worker's drainer, the loop that claims messages and sends heartbeats."""
 
 from typing import Any
 from uuid import UUID, uuid4
@@ -10,7 +10,10 @@ from queues.store.claims import ClaimedMessage, Lease
 
 
 def claim_messages(queue: Queue, *, limit: int = 100, per_stream: int = 50) -> tuple[list[ClaimedMessage], Lease]:
-    """Claim due messages of all lanes under one lease. Return them in position order, with the lease."""
+    """Claim up to `limit` due messages under one new lease. Return the messages in queue order, and the lease.
+
+    The messages come from every lane of the queue. A lane is the messages of one type, destination or perspective.
+    """
     claims.admit_streams(queue)
     lease = Lease(queue, uuid4())
     rows: list[ClaimedMessage] = []
@@ -22,7 +25,7 @@ def claim_messages(queue: Queue, *, limit: int = 100, per_stream: int = 50) -> t
 
 
 def report_worker(service: str, **metadata: Any) -> UUID:
-    """Send the heartbeat of a new worker, and return its instance ID."""
+    """Create the row that a new worker's first heartbeat would store, and return the worker's instance ID."""
     instance_id = uuid4()
     ServiceInstance.objects.create(
         instance_id=instance_id, service_name=service, host_name="host", process_id=1, metadata=metadata

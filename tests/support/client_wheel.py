@@ -1,4 +1,7 @@
-"""Build the client's wheel, and install it without a network where nothing else of this project can be imported."""
+"""Build the wheel of `deadletters.client`, and install it in an isolated virtual environment, without network access.
+
+The rest of this project cannot be imported in that environment, as in a service that has installed only the client.
+"""
 
 import subprocess
 import sys
@@ -12,11 +15,11 @@ from packaging.requirements import Requirement
 
 CLIENT = Path(__file__).parents[2] / "deadletters" / "client"
 OLDEST_RELEASE = "34b8d872"
-"""The commit of version 0.3.0."""
+"""The Git commit of version 0.3.0, the oldest release that the compatibility tests use."""
 
 
 def build_client_wheel(directory: Path, source: str | Path = CLIENT) -> Path:
-    """Build from a path or a URL that `pip install` accepts."""
+    """Build the client's wheel in `directory`, and return its path. `source` is a path or URL that pip accepts."""
     options = ["--quiet", "--no-index", "--no-deps", "--no-build-isolation", "--no-cache-dir", "--wheel-dir", directory]
     subprocess.run([sys.executable, "-m", "pip", "wheel", *options, source], check=True)
     (wheel,) = directory.glob("*.whl")
@@ -24,7 +27,7 @@ def build_client_wheel(directory: Path, source: str | Path = CLIENT) -> Path:
 
 
 def read_files(wheel: Path) -> dict[str, bytes]:
-    """Return the contents of a wheel by path, without its metadata."""
+    """Return `{path: content}` for the files in a wheel, apart from those in its `.dist-info` directory."""
     with zipfile.ZipFile(wheel) as archive:
         return {name: archive.read(name) for name in archive.namelist() if ".dist-info/" not in name}
 
@@ -35,9 +38,9 @@ def read_distribution(wheel: Path) -> Distribution:
 
 
 def create_environment(directory: Path, wheel: Path | None, *packages: str) -> Path:
-    """Create a virtual environment with a wheel, some packages and their requirements. Return its Python.
+    """Create a virtual environment with `wheel`, `packages` and their dependencies. Return the path of its Python.
 
-    The packages are links to those of the test's own environment.
+    Nothing is downloaded. The packages and dependencies are symlinks into the environment that runs the tests.
     """
     venv.create(directory, symlinks=True)
     site = Path(sysconfig.get_path("purelib", "venv", {"base": directory}))

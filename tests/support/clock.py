@@ -1,4 +1,8 @@
-"""A clock that moves only when a test says so, for tests that keep the default attempts, delays and policies."""
+"""Simulate the passing of time, so that tests can keep the default attempts, delays and policies without waiting.
+
+The product uses the database's clock. `advance` therefore moves the stored timestamps into the past, which has the same
+effect as moving the clock forward. `Timeline` builds on it to simulate a worker and Celery beat minute by minute.
+"""
 
 from collections import defaultdict
 from dataclasses import dataclass
@@ -18,14 +22,18 @@ from queues.workers import circuits
 from tests.support.draining import drain
 from tests.support.waiting import run_schedule
 
-# The audit log cannot be changed, and the others are keyed by their hour or minute.
+# `advance` skips the audit log, which cannot be updated, and the hour and minute columns that are keys of counts.
 _FIXED_TABLES = ("deadletters_operator_actions",)
 _FIXED_COLUMNS = ("hour", "minute")
 
 
 def advance(**duration: float) -> None:
-    """Move every stored time into the past, except those that stand for "never"."""
+    """Simulate that time has passed, by moving the stored timestamps into the past, as in `advance(minutes=5)`.
+
+    Timestamps after the year 8000 stand for "never", and are left unchanged.
+    """
     age = timedelta(**duration)
+    # The delivery log is partitioned by month, and its rows may move into the previous month.
     execute("SELECT queues_create_log_partitions(1, now() - interval '1 month')")
     shift = f"interval '{age.total_seconds()} seconds'"
     models = [model for label in ("queues", "deadletters") for model in apps.get_app_config(label).get_models()]
@@ -44,12 +52,15 @@ def advance(**duration: float) -> None:
             statements.append(f"UPDATE {opts.db_table} SET {', '.join(assignments)}")
     with connection.cursor() as cursor:
         cursor.execute(";".join(statements))
-    circuits.reset()  # A process also suspends a destination for a few seconds.
+    circuits.reset()  # The circuit breakers also keep suspensions in memory, which the UPDATE cannot move.
 
 
 @dataclass
 class Page:
-    """An incident on a pager, with the notification that opened it. The times are minutes of a `Timeline`."""
+    """An incident in a paging service such as PagerDuty, with the notification that opened it.
+
+    `opened_at` and `resolved_at` are minutes since the start of the `Timeline`.
+    """
 
     notification: Notification
     opened_at: int
@@ -57,13 +68,19 @@ class Page:
 
 
 class Timeline:
-    """Does the work of a worker and beat minute by minute, and keeps each channel's notifications with their minute."""
+    """Simulates a worker and Celery beat minute by minute, and records the alert notifications that they send.
+
+    Attributes:
+        minute: The simulated minutes since the start.
+        sent: The `(minute, notification)` pairs of each alert channel.
+    """
 
     def __init__(self) -> None:
         self.minute = 0
         self.sent: dict[str, list[tuple[int, Notification]]] = defaultdict(list)
 
     def work(self) -> None:
+        """Drain the queues, group the new letters, and run automatic recovery and the alert rules once."""
         for source in SOURCES:
             drain(source)
         update_groups()
@@ -72,12 +89,13 @@ class Timeline:
         self.check()
 
     def check(self) -> None:
+        """Check the alert rules, and record their notifications in `sent`."""
         update_groups()
         _, failed = check_rules(lambda channel, notification: self.sent[channel].append((self.minute, notification)))
         assert not failed
 
     def run(self, minutes: int, each_step=lambda: None, *, step: int = 1) -> None:
-        """Call `each_step`, work, and let `step` minutes pass, until `minutes` have."""
+        """Simulate `minutes` minutes. Each step calls `each_step` and `work`, and then lets `step` minutes pass."""
         for _ in range(minutes // step):
             each_step()
             self.work()
@@ -97,7 +115,10 @@ class Timeline:
         ]
 
     def list_opened_pages(self) -> list[Page]:
-        """Return the pages that woke an operator. Like PagerDuty, ignore a trigger whose key is already open."""
+        """Return the incidents that the notifications have opened on the pager.
+
+        As in PagerDuty, a notification opens no new incident while another with the same key is still open.
+        """
         pages = []
         open_pages: dict[str, Page] = {}
         for minute, notification in self.sent["pager"]:

@@ -1,4 +1,9 @@
-"""The other systems that connectors talk to, behind one interface for the contract tests."""
+"""Test drivers for the systems that connectors import from, such as RabbitMQ and SQS.
+
+Each class sets up one system and plays the part of its consumer. They all implement `Source`, so the contract tests can
+run the same checks against every connector. The *work queue* is the queue that the consumer reads, and to which the
+connector redelivers recovered messages.
+"""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -26,9 +31,9 @@ class Source(Protocol):
 
     Attributes:
         config: The connector's entry in the CONNECTORS setting.
-        invalid_options: Overrides of its OPTIONS with which an import must fail, such as a missing queue. Use "hunter2"
-            as a wrong password, which no error may show.
-        queue: The name of the work queue, which the refusal of a redelivery must contain.
+        invalid_options: Overrides of the connector's OPTIONS that must each make an import fail, such as a missing
+            queue. Use "hunter2" for a wrong password, because the tests check that no error shows that word.
+        queue: The name of the work queue. If the system refuses a redelivery, the error must contain this name.
     """
 
     config: dict[str, Any]
@@ -38,7 +43,10 @@ class Source(Protocol):
         """Make `count` messages with different ids fail in the system's own way, and return their bodies."""
 
     def count_unacknowledged(self) -> int:
-        """Return the number of failures that the system still expects to be imported, or 0 with a cursor."""
+        """Return the number of failures that the connector has not yet acknowledged to the system.
+
+        This is always 0 if the connector tracks its position with a cursor instead of acknowledging messages.
+        """
 
     def take_redelivered(self) -> list[bytes]:
         """Remove the messages from the work queue, as a successful consumer would, and return their bodies."""
@@ -47,10 +55,10 @@ class Source(Protocol):
         """Make the messages in the work queue fail again."""
 
     def remove_work_queue(self) -> None:
-        """Make the system refuse redeliveries, if it can."""
+        """Delete the work queue, if the system allows that, so that redeliveries are refused."""
 
     def add_failed_task(self, argument: Any, **options: Any) -> None:
-        """Send a Celery task and make it fail, if the system can be Celery's broker. Otherwise leave it out."""
+        """Send a Celery task and make it fail. Implement this method only if the system can be Celery's broker."""
 
 
 def _send_task(connection: Connection, queue: Queue, argument: Any, **options: Any) -> None:
@@ -58,7 +66,10 @@ def _send_task(connection: Connection, queue: Queue, argument: Any, **options: A
 
 
 class RabbitMQSource:
-    """A work queue with a dead-letter queue, and a sibling queue on the same fanout exchange."""
+    """A RabbitMQ work queue with its dead-letter queue, and a fanout exchange that publishes to the work queue.
+
+    `sibling_queue` is a spare queue, which is not bound to that exchange.
+    """
 
     def __init__(self, url: str, queue_type: str = "classic") -> None:
         self.queue = f"orders-{uuid4().hex[:8]}"
@@ -143,7 +154,7 @@ class RabbitMQSource:
 
 
 class SQSSource:
-    """A queue on moto's server, whose messages move to a dead-letter queue after one receive."""
+    """An SQS queue on a moto server (an AWS emulator). Messages move to a dead-letter queue after one receive."""
 
     def __init__(self, endpoint_url: str, *, fifo: bool = False) -> None:
         credentials = {"aws_access_key_id": "test", "aws_secret_access_key": "hunter2", "region_name": "eu-west-1"}
@@ -225,7 +236,7 @@ class SQSSource:
 
 
 class WhizbangSource:
-    """A schema with Whizbang's dead-letter table and recovery functions."""
+    """A PostgreSQL schema that emulates the dead-letter table and recovery functions of Whizbang, a .NET library."""
 
     def __init__(self, url: str) -> None:
         self.url = url
@@ -288,7 +299,10 @@ class WhizbangSource:
 
 
 class CelerySource:
-    """A queue on Celery's broker, and a spool. This class takes the worker's part; `test_celery.py` runs real ones."""
+    """A queue on Celery's broker, and the spool directory in which a worker saves its failed tasks.
+
+    This class imitates the worker. `test_celery.py` tests real workers.
+    """
 
     def __init__(self, directory: Path) -> None:
         self.app = current_app
@@ -337,7 +351,10 @@ class CelerySource:
 
 
 class FolderSource:
-    """The folders of the example connector in `docs/reference/connectors.md`. This class takes the consumer's part."""
+    """The "inbox" and "failed" folders that the example connector in `docs/reference/connectors.md` uses.
+
+    Each message is a file, with its headers as JSON on the first line and its body after that line.
+    """
 
     queue = "inbox"
 

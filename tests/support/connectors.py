@@ -1,4 +1,4 @@
-"""A connector whose source is a list in memory, for testing everything that connectors share."""
+"""An in-memory connector and helpers, for testing the import and recovery code that all connectors share."""
 
 from collections.abc import Generator
 from dataclasses import replace
@@ -27,11 +27,17 @@ WEBHOOK_CONFIG = {
     "BACKEND": "deadletters.connectors.webhook.WebhookConnector",
     "OPTIONS": {"url": "http://127.0.0.1:1/", "secret": "A" * 32},
 }
-"""A connector that does not poll."""
+"""An entry of the CONNECTORS setting, for tests that need a connector which does not poll its source."""
 
 
 class MemoryConnector(Connector):
-    """Imports `failed` and redelivers to `redelivered`. While `error` is set, both raise it."""
+    """A connector that uses two lists in place of a broker.
+
+    Attributes:
+        failed: The messages that wait to be imported.
+        redelivered: The messages that recoveries have sent.
+        error: If set, `fetch` and `redeliver` raise this exception.
+    """
 
     label = "Memory"
 
@@ -58,7 +64,7 @@ class MemoryConnector(Connector):
         return DeadLetter.objects.get(pk=stored.dead_letter_id)
 
     def fail_again(self, redelivery: Redelivery, **fields: Any) -> None:
-        """Import a redelivered message as its consumer would dead-letter it."""
+        """Simulate that a redelivered message has failed again at its consumer, and import that new failure."""
         self.failed.append(replace(build_message(body=redelivery.body, token=redelivery.token), **fields))
         run_import(self)
 
@@ -66,7 +72,10 @@ class MemoryConnector(Connector):
 def configure_memory_connector(
     settings: Any, config: dict[str, Any] | None = None, **extra_settings: Any
 ) -> MemoryConnector:
-    """Configure a connector named "memory". `extra_settings` are further keys of the DEADLETTERS setting."""
+    """Configure a `MemoryConnector` named "memory" as the only connector, and return it.
+
+    `config` adds keys to the connector's entry, and `extra_settings` adds keys to the DEADLETTERS setting.
+    """
     connectors = {"memory": {"BACKEND": "tests.support.connectors.MemoryConnector", **(config or {})}}
     settings.DEADLETTERS = {**getattr(settings, "DEADLETTERS", {}), "CONNECTORS": connectors, **extra_settings}
     return get_connector("memory")
@@ -83,7 +92,7 @@ def build_message(**fields: Any) -> ImportedMessage:
 
 
 def create_worker(source: str, age: timedelta = timedelta(0), **fields: Any) -> SourceWorker:
-    """Create a worker whose last heartbeat has this age."""
+    """Create a `SourceWorker` row for a worker whose last heartbeat was `age` ago."""
     return SourceWorker.objects.create(source=source, worker_id=uuid4(), last_seen_at=Now() - age, **fields)
 
 
@@ -96,7 +105,7 @@ def recover_and_drain(letter: DeadLetter, user: Any) -> DeadLetter:
 
 
 def import_from_source() -> list[DeadLetter]:
-    """Run the import of the connector "source", and return all letters, oldest first."""
+    """Import from the connector named "source", and return all of the test's letters, oldest first."""
     run_import(get_connector("source"))
     return list(own(DeadLetter).order_by("pk"))
 

@@ -1,4 +1,7 @@
-"""A shop that is deployed and rolled back, with the default attempts, delays and policies, on a stepped clock."""
+"""A simulated shop, for testing how deploys and rollbacks retry dead letters.
+
+The shop keeps the default attempts, delays and policies. `tests.support.clock.Timeline` simulates the passing of time.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable
@@ -24,13 +27,13 @@ BUG = KeyError("total")
 
 
 class Shop:
-    """Takes numbered orders.
+    """A service with one inbox handler that processes numbered orders. A test deploys builds, and makes orders fail.
 
     Attributes:
         error: The exception that the running build raises for every order, or None.
         errors: Exceptions for single orders, by number. They take precedence over `error`.
-        calls: For each order, the build of each call of the handler.
-        completed: The orders whose handler has returned, in that order.
+        calls: For each order number, the build that was running at each call of the handler.
+        completed: The numbers of the orders that have succeeded, earliest first.
     """
 
     def __init__(self, settings: Any, timeline: Timeline, **handler_options: Any) -> None:
@@ -52,7 +55,10 @@ class Shop:
         self.completed.append(message.payload)
 
     def deploy(self, build: str, error: Exception | None = None, *, minutes: int = 2) -> None:
-        """Replace the workers with those of `build`, and let them work."""
+        """Replace the running build with `build`, and simulate `minutes` of work.
+
+        If `error` is given, the new build raises it for every order.
+        """
         ServiceInstance.objects.all().delete()
         self.settings.QUEUES = {**self.settings.QUEUES, "GENERATION": build}
         self.build = build
@@ -61,10 +67,11 @@ class Shop:
         self.work(minutes)
 
     def work(self, minutes: int = 2, *, step: int = 1) -> None:
-        """Do the work of a worker and beat, every `step` minutes."""
+        """Simulate a worker and Celery beat for `minutes` minutes, in steps of `step` minutes."""
         self.timeline.run(minutes, self.maintain, step=step)
 
     def maintain(self) -> None:
+        """Send a heartbeat, apply changed policies, and time out the recoveries that have had no result."""
         heartbeat.beat()
         process_updates(seconds=AMPLE_SECONDS)
         timeouts.sweep()
@@ -87,7 +94,7 @@ class Shop:
         raise AssertionError("The messages do not leave the inbox.")
 
     def fail(self, numbers: Iterable[int], error: Exception = BUG) -> None:
-        """Make these orders raise `error` on every build."""
+        """Make the orders with the given numbers raise `error`, whichever build is running."""
         self.errors.update(dict.fromkeys(numbers, error))
 
     def get_letter(self, number: int) -> DeadLetter:

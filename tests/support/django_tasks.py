@@ -1,4 +1,7 @@
-"""Tasks for the tests of the django.tasks backend. They are defined on Django's default, the immediate backend."""
+"""Tasks for the tests of our `django.tasks` backend.
+
+These tasks are defined on Django's default backend, `ImmediateBackend`, rather than on ours.
+"""
 
 from django.tasks import task
 

@@ -1,4 +1,4 @@
-"""Drain one queue with its real transports, which `queues.testing.drain()` never uses."""
+"""Deliver one queue's messages in a test. Unlike `queues.testing.drain()`, this uses the real outbox transports."""
 
 from queues.core.sources import INBOX
 from queues.drainer import DrainReport, drain_inline

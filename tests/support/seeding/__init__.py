@@ -1,4 +1,14 @@
-"""Generate sample dead letters in bulk, for the benchmarks and the page budget tests."""
+"""Generate sample dead letters in bulk, for the benchmarks and the tests that limit a page's queries and size.
+
+Start at `seed_letters`. `groups` and `edge_cases` define the errors, `loading` inserts the letters with the SQL files,
+and `triage` gives some failure groups an owner and a state. `views` fills the search index as an optional last step.
+
+Terms:
+
+- The *seeded period* is the 30 days (`loading.SPAN`) over which the letters fail.
+- An *age* is a time in that period, as a fraction: 0 is the end of the period, and 1 is its start.
+- A *steady* group fails throughout the period. A *temporary* group fails during only a part of it.
+"""
 
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -12,11 +22,11 @@ SEED = 1
 def seed_letters(
     *, count: int, groups: int, until: datetime | None = None, on_progress: Callable[[int], None] = lambda done: None
 ) -> None:
-    """Fill a database that has no letters with reproducible letters of every status, cause and source.
+    """Insert reproducible letters with a mix of statuses, causes and sources. The database must have no letters yet.
 
     Args:
         count: The number of letters. At least `groups`.
-        groups: The number of failure groups. At least one per edge case.
+        groups: The number of failure groups. At least the number of `EDGE_CASE_ERRORS`.
         until: The time of the newest letter. Defaults to the start of this hour.
         on_progress: Called with the number of letters so far.
     """

@@ -10,7 +10,7 @@ from tests.support.seeding.errors import SampleError, format_traceback
 
 XSS = "<img src=x onerror=alert(1)>\"'><script>alert('order')</script>{{ 7*7 }}"
 ARABIC = "رفضت البطاقة"
-REVERSED = "\u202egnp.yppah\u202c"
+REVERSED = "\u202egnp.yppah\u202c"  # A right-to-left override makes this display as "happy.png".
 EMOJI = "👩‍👩‍👧‍👦🏴‍☠️"
 
 EDGE_CASE_SUBJECTS = (
@@ -142,6 +142,7 @@ def _errors_for_each_cause() -> Iterator[SampleError]:
 
 
 _RARE_REASONS = (0, 1, 7, 8, 10, 11, 12, 13, 14, 15, 16, 18)
+"""The numbers of the uncommon `FailureReason` members. Each gets one sample error."""
 
 
 def _errors_for_rare_reasons() -> Iterator[SampleError]:
@@ -161,7 +162,13 @@ EDGE_CASE_ERRORS: Sequence[SampleError] = (
 
 @dataclass(frozen=True, kw_only=True)
 class Body:
-    """A stored payload: its JSON text, its exact bytes if jsonb cannot represent them, and its size in bytes."""
+    """A payload as the database stores it.
+
+    Attributes:
+        json: The JSON text for the jsonb column.
+        raw: The exact bytes if jsonb cannot represent the payload, otherwise None.
+        size: The size in bytes.
+    """
 
     json: str
     raw: bytes | None
@@ -205,6 +212,7 @@ def build_edge_case_bodies() -> list[Body]:
 
 
 def _build_unreadable_body(raw: bytes, limits: PayloadLimits) -> Body:
+    """Return the stored form of a payload that cannot be parsed: a JSON placeholder, with the original bytes."""
     try:
         encode_bytes(raw, limits=limits)
     except InvalidMessage:

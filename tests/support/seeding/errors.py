@@ -7,12 +7,12 @@ from deadletters.common.failures.tracebacks import HEADER
 from queues.core.outcomes import Cause, FailureReason
 
 NUMBER_PLACEHOLDER = "{n}"
-"""Replaced in an error text by a different number for each letter."""
+"""A placeholder in error texts. `letters.sql` replaces it with each letter's order number."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class SampleError:
-    """The failure shared by a sample group's letters. `error` is None if no text was recorded."""
+    """The failure that all letters of one sample group share. `error` is its text, or None if no text was recorded."""
 
     source: str
     message_type: str
@@ -23,11 +23,11 @@ class SampleError:
     destination: str | None = None
     perspective: str | None = None
     is_external: bool = False
-    """Simulates a SQL client that supplies no fingerprint, so that the database computes one."""
+    """Whether to insert the letters without a fingerprint, like an external SQL client. The database computes one."""
 
 
 def format_traceback(summary: str, frames: Sequence[tuple[str, str]], *, caused_by: str = "") -> str:
-    """Format an error as the drainer does, from its summary line and `(file, function)` frames."""
+    """Return an error text in the format that workers record, from a summary line and `(file, function)` frames."""
     lines = [summary, HEADER]
     for file, function in frames:
         line_number = 20 + len(file) * len(function) % 180  # Arbitrary, but always the same for one frame.

@@ -1,4 +1,8 @@
-"""Build sample failure groups by combining handlers with exceptions."""
+"""Build any number of sample failure groups, by combining fictional handlers with fictional exceptions.
+
+Letters are grouped by the *fingerprint* of their error, a hash that depends on the exception and the traceback's
+frames. Each combination therefore gives a different group. Start at `build_groups`.
+"""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -11,7 +15,7 @@ from tests.support.seeding.edge_cases import EDGE_CASE_ERRORS
 from tests.support.seeding.errors import NUMBER_PLACEHOLDER, SampleError, format_traceback
 
 STEADY_SHARE = 0.6
-"""The fraction of groups that fail throughout the seeded period. The others are temporary incidents."""
+"""The fraction of groups that fail throughout the seeded period. The others fail only temporarily."""
 
 _INBOX, _OUTBOX, _PERSPECTIVES, _BROKER = "wh_inbox", "wh_outbox", "wh_perspective_events", "broker"
 
@@ -169,10 +173,14 @@ _INNER_FUNCTIONS = (
 
 @dataclass(frozen=True, kw_only=True)
 class SampleGroup:
-    """A numbered group, with its error and the period in which it fails.
+    """A sample failure group, with its error and the period in which its letters fail.
 
-    `min_age` and `max_age` are fractions of the seeded period, where 0 is its end. If `fingerprint` is None, the
-    database computes one.
+    Attributes:
+        number: The group's position, starting at 1.
+        fingerprint: The hash of the error, or None to let the database compute it.
+        version: The version of the algorithm that computed `fingerprint`.
+        min_age: When the group stops failing, as a fraction of the seeded period. 0 is the end of that period.
+        max_age: When the group starts failing. 1 is the start of the seeded period.
     """
 
     number: int
@@ -184,11 +192,12 @@ class SampleGroup:
 
 
 def build_groups(groups: int, *, seed: int) -> list[SampleGroup]:
-    """Return `groups` groups with distinct fingerprints. The result depends only on the arguments."""
+    """Return the given number of sample groups, with distinct fingerprints. The same seed gives the same groups."""
     random = Random(seed)
     ordinary = list(islice(_generate_errors(), max(groups - len(EDGE_CASE_ERRORS), 0)))
     random.shuffle(ordinary)
-    samples = [*ordinary, *EDGE_CASE_ERRORS][:groups]  # Early groups get most letters; edge cases are large.
+    # The edge cases come last because their errors are large, and the first groups get most of the letters.
+    samples = [*ordinary, *EDGE_CASE_ERRORS][:groups]
     steady_count = count_steady_groups(groups)
     return [
         _build_group(number, sample, is_temporary=number > steady_count, random=random)
@@ -197,13 +206,14 @@ def build_groups(groups: int, *, seed: int) -> list[SampleGroup]:
 
 
 def count_steady_groups(groups: int) -> int:
-    """Return how many of the first groups fail throughout the seeded period."""
+    """Return how many groups fail throughout the seeded period. These steady groups have the lowest numbers."""
     return max(round(groups * STEADY_SHARE), 1)
 
 
 def _build_group(number: int, sample: SampleError, is_temporary: bool, random: Random) -> SampleGroup:
     min_age, max_age = 0.0, 1.0
     if is_temporary:
+        # Half of the temporary groups start failing within about the last day. 30% are still failing at the end.
         max_age = random.choice((random.uniform(0.002, 0.04), random.uniform(0.04, 0.98)))
         min_age = 0.0 if random.random() < 0.3 else max_age * random.uniform(0.3, 0.97)
     text = None if sample.error is None else sample.error.replace(NUMBER_PLACEHOLDER, "100001")
@@ -224,11 +234,16 @@ def _generate_errors() -> Iterator[SampleError]:
     """Yield an endless sequence of errors with distinct fingerprints."""
     for number in count():
         iteration, handler_index = divmod(number, len(_HANDLERS))
+        # The offset makes each handler start at another exception. `variant` grows when the exceptions run out.
         variant, exception_index = divmod(iteration + handler_index * 7, len(_EXCEPTIONS))
         yield _build_error(_HANDLERS[handler_index], _EXCEPTIONS[exception_index], variant)
 
 
 def _build_error(handler: _Handler, exception: _Exception, variant: int) -> SampleError:
+    """Return the error of a handler that raises `exception`.
+
+    `variant` selects the name of the traceback's innermost function, so that each variant has its own fingerprint.
+    """
     repetition, function_index = divmod(variant, len(_INNER_FUNCTIONS))
     function = _INNER_FUNCTIONS[function_index]
     if repetition:

@@ -1,8 +1,17 @@
--- Insert letters `first` to `last` of `count`, oldest first, with their occurrences, subjects, notes and payload
--- versions. `n` is the letter's number, and the `u_*` columns are reproducible uniform random values. Statuses: 0 open,
--- 1 recovering, 2 held, 3 recovered, 4 given up.
+-- Insert one batch of sample letters, with their occurrences, subjects, notes and payload versions.
+--
+-- The letters are numbered from 1 (the oldest) to `count`, and this batch has those from `first` to `last`. `n` is a
+-- letter's number. loading.py passes the parameters, and prepare.sql defines the pg_temp functions and seed_* tables.
+--
+-- The first four CTEs add columns to each letter step by step, and the remaining ones insert the rows. A condition such
+-- as mod(n, 7) = 0 gives a feature to every seventh letter.
+--
+-- Statuses: 0 open, 1 recovering, 2 held, 3 recovered, 4 given up.
+-- Dispositions (an operator's decision): 0 none, 1 recover, 2 hold, 3 give up.
 WITH random_values AS MATERIALIZED (
-    -- Every `stride`-th letter goes to the next group, so that none is empty. The rest favour the first groups.
+    -- Step 1: draw reproducible random values. Each `u_*` column is uniform between 0 and 1.
+    -- Every `stride`-th letter gets the next group as its `fixed_group`, so that no group is empty. The other letters
+    -- use `any_group`, which favours the first groups.
     SELECT n, CASE WHEN mod(n, %(stride)s) = 0 AND n / %(stride)s <= %(groups)s THEN (n / %(stride)s)::integer END AS fixed_group,
            1 + floor(%(groups)s * power(pg_temp.uniform(n, %(salt)s), 2.5))::integer AS any_group,
            pg_temp.age(n, %(count)s, %(salt)s) AS age,
@@ -12,6 +21,9 @@ WITH random_values AS MATERIALIZED (
            pg_temp.letter_id(n, %(count)s, %(salt)s, %(until)s, %(span)s) AS dead_letter_id
       FROM generate_series(%(first)s::bigint, %(last)s::bigint) n
 ), attributes AS MATERIALIZED (
+    -- Step 2: choose the group `f`, the status, the numbers of failures and subjects, a stream and a six-digit order
+    -- number. A letter must fail within its group's period. So a letter with a fixed group has its age clamped to that
+    -- period. Any other letter outside the period moves to one of the first `steady` groups, which fail all the time.
     SELECT c.n, f.number, least(greatest(c.age, CASE WHEN c.fixed_group IS NOT NULL THEN f.min_age ELSE 0 END),
                                 CASE WHEN c.fixed_group IS NOT NULL THEN f.max_age ELSE 1 END) AS age,
            c.dead_letter_id, c.u_decision, c.u_time,
@@ -27,6 +39,8 @@ WITH random_values AS MATERIALIZED (
       JOIN seed_groups f ON f.number = coalesce(
            c.fixed_group, CASE WHEN c.age BETWEEN a.min_age AND a.max_age THEN a.number ELSE 1 + mod(a.number * 31, %(steady)s) END)
 ), with_errors AS MATERIALIZED (
+    -- Step 3: add the group's error, the time and build of the failure, the operator's decision and the subjects.
+    -- `failure_gap` is the time between two failures of the letter. `p.at` numbers a subject, and favours low numbers.
     SELECT d.*, f.source_table, f.message_type, f.destination, f.perspective_name, f.cause, f.failure_reason,
            f.attempts, f.fingerprint, f.version, replace(f.error_text, '{n}', d.order_number) AS error_text,
            %(until)s::timestamptz - d.age * %(span)s::interval AS failed_at,
@@ -49,6 +63,8 @@ WITH random_values AS MATERIALIZED (
                       pg_temp.uniform(d.n, %(salt)s + 20 + s), 3))::integer AS at) p) END AS subject_list
       FROM attributes d JOIN seed_groups f ON f.number = d.number
 ), samples AS MATERIALIZED (
+    -- Step 4: add the payload, headers and IDs, and the times at which a recovery was sent and ended. Every 50th letter
+    -- gets an edge-case payload from seed_bodies.
     SELECT t.*, coalesce(b.body, (
                -- Parsing text is twice as fast as jsonb_build_object.
                '{"order_id": "' || t.order_number || '", "customer": "customer-' || mod(t.n, 5003)
@@ -105,7 +121,8 @@ WITH random_values AS MATERIALIZED (
                                   ELSE '{}' END
       FROM samples w
 ), occurrences AS (
-    -- For every eighth letter, the earlier occurrences have a different error.
+    -- One row for each failure of a letter. Every failure but the latest was followed by an unsuccessful recovery.
+    -- For most letters whose number is a multiple of 8, those earlier failures have the error of the next group, `o`.
     INSERT INTO deadletters_occurrences (
            dead_letter_id, number, dead_lettered_at, dead_lettered_by, generation, cycle, cause, failure_reason,
            error_text, failure_detail, error_fingerprint, error_fingerprint_version, attempts, delays,
@@ -153,6 +170,7 @@ WITH random_values AS MATERIALIZED (
       FROM samples w
      WHERE mod(w.n, 47) = 5
 )
+-- A few letters have an edited payload: version 1 lacks the address, and version 2 adds it.
 INSERT INTO deadletters_payload_versions (dead_letter_id, version, message_id, envelope, envelope_raw, edited_by, reason, at)
 SELECT w.dead_letter_id, v.version, w.source_id,
        jsonb_build_object('event_data', CASE v.version WHEN 1 THEN w.body - 'address' ELSE w.body END,

@@ -1,4 +1,9 @@
-"""Insert sample letters with set-based SQL, one transaction per batch. The normal triggers maintain the counters."""
+"""Insert the sample letters with set-based SQL, which is fast enough for large numbers of letters.
+
+Each connection runs `prepare.sql` to create its temporary tables, and then `letters.sql` once for each batch. A batch
+is one transaction. Finally, `recovering.sql` queues the messages of the letters that are being recovered. The normal
+triggers maintain the counters.
+"""
 
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -23,7 +28,10 @@ BUILDS = [f"shop-{number}" for number in range(140, 152)]
 """Fictional builds, each deployed for an equal part of `SPAN`."""
 
 SALTS_PER_SEED = 64
-"""Each random attribute hashes with its own salt. This spacing keeps the salts of different seeds apart."""
+"""The number of salts reserved for each seed, so that two seeds never share one.
+
+The SQL derives each random attribute of a letter from a hash of the letter's number and a separate salt.
+"""
 WORK_MEM = "128MB"
 INSERT_GROUP = "INSERT INTO seed_groups VALUES (%s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s)"
 TABLES = (
@@ -34,7 +42,15 @@ TABLES = (
 
 @dataclass(frozen=True, kw_only=True)
 class Plan:
-    """The parameters that determine the generated letters. `until` is the time of the newest letter."""
+    """The parameters that determine the generated letters.
+
+    Attributes:
+        count: The number of letters.
+        groups: The number of failure groups.
+        subjects: The number of different subjects to choose from.
+        seed: The seed of the pseudo-random values.
+        until: The time of the newest letter.
+    """
 
     count: int
     groups: int
@@ -56,7 +72,7 @@ def load(plan: Plan, *, on_progress: Callable[[int], None]) -> None:
                     writer.result()
             finally:
                 loader.batch_starts.clear()  # Start no more batches after an error or interrupt.
-    _create_temp_tables([])
+    _create_temp_tables([])  # `recovering.sql` needs the temporary functions on this thread's connection too.
     with transaction.atomic():
         _execute("recovering", _get_sql_params(plan))
 
@@ -103,7 +119,10 @@ def _execute(name: str, params: Mapping[str, Any]) -> None:
 
 
 def roll_up_all() -> int:
-    """Roll up all pending deltas and title the new groups. Return the number of deltas."""
+    """Add all pending count changes (deltas) to the stored counts, and give the new groups their titles.
+
+    Returns the number of deltas processed.
+    """
     total = 0
     while processed := rollup.roll_up():
         total += processed
@@ -129,6 +148,7 @@ def _create_temp_tables(groups: list[SampleGroup]) -> None:
 
 
 def _build_row(group: SampleGroup) -> tuple[Any, ...]:
+    """Return a row for the temporary table `seed_groups`, in the column order of `prepare.sql`."""
     sample = group.sample
     origin = (sample.source, sample.message_type, sample.destination, sample.perspective)
     failure = (str(sample.cause), int(sample.reason), sample.attempts, sample.error)

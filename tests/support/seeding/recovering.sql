@@ -1,5 +1,8 @@
 -- Queue a message, due within a day, for each letter with the status Recovering. This runs once after all batches,
 -- because connections writing to the same stream would block each other.
+--
+-- The deadletters_emit_* functions put a letter's message back into a queue. Letters from a broker go to the inbox.
+-- The final condition repeats the random value and the range with which letters.sql chooses the status Recovering (1).
 SELECT count(*)
   FROM generate_series(1, %(count)s::bigint) n
  CROSS JOIN LATERAL (SELECT %(until)s::timestamptz

@@ -1,4 +1,4 @@
-"""Add sample triage state to the seeded groups."""
+"""Make some of the seeded failure groups look as if operators had worked on them."""
 
 from datetime import timedelta
 from hashlib import sha256
@@ -14,9 +14,9 @@ TRIAGED_PERCENT = 45
 
 
 def triage_groups(seed: int) -> int:
-    """Give some untriaged groups an owner, state, ticket, runbook and note. Return the number changed.
+    """Give some unedited groups an owner, state, ticket, runbook and note. Return the number of groups changed.
 
-    The choices are derived from the seed and each group's fingerprint, so they are reproducible.
+    A hash of the seed and the group's fingerprint takes the place of a random number, so the result is reproducible.
     """
     changed = 0
     fingerprints = GroupFingerprint.objects.filter(group__row_version=1, group__owner=None).order_by("fingerprint")
@@ -31,6 +31,10 @@ def triage_groups(seed: int) -> int:
 
 
 def _build_triage_fields(digest: int) -> dict[str, object]:
+    """Return pseudo-random values for a group's triage fields, derived from the hash `digest`.
+
+    A condition such as `digest % 11 == 0` sets a field for about one group in 11.
+    """
     states = (GroupState.ONGOING, GroupState.ONGOING, GroupState.HELD, GroupState.FIXED, GroupState.RESOLVED,
               GroupState.REGRESSED)  # fmt: skip
     state = states[digest // 100 % len(states)]

@@ -1,4 +1,9 @@
-"""Fill the stored views of seeded letters. Only samples are masked in Python, and SQL imitates them for the others."""
+"""Fill the search index for the seeded letters, without masking each letter in Python.
+
+Each letter has a `LetterSearchEntry`, which stores its *view*: the error and payload with their secrets masked. Seeded
+letters are very similar. So `fill_views` builds real entries for only a few samples, and SQL copies those entries to
+the other letters, substituting each letter's own order ID, customer and SKU.
+"""
 
 import math
 
@@ -9,7 +14,8 @@ from deadletters.models import LetterSearchEntry
 from deadletters.triage.letters import search
 from queues.db import fetch_all
 
-# Ordinary payloads follow the template in letters.sql, and have no `body`. The others are a few edge cases.
+# Collects the values that differ between letters. `body` is "" for an ordinary payload, which follows the template in
+# letters.sql. For an edge-case payload, `body` is a hash of that payload.
 LETTERS = """
 CREATE TEMP TABLE seed_letters AS
 SELECT dead_letter_id, error_fingerprint, message_type, metadata #>> '{headers,traceparent}' AS traceparent,
@@ -18,11 +24,16 @@ SELECT dead_letter_id, error_fingerprint, message_type, metadata #>> '{headers,t
   FROM wh_dead_letters, LATERAL (SELECT envelope -> 'event_data' AS data OFFSET 0) d;
 ANALYZE seed_letters
 """
+# Selects the letters to mask in Python: one for each error and message type, one for each `body`, and the sample letter
+# of each failure group.
 SAMPLES = """
 (SELECT DISTINCT ON (error_fingerprint, message_type) dead_letter_id FROM seed_letters)
 UNION (SELECT DISTINCT ON (body) dead_letter_id FROM seed_letters)
 UNION (SELECT sample_letter_id FROM deadletters_failure_groups WHERE sample_letter_id IS NOT NULL)
 """
+# Fills each remaining entry from two samples: `r` has the same error as the letter `l`, and `b` has the same `body`.
+# `shared` is the sample's searchable attributes without those that differ between letters. The regular expression
+# `\m\d{6}\M` matches the six-digit order number in an error.
 FILL = r"""
 WITH samples AS MATERIALIZED (
     SELECT * FROM seed_letters JOIN deadletters_search_entries USING (dead_letter_id) WHERE rules_version = %(version)s
@@ -51,7 +62,7 @@ UPDATE deadletters_search_entries e
 
 
 def fill_views() -> None:
-    """Index the letters of `seed_letters`, with their groups and subjects. Call it before adding other letters."""
+    """Build the search index for the seeded letters, groups and subjects. Call this before adding any other letters."""
     with connection.cursor() as cursor:
         cursor.execute(LETTERS)
         sample_ids = [letter_id for (letter_id,) in fetch_all(SAMPLES, [])]
