@@ -45,15 +45,15 @@ def stored_bytes(statement):
 def make_huge_error():
     """Return 6 MB of message, 20,000 frames, 300 causes, 50,000 subjects and 12 MB of detail in one exception."""
 
-    def deep(n):
-        if n == 0:
+    def recurse(depth):
+        if depth == 0:
             raise ValueError("huge " + random.Random(2).randbytes(3_000_000).hex())
-        deep(n - 1)
+        recurse(depth - 1)
 
     limit = sys.getrecursionlimit()
     sys.setrecursionlimit(25_000)
     try:
-        deep(20_000)
+        recurse(20_000)
     except ValueError as exc:
         huge = exc
     finally:

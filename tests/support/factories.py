@@ -160,7 +160,8 @@ def create_run(letters: Sequence[DeadLetter] = (), *, states: Sequence[ItemState
         values |= {"snapshot_at": None, "snapshot_size": None}
     run = RecoveryRun.objects.create(run_id=uuid4(), created_at=created_at, **values)
     for position, letter in enumerate(letters):
-        create_run_item(run, letter, position, states[position] if position < len(states) else ItemState.WAITING)
+        state = states[position] if position < len(states) else ItemState.WAITING
+        create_run_item(run, letter, position, state)
     return RecoveryRun.objects.get(pk=run.pk)
 
 

@@ -1,6 +1,8 @@
 """Tracebacks of one task that fails on different lines."""
 
-RATE, POSTCODE, EDITED = "rate = RATES[currency]", 'postcode = order["postcode"]', "rate = RATES[currency.upper()]"
+RATE = "rate = RATES[currency]"
+POSTCODE = 'postcode = order["postcode"]'
+EDITED = "rate = RATES[currency.upper()]"
 INSTALLED = "/usr/lib/python3.12/site-packages"
 
 

@@ -27,12 +27,15 @@ class ShopWorker(RemoteWorker):
         super().__init__("shop")
 
     def fail_task(self, task_id: str = "a", ending: dict[str, Any] = RAISED, **fields: Any) -> DeadLetter:
-        return self.fail(**_describe(task_id) | ending | fields)
+        return self.fail(**_build_task_fields(task_id) | ending | fields)
 
     def report(self, recoveries: list[dict[str, Any]], ending: dict[str, Any] | None = None) -> None:
         for recovery in recoveries:
             token = recovery["token"]
-            outcome = failure(token=token, **_describe(recovery["id"]) | ending) if ending else receipt(token)
+            if ending:
+                outcome = failure(token=token, **_build_task_fields(recovery["id"]) | ending)
+            else:
+                outcome = receipt(token)
             assert self.send(acknowledgement(recovery), outcome) == ["stored", "stored"]
         settle()
 
@@ -46,7 +49,7 @@ class ShopWorker(RemoteWorker):
         return task_ids
 
 
-def _describe(task_id: str) -> dict[str, Any]:
+def _build_task_fields(task_id: str) -> dict[str, Any]:
     return {"type": "mail.send", "id": task_id, "body": json.dumps(task_id), "failed_at": timezone.now().isoformat()}
 
 

@@ -40,14 +40,15 @@ def create_fleet(size: int, *, variants: int, routes: int) -> None:
     Each variant has its own build, queue, warning, routes and patterns.
     """
     SourceWorker.objects.all().delete()
-    table = json.dumps({f"billing.tasks.task_{number}": "default" for number in range(routes)})
+    routes_json = json.dumps({f"billing.tasks.task_{number}": "default" for number in range(routes)})
     with connection.cursor() as cursor:
-        cursor.execute(_FLEET_SQL, {"size": size, "variants": variants, "routes": table})
+        cursor.execute(_FLEET_SQL, {"size": size, "variants": variants, "routes": routes_json})
 
 
 def prepare_readers(user: Any) -> dict[str, Callable[[], object]]:
     """Create letters of the fleet's source, and return the functions that read its workers, by name."""
-    client, worker = Client(), RemoteWorker()
+    client = Client()
+    worker = RemoteWorker()
     client.force_login(user)
     worker.beat(counts_sequence=1, task_counts={"mail.send": {"logged_error": 1}})
     letter = worker.fail(message_format="celery", source_reason="exception_logged")

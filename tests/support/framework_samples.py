@@ -33,4 +33,6 @@ def build_lambda_record(event: str | None = EVENT, via: str = "sqs") -> str:
     record = json.dumps(fields).replace('"EVENT"', event or "")
     if via == "sns":
         return json.dumps({"Type": "Notification", "Message": record})
-    return f'{{"source": "lambda", "detail": {record}}}' if via == "eventbridge" else record
+    if via == "eventbridge":
+        return f'{{"source": "lambda", "detail": {record}}}'
+    return record

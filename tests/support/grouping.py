@@ -12,7 +12,8 @@ from tests.support.html import get_form_data, select
 
 def create_group(letter_count=1, message_type="shop.PlaceOrder", **fields):
     """Create a group that has a unique error, some open letters and the given field values."""
-    name = f"Error{uuid4().hex[:6].translate(str.maketrans('0123456789', 'ghijklmnop'))}"
+    random_letters = uuid4().hex[:6].translate(str.maketrans("0123456789", "ghijklmnop"))
+    name = f"Error{random_letters}"
     for _ in range(letter_count):
         letter = create_letter(error=f"shop.{name}: gone", dead_lettered_at=timezone.now(), message_type=message_type)
     rollup.roll_up()

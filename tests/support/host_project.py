@@ -206,7 +206,8 @@ def create_role(host: HostProject, grants: str, placeholder: str) -> Iterator[tu
     """Create a role with the privileges that `grants` gives to `placeholder`, and yield its name and password."""
     password_file = Path(os.environ["DEADLETTERS_DATA_DIR"], "superuser-password")
     superuser = {"user": "postgres", "password": password_file.read_text().strip()} if password_file.exists() else {}
-    name, password = f"role_{uuid.uuid4().hex}", secrets.token_hex()
+    name = f"role_{uuid.uuid4().hex}"
+    password = secrets.token_hex()
     with psycopg.connect(make_conninfo(get_conninfo(host.database), **superuser), autocommit=True) as connection:
         connection.execute(f"CREATE ROLE {name} LOGIN PASSWORD '{password}'")
         try:

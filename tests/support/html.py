@@ -55,7 +55,8 @@ def get_form_data(markup: Markup, selector: str = "main form") -> dict[str, list
             values = [field.get_text().removeprefix("\n")]
         elif field.name == "select":
             default = [] if field.has_attr("multiple") else field.select("option")[:1]
-            values = [option.get("value", option.get_text()) for option in field.select("[selected]") or default]
+            selected = field.select("[selected]") or default
+            values = [option.get("value", option.get_text()) for option in selected]
         elif field.get("type") in ("checkbox", "radio"):
             values = [field.get("value", "on")] if field.has_attr("checked") else []
         else:

@@ -76,7 +76,8 @@ def run_java(
         directory: The working directory, which also gets the classes and the log.
         sources: Further Java files to compile.
     """
-    libraries, classes = find_libraries(class_path), directory / f"{main_class}.classes"
+    libraries = find_libraries(class_path)
+    classes = directory / f"{main_class}.classes"
     source_root = SOURCES / class_path / "src"
     main_source = source_root / f"{main_class.replace('.', '/')}.java"
     files = [main_source, *sources] if main_source.exists() else list(sources)
@@ -85,7 +86,8 @@ def run_java(
         command = ["javac", *options, "-cp", libraries, "-sourcepath", source_root, "-d", classes, *files]
         result = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT)
         assert result.returncode == 0, result.stderr
-    log = directory / f"{main_class}.{len(list(directory.glob(f'{main_class}.*.log')))}.log"
+    earlier_logs = list(directory.glob(f"{main_class}.*.log"))
+    log = directory / f"{main_class}.{len(earlier_logs)}.log"
     with closing(JavaProcess(f"{classes}:{libraries}", main_class, *arguments, log=log)) as process:
         yield process
 
@@ -105,14 +107,15 @@ def read_records(servers: str, topic: str) -> list[Message]:
     """Return the records that a topic has now. Those of each partition are in order."""
     config = {"bootstrap.servers": servers, "group.id": "test", "enable.auto.commit": False}
     with closing(Consumer(config | {"enable.partition.eof": True, "fetch.wait.max.ms": 10})) as consumer:
-        unfinished, records = set(consumer.list_topics(topic, timeout=TIMEOUT).topics[topic].partitions), []
-        consumer.assign([TopicPartition(topic, number, OFFSET_BEGINNING) for number in unfinished])
-        while unfinished:
+        unfinished_partitions = set(consumer.list_topics(topic, timeout=TIMEOUT).topics[topic].partitions)
+        records = []
+        consumer.assign([TopicPartition(topic, number, OFFSET_BEGINNING) for number in unfinished_partitions])
+        while unfinished_partitions:
             record = consumer.poll(TIMEOUT)
             assert record is not None, f"Timed out reading {topic}"
             if error := record.error():
                 assert error.code() == KafkaError._PARTITION_EOF, error
-                unfinished.discard(record.partition())
+                unfinished_partitions.discard(record.partition())
             else:
                 records.append(record)
         return records
@@ -120,7 +123,8 @@ def read_records(servers: str, topic: str) -> list[Message]:
 
 def find_free_ports(count: int) -> list[int]:
     with ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
+        servers = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [server.getsockname()[1] for server in servers]
 
 
 class Broker:
@@ -137,7 +141,8 @@ class Broker:
         self.directory = directory
         self._libraries = find_libraries("apache")
         self._port, secure_port, controller_port = find_free_ports(3)
-        self.servers, self.secure_servers = f"127.0.0.1:{self._port}", f"localhost:{secure_port}"
+        self.servers = f"127.0.0.1:{self._port}"
+        self.secure_servers = f"localhost:{secure_port}"
         self.secure_options = {
             "security.protocol": "SASL_SSL",
             "ssl.ca.location": str(directory / "ca.pem"),
@@ -221,7 +226,8 @@ class Broker:
         (self.directory / "server.pem").write_bytes(key + certificate.cert_chain_pems[0].bytes())
 
     def _write_config(self, secure_port: int, controller_port: int) -> Path:
-        controller, password = f"127.0.0.1:{controller_port}", self.secure_options["sasl.password"]
+        controller = f"127.0.0.1:{controller_port}"
+        password = self.secure_options["sasl.password"]
         properties = {
             "node.id": 1,
             "process.roles": "broker,controller",

@@ -74,7 +74,8 @@ class KafkaSource:
         self.servers, self.broker = servers, broker
         self.producer = Producer({"bootstrap.servers": servers, "partitioner": "murmur2_random", "log_level": 0})
         self.topic = f"orders-{uuid4().hex[:8]}"
-        self.dead_letter_topic, self.queue = f"{self.topic}-dlt", f"{self.topic}-replay"
+        self.dead_letter_topic = f"{self.topic}-dlt"
+        self.queue = f"{self.topic}-replay"
         for name in (self.topic, self.dead_letter_topic, self.queue):
             self.create_topic(name)
         self.consumer = {"group": "billing", "topic": self.topic, "replay_topic": self.queue}
@@ -88,7 +89,7 @@ class KafkaSource:
                 {"servers": broker.secure_servers, "client": wrong_password},
                 {"servers": "127.0.0.1:1"},
             ]
-        self._taken: set[tuple[Any, ...]] = set()
+        self._consumed_positions: set[tuple[Any, ...]] = set()
 
     def create_topic(self, name: str, **config: str) -> None:
         if self.broker:
@@ -113,12 +114,13 @@ class KafkaSource:
     def write_with_header_name(self, name: bytes) -> None:
         """Write a record by Produce version 3, because clients send only valid names. The mock checks no checksum."""
 
-        def sized(data: bytes) -> bytes:
+        def with_length(data: bytes) -> bytes:
             return bytes([2 * len(data)]) + data  # A zigzag varint below 64.
 
-        record = sized(b"\0\0\0\1" + sized(b"{}") + b"\2" + sized(name) + sized(b"x"))
+        record = with_length(b"\0\0\0\1" + with_length(b"{}") + b"\2" + with_length(name) + with_length(b"x"))
         content = pack(">ibIhiqqqhii", -1, 2, 0, 0, 0, 0, 0, -1, -1, -1, 1) + record
-        batch, topic = pack(">qi", 0, len(content)) + content, self.dead_letter_topic.encode()
+        batch = pack(">qi", 0, len(content)) + content
+        topic = self.dead_letter_topic.encode()
         request = pack(">hhihhhiih", 0, 3, 1, -1, -1, 1, 1000, 1, len(topic)) + topic
         request += pack(">iii", 1, 0, len(batch)) + batch
         host, port = self.servers.split(":")
@@ -154,8 +156,8 @@ class KafkaSource:
         """Return the new records of a topic, by default the replay topic."""
         records = read_records(self.servers, topic or self.queue)
         by_position = {(record.topic(), record.partition(), record.offset()): record for record in records}
-        new = [record for position, record in by_position.items() if position not in self._taken]
-        self._taken.update(by_position)
+        new = [record for position, record in by_position.items() if position not in self._consumed_positions]
+        self._consumed_positions.update(by_position)
         return new
 
     def close(self) -> None:

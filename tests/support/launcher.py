@@ -33,9 +33,8 @@ def get_free_port() -> int:
 def server_pids(data: Path) -> list[int]:
     """Return the pids of the PostgreSQL and Valkey processes."""
     pids = [int(entry.name) for entry in Path("/proc").glob("[0-9]*")]
-    return [
-        pid for pid in pids if any(processes.runs_in_directory(pid, data / name) for name in ("postgres", "valkey"))
-    ]
+    directories = [data / "postgres", data / "valkey"]
+    return [pid for pid in pids if any(processes.runs_in_directory(pid, directory) for directory in directories)]
 
 
 def get_web_command(port: int) -> list[str]:

@@ -17,7 +17,8 @@ def name_status(status: RecoveryStatus) -> str:
 
 
 def render_table(head: list[str], rows: Iterable[Iterable[object]]) -> str:
-    return "".join(f"| {' | '.join(map(str, row))} |\n" for row in [head, ["---"] * len(head), *rows])
+    separator = ["---"] * len(head)
+    return "".join(f"| {' | '.join(map(str, row))} |\n" for row in [head, separator, *rows])
 
 
 def name_class(warning_class: WarningClass) -> str:
@@ -44,12 +45,16 @@ def render_tables() -> list[str]:
         (f"`{row.event}`", ", ".join(map(name_status, row.from_statuses)), name_status(row.to_status), row.description)
         for row in TRANSITIONS
     )
-    waits = ((f"`{each}`", each.general_sentence) for each in Decision if each.kind is DecisionKind.NEEDS_ATTENTION)
+    decisions = (
+        (f"`{decision}`", decision.general_sentence)
+        for decision in Decision
+        if decision.kind is DecisionKind.NEEDS_ATTENTION
+    )
     warnings = ((f"`{code}`", describe_class(rule), rule.meaning) for code, rule in WARNING_RULES.items())
     policies = (describe_policy(RecoveryPolicy(**values)) for values in DEFAULT_POLICIES)
     return [
         render_table(["Event", "From", "To", "When"], transitions),
-        render_table(["Code", "Meaning"], waits),
+        render_table(["Code", "Meaning"], decisions),
         render_table(["Warning", "Class", "Meaning"], warnings),
         render_table(["Reason", "Limit", "First delay"], policies),
     ]

@@ -27,10 +27,10 @@ def open_connection() -> psycopg.Connection:
 @contextmanager
 def lock_table(table: str) -> Iterator[None]:
     """Lock a table against reads and writes from a second connection."""
-    with open_connection() as other:
-        other.execute(f"LOCK TABLE {table} IN ACCESS EXCLUSIVE MODE")
+    with open_connection() as session:
+        session.execute(f"LOCK TABLE {table} IN ACCESS EXCLUSIVE MODE")
         yield
-        other.execute("SELECT 1")  # Fails if the test finished only because this session timed out.
+        session.execute("SELECT 1")  # Fails if the test finished only because this session timed out.
 
 
 def run_concurrently(*actions: Callable[[], Any]) -> list[Any]:

@@ -92,7 +92,8 @@ def mock_pager(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], list[di
         def take_events() -> list[dict[str, Any]]:
             received.clear()
             update_groups()
-            assert not check_rules()[1]
+            _, failed = check_rules()
+            assert not failed
             drain("wh_outbox")
             return list(received)
 

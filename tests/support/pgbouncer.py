@@ -37,7 +37,8 @@ min_pool_size = 4
 def run_pgbouncer(database: dict[str, Any] | None = None, pool_mode: str = "transaction") -> Iterator[int]:
     """Yield the port on 127.0.0.1. It accepts any user name. Skips the test if PgBouncer is missing, except in CI."""
     program = require_program("pgbouncer", package="pgbouncer")
-    database, port = database or settings.DATABASES["default"], get_free_port()
+    database = database or settings.DATABASES["default"]
+    port = get_free_port()
     with tempfile.NamedTemporaryFile("w", suffix=".ini") as config:
         values = {"PORT": database["PORT"] or 5432, "listen_port": port, "pool_mode": pool_mode}
         config.write(CONFIG.format_map(database | values))
@@ -45,7 +46,8 @@ def run_pgbouncer(database: dict[str, Any] | None = None, pool_mode: str = "tran
         command = [program, config.name]
         if os.geteuid() == 0:  # PgBouncer refuses to run as root, and needs access to the server's socket.
             is_socket = database["HOST"].startswith("/")
-            command += ["--user", Path(database["HOST"]).owner() if is_socket else "nobody"]
+            user = Path(database["HOST"]).owner() if is_socket else "nobody"
+            command += ["--user", user]
         with subprocess.Popen(command) as process:
             try:
                 wait_until(lambda: is_listening(port), "PgBouncer listens")

@@ -51,7 +51,9 @@ def decode_reversed(body: Any) -> Any:
 def find_leak(text: str) -> str | None:
     """Return the text around the first secret, or None."""
     match = _LEAK.search(text)
-    return match and text[max(match.start() - 100, 0) : match.end() + 50]
+    if match is None:
+        return None
+    return text[max(match.start() - 100, 0) : match.end() + 50]
 
 
 def build_url(place: str) -> str:
@@ -97,8 +99,10 @@ def build_error(place: str) -> Exception:
 
 def iter_bodies() -> Iterator[tuple[bytes, str, dict[str, Any]]]:
     """Yield (body, content type, further fields of the message) for each encoding, and at each limit."""
-    limits, document = PayloadLimits(), build_document("body")
-    text, packed = json.dumps(document).encode(), msgpack.packb(document)
+    limits = PayloadLimits()
+    document = build_document("body")
+    text = json.dumps(document).encode()
+    packed = msgpack.packb(document)
     for size in (300_000, limits.offload_bytes, 5_000_000):
         yield json.dumps({**document, "padding": "x " * (size // 2)}).encode(), "application/json", {}
     yield json.dumps({"a": [0] * 200_000, **document}).encode(), "application/json", {}
@@ -130,9 +134,11 @@ def plant_in_queues() -> None:
     def fail(_message: Any) -> None:
         raise build_error("handler")
 
-    payload, headers = build_document("payload"), {"pin": f"{MARK}header", build_url("name"): build_url("header")}
+    payload = build_document("payload")
+    headers = {"pin": f"{MARK}header", build_url("name"): build_url("header")}
     for attempts in (1, 5):
-        message_type, stream = build_url(f"type{attempts}"), build_url(f"stream{attempts}")
+        message_type = build_url(f"type{attempts}")
+        stream = build_url(f"stream{attempts}")
         handles(message_type, max_attempts=attempts, after_death="hold")(fail)
         projects(f"totals{attempts}", message_type, max_attempts=attempts)(fail)
         subscribe()
@@ -160,11 +166,11 @@ def plant_in_imports(connector: MemoryConnector) -> None:
         warnings=[build_url("warning")],
         failure=error,
     )
-    others = [
-        build_message(body=body, properties={"content_type": content_type}, **other)
-        for body, content_type, other in iter_bodies()
+    body_messages = [
+        build_message(body=body, properties={"content_type": content_type}, **extra_fields)
+        for body, content_type, extra_fields in iter_bodies()
     ]
-    store_messages(connector, [message, replace(message, identity="unrecoverable", destination=None), *others])
+    store_messages(connector, [message, replace(message, identity="unrecoverable", destination=None), *body_messages])
     line = json.dumps({**build_record("file"), "stream": build_url("filestream")}).encode()
     for batch in read_batches(BytesIO(line), file_name=build_url("filename"), connector=connector):
         store_messages(connector, batch.messages)

@@ -14,7 +14,8 @@ class Poll:
     """The poll of one element of a page. It remembers the version of each response."""
 
     def __init__(self, client: Client, document: BeautifulSoup, element: Tag) -> None:
-        self.client, self.url = client, element["hx-get"]
+        self.client = client
+        self.url = element["hx-get"]
         self.headers = {
             "HX-Request": "true",
             "HX-Trigger": element["id"],

@@ -24,7 +24,7 @@ def failure(**fields: Any) -> dict[str, Any]:
 
 def with_warnings(*warnings: LetterWarning) -> dict[str, Any]:
     """Return the fields of a failure that has these warnings."""
-    return {"warnings": [each.text for each in warnings], "warning_codes": [each.code for each in warnings]}
+    return {"warnings": [warning.text for warning in warnings], "warning_codes": [warning.code for warning in warnings]}
 
 
 def receipt(token: str, **fields: Any) -> dict[str, Any]:
@@ -62,16 +62,19 @@ def age_reports(seconds: float, *in_contact: Any) -> None:
     delta = timedelta(seconds=seconds)
     TaskDelivery.objects.update(reported_at=F("reported_at") - delta, checked_at=F("checked_at") - delta)
     SourceWorker.objects.exclude(worker_id__in=in_contact).update(last_seen_at=F("last_seen_at") - delta)
-    names = ("heard_until", "checked_at", "reachable_since", "failing_since", "failed_at")
+    time_fields = ("heard_until", "checked_at", "reachable_since", "failing_since", "failed_at")
     for source, urls in Reception.objects.values_list("source", "urls"):
-        aged = {url: used_at - seconds for url, used_at in urls.items()}
-        Reception.objects.filter(source=source).update(urls=aged, **{name: F(name) - delta for name in names})
+        aged_urls = {url: used_at - seconds for url, used_at in urls.items()}
+        aged_times = {name: F(name) - delta for name in time_fields}
+        Reception.objects.filter(source=source).update(urls=aged_urls, **aged_times)
 
 
 class RemoteWorker:
     def __init__(self, source: str = "billing") -> None:
-        self.source, self.id = source, str(uuid4())
-        self.token = issue_token(RemoteSource.objects.get_or_create(name=source)[0])
+        self.source = source
+        self.id = str(uuid4())
+        remote_source, _ = RemoteSource.objects.get_or_create(name=source)
+        self.token = issue_token(remote_source)
         self.client = Client(enforce_csrf_checks=True, headers={"Authorization": f"Bearer {self.token}"})
 
     def post(self, name: str, body: Any) -> Any:

@@ -58,17 +58,19 @@ class TextExtractor(HTMLParser):
     def __init__(self, page: str) -> None:
         super().__init__()
         self.texts: list[str] = []
-        self.verbatim = 0
+        self.verbatim_depth = 0
         self.feed(page)
         self.close()
 
     def handle_starttag(self, tag, attrs):
-        self.verbatim += tag in self.VERBATIM
+        if tag in self.VERBATIM:
+            self.verbatim_depth += 1
         self.texts += [value for name, value in attrs if name in self.TEXT_ATTRIBUTES and value]
 
     def handle_endtag(self, tag):
-        self.verbatim -= tag in self.VERBATIM
+        if tag in self.VERBATIM:
+            self.verbatim_depth -= 1
 
     def handle_data(self, data):
-        if not self.verbatim:
+        if not self.verbatim_depth:
             self.texts.append(data)

@@ -52,28 +52,28 @@ def create_messages_in_every_state() -> dict[str, list[UUID]]:
 
     The first waiting message is behind an earlier one of its stream. The other two wait only for a worker.
     """
-    leased, blocked = uuid4(), uuid4()
-    letter = block_stream(blocked.int)
-    Stream.objects.create(queue="wh_inbox", stream_id=leased, due_at=from_now(minutes=-1), **lease_columns())
-    paused_type = create_pause(f"paused.{leased.hex}").value
+    leased_stream, blocked_stream = uuid4(), uuid4()
+    letter = block_stream(blocked_stream.int)
+    Stream.objects.create(queue="wh_inbox", stream_id=leased_stream, due_at=from_now(minutes=-1), **lease_columns())
+    paused_type = create_pause(f"paused.{leased_stream.hex}").value
 
     def create(minutes: int, **columns: Any) -> UUID:
         return create_message(scheduled_for=from_now(minutes=minutes), **columns)
 
     return {
-        "in_flight": [create(-9, **lease_columns()), create(-8, stream_id=leased)],
+        "in_flight": [create(-9, **lease_columns()), create(-8, stream_id=leased_stream)],
         "waiting": [
-            create(-7, stream_id=leased),
-            create(-5, stream_id=blocked, dead_letter_id=letter.pk),
+            create(-7, stream_id=leased_stream),
+            create(-5, stream_id=blocked_stream, dead_letter_id=letter.pk),
             create(-3, **lease_columns() | {"lease_expiry": from_now(seconds=-1)}),
         ],
         "held": [
-            create(-6, stream_id=blocked),
-            create(-4, stream_id=blocked, dead_letter_id=uuid4()),
-            create(59, stream_id=blocked),
+            create(-6, stream_id=blocked_stream),
+            create(-4, stream_id=blocked_stream, dead_letter_id=uuid4()),
+            create(59, stream_id=blocked_stream),
         ],
         "paused": [create(-4, message_type=paused_type)],
         "retrying": [create(30, failing_since=from_now(minutes=-2))],
         "delayed": [create(60)],
-        "stopped": [create_message(scheduled_for=STOPPED_UNTIL, stream_id=blocked)],
+        "stopped": [create_message(scheduled_for=STOPPED_UNTIL, stream_id=blocked_stream)],
     }

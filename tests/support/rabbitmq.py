@@ -46,7 +46,9 @@ class Topology:
     """Queues and exchanges with unique names. `work` and `dlq` are the queues that most tests need."""
 
     def __init__(self, url: str, queue_type: str) -> None:
-        self.url, self.queue_type, self.prefix = url, queue_type, uuid4().hex[:8]
+        self.url = url
+        self.queue_type = queue_type
+        self.prefix = uuid4().hex[:8]
         self.work, self.dlq = self.name("work"), self.name("dlq")
         self.connection = Connection(url, transport_options={"confirm_publish": True})
         self.channel = self.connection.channel()

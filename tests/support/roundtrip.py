@@ -217,7 +217,8 @@ def logged_in_client(group: str = "Leads", *, admin: bool = False) -> Client:
 
 def render_all_views(letter: DeadLetter) -> dict[str, str]:
     """Request every page, fragment and export that shows the letter. Assert 200 and return the bodies by name."""
-    reader, administrator = logged_in_client("Viewers"), logged_in_client(admin=True)
+    reader = logged_in_client("Viewers")
+    administrator = logged_in_client(admin=True)
     page = reverse("deadletters:letter_detail", args=[letter.pk])
     responses = {
         "list": reader.get("/letters/"),

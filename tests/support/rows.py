@@ -37,8 +37,9 @@ def insert_row(source, **columns):
     if source != "wh_perspective_events":
         values = {"message_type": "by.Hand", **{name: json.dumps(body) for name, body in BODY.items()}, **values}
     names = ", ".join(f'"{name}"' for name in values)
+    placeholders = ", ".join(["%s"] * len(values))
     with connection.cursor() as cursor:
-        cursor.execute(f"INSERT INTO {source} ({names}) VALUES ({', '.join(['%s'] * len(values))})", [*values.values()])
+        cursor.execute(f"INSERT INTO {source} ({names}) VALUES ({placeholders})", [*values.values()])
     return values[PRIMARY_KEYS[source]]
 
 

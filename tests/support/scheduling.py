@@ -37,9 +37,13 @@ def scan() -> int:
 def scheduled_letter_ids() -> list[set[Any]]:
     """Return the letter ids of each scheduled run, oldest run first."""
     runs = RecoveryRun.objects.filter(kind=RunKind.SCHEDULE).order_by("created_at", "run_id")
-    return [
-        set(run.scope.get("letters") or map(str, run.items.values_list("dead_letter_id", flat=True))) for run in runs
-    ]
+    id_sets = []
+    for run in runs:
+        letter_ids = run.scope.get("letters")
+        if not letter_ids:
+            letter_ids = map(str, run.items.values_list("dead_letter_id", flat=True))
+        id_sets.append(set(letter_ids))
+    return id_sets
 
 
 def id_set(*letters: DeadLetter) -> set[str]:

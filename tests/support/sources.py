@@ -168,18 +168,17 @@ def create_driver(queue: Queue, patch: pytest.MonkeyPatch, **options: Any) -> So
 
     The outbox needs a route for DESTINATION. By default, streams continue after a dead-lettering.
     """
-    work = SourceDriver(queue=queue)
+    driver = SourceDriver(queue=queue)
     if queue.source == OUTBOX:
-        patch.setattr(InboxTransport, "publish", lambda _, message: _record_publish(work, message))
-        return work
+        patch.setattr(InboxTransport, "publish", lambda _, message: _record_publish(driver, message))
+        return driver
     register = handles if queue.source == INBOX else partial(projects, PERSPECTIVE)
-    register(TYPE, **{"after_death": "continue", **options})(
-        lambda message: work.record_call(message.payload, message.meta.stream_id, message)
-    )
+    decorator = register(TYPE, **{"after_death": "continue", **options})
+    decorator(lambda message: driver.record_call(message.payload, message.meta.stream_id, message))
     subscribe()
-    return work
+    return driver
 
 
-def _record_publish(work: SourceDriver, message: OutgoingMessage) -> None:
+def _record_publish(driver: SourceDriver, message: OutgoingMessage) -> None:
     payload = decode_payload(message.event_data, message.envelope_raw, limits=conf().payload_limits())
-    work.record_call(payload, message.stream_id)
+    driver.record_call(payload, message.stream_id)

@@ -54,10 +54,10 @@ ID_PREFIX = "00000000-0001-0000-0000-0000000000"
 COMMON_STREAMS = [*map(stream_uuid, ("s", "a", "order-1")), UUID(int=9)]
 """The streams that most tests use. The unrelated perspective has streams with the same ids."""
 
-_IDS = (f"{ID_PREFIX}00", f"{ID_PREFIX}ff")
-_HAS_UNRELATED_ID = Q(pk__range=_IDS)
-_HAS_UNRELATED_LETTER = Q(dead_letter_id__gte=_IDS[0], dead_letter_id__lte=_IDS[1])
-_HAS_UNRELATED_STREAM = Q(stream_id__range=_IDS) | Q(queue="wh_perspective_events:unrelated")
+_ID_RANGE = (f"{ID_PREFIX}00", f"{ID_PREFIX}ff")
+_HAS_UNRELATED_ID = Q(pk__range=_ID_RANGE)
+_HAS_UNRELATED_LETTER = Q(dead_letter_id__gte=_ID_RANGE[0], dead_letter_id__lte=_ID_RANGE[1])
+_HAS_UNRELATED_STREAM = Q(stream_id__range=_ID_RANGE) | Q(queue="wh_perspective_events:unrelated")
 _IS_UNRELATED: dict[type[Model], Q] = {
     DeadLetter: _HAS_UNRELATED_ID,
     DeadLetterPayload: _HAS_UNRELATED_LETTER,
@@ -94,7 +94,7 @@ class RowVersion(NamedTuple):
 def own(model: type[Model]) -> QuerySet:
     """Return a model's rows, leaving out the unrelated ones. This also works without the fixture."""
     if model is FailureGroup:  # A roll-up creates the group of the unrelated letters.
-        return FailureGroup.objects.exclude(sample_letter_id__range=_IDS)
+        return FailureGroup.objects.exclude(sample_letter_id__range=_ID_RANGE)
     return model.objects.exclude(_IS_UNRELATED.get(model, Q()))
 
 

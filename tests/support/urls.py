@@ -33,9 +33,10 @@ def get_url_params(name: str) -> list[str]:
 
 def get_url(name: str, *objects: Any) -> str:
     """Reverse a URL for model instances or keys. Without them, use sample rows and create any that are missing."""
-    args = [getattr(obj, "pk", obj) for obj in objects] or [
-        PARAM_FACTORIES[parameter]() for parameter in get_url_params(name)
-    ]
+    if objects:
+        args = [getattr(obj, "pk", obj) for obj in objects]
+    else:
+        args = [PARAM_FACTORIES[parameter]() for parameter in get_url_params(name)]
     url = reverse(f"deadletters:{name}", args=args)
     return url + REQUIRED_QUERIES.get(name, "")
 

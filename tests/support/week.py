@@ -81,26 +81,26 @@ class Week:
     def choose_minute(self, day: int, from_hour: int, to_hour: int) -> int:
         return day + self.random.randrange(from_hour * HOUR, to_hour * HOUR)
 
-    def watch(self, start: int, minutes: int, *, step: int = 1) -> None:
+    def plan_stops(self, start: int, minutes: int, *, step: int = 1) -> None:
         """Make the clock stop every `step` minutes in a period."""
         for minute in range(start, start + minutes, step):
             self.events.setdefault(minute, [])
 
     def plan_message(self, minute: int, message_type: str, error: Exception | None = None) -> None:
         self.events[minute].append(partial(self.traffic.send, message_type, error))
-        self.watch(minute + 5, 1)
+        self.plan_stops(minute + 5, 1)
 
     def plan_error(self, start: int, minutes: int, message_type: str, error: Exception) -> None:
         """Make a handler raise `error` for a period, which begins with a message of its type."""
-        self.watch(start - 1, 1)  # The orders of the skipped time must not meet the error.
+        self.plan_stops(start - 1, 1)  # The orders of the skipped time must not meet the error.
         self.events[start].append(partial(self.traffic.errors.update, {message_type: error}))
         self.plan_message(start, message_type)
         self.events[start + minutes].append(partial(self.traffic.errors.pop, message_type))
 
     def plan_outage(self, start: int) -> None:
         self.plan_error(start, 3 * HOUR, CHARGE, GatewayError(503))
-        self.watch(start + HOUR - 2, 6, step=2)
-        self.watch(start + 3 * HOUR, 12, step=2)
+        self.plan_stops(start + HOUR - 2, 6, step=2)
+        self.plan_stops(start + 3 * HOUR, 12, step=2)
         # This letter has the type of the outage and is open at its end, but must not keep its page open.
         self.plan_message(start + 3 * HOUR, CHARGE, CardDeclined("Insufficient funds"))
 
@@ -109,9 +109,9 @@ class Week:
         self.plan_error(start, minutes, ORDER, KeyError("total"))
         self.events[start].append(partial(self.traffic.deploy, "2.0"))
         self.events[start + minutes].append(lambda: self.traffic.deploy(self.build))
-        self.watch(start, 16)
-        self.watch(start, minutes, step=5)
-        self.watch(start + minutes, 10, step=2)
+        self.plan_stops(start, 16)
+        self.plan_stops(start, minutes, step=5)
+        self.plan_stops(start + minutes, 10, step=2)
 
     def plan_orders(self) -> None:
         spacing = 16 * HOUR / DAYTIME_ORDERS
@@ -143,7 +143,7 @@ class Week:
         delay_start = outage_start - self.random.randrange(HOUR)
         self.plan_error(delay_start, 6 * HOUR, PARCEL, Delay(timedelta(hours=1)))
         self.plan_message(delay_start, PARCEL)
-        self.watch(delay_start, 7 * HOUR, step=HOUR)
+        self.plan_stops(delay_start, 7 * HOUR, step=HOUR)
 
         for action in (self.send_batch, self.start_long_handler, self.restart_database):
             self.events[self.choose_minute(self.random.choice(WEEKDAYS), 18, 22)].append(action)
@@ -227,5 +227,5 @@ class Week:
         message = InboxMessage.objects.filter(message_type=REPORT)
         lease = lease_columns() | {"started_at": from_now(), "lease_expiry": from_now(hours=1)}
         message.update(**lease)
-        self.watch(self.timeline.minute, 20, step=6)
+        self.plan_stops(self.timeline.minute, 20, step=6)
         self.events[self.timeline.minute + 20].append(partial(message.update, **dict.fromkeys(lease)))

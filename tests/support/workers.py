@@ -157,8 +157,10 @@ class Shop:
     def starts(self, message_type: str | None = None) -> list[str]:
         """Return the payload of every handler call, or of those for one type, in order."""
         path = self.directory / "starts"
-        calls = [line.split(" ", 1) for line in path.read_text().splitlines()] if path.exists() else []
-        return [payload for name, payload in calls if message_type in (None, name)]
+        if not path.exists():
+            return []
+        calls = [line.split(" ", 1) for line in path.read_text().splitlines()]
+        return [payload for call_type, payload in calls if message_type is None or call_type == message_type]
 
     def effects(self) -> list[str]:
         """Return the payloads that handlers have committed, in order."""
