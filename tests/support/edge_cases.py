@@ -16,13 +16,14 @@ MAX_FAILURE_BYTES = 4 * (
     + DEFAULT_LIMITS.detail
     + 2 * DEFAULT_LIMITS.subjects * DEFAULT_LIMITS.subject
 )
-"""The largest possible stored failure, at four bytes per character."""
+"""The maximum size of a stored failure, at four bytes per character. Each subject has a type and an ID."""
 
 
 LARGE_IDS_JSON = """
     {"id": 1970670598291982291, "neg": -9223372036854775808, "edge": 9007199254740993,
      "in": {"list":[9007199254740995]}}
 """.strip().replace("\n", "")
+"""JSON with integers beyond 2**53, which change if they are converted to floats."""
 
 
 PRINTABLE = string.ascii_letters + string.digits + "äöü€日本語_-./:;"
@@ -34,16 +35,22 @@ def random_text(length, seed):
 
 LONG_TEXTS = {"2,800": random_text(2_800, 1), "9,000": random_text(9_000, 2), "3,000 emoji": "🦊🐝🦉" * 1_000}
 long_texts = pytest.mark.parametrize("text", LONG_TEXTS.values(), ids=LONG_TEXTS.keys())
+"""A decorator that runs a test once for each of `LONG_TEXTS`, which it passes as `text`."""
 
 
 def stored_bytes(statement):
+    """Execute an SQL query that selects a size in bytes, and return that size."""
     with connection.cursor() as cursor:
         cursor.execute(statement)
         return cursor.fetchone()[0]
 
 
 def make_huge_error():
-    """Return 6 MB of message, 20,000 frames, 300 causes, 50,000 subjects and 12 MB of detail in one exception."""
+    """Return an exception that exceeds the size limits of a stored failure.
+
+    The exception has a 6 MB message, 20,000 traceback frames, 300 chained causes, 50,000 subjects and about 10 MB of
+    detail.
+    """
 
     def recurse(depth):
         if depth == 0:

@@ -1,4 +1,8 @@
-"""Build Python error texts in the drainer's format, and fingerprint them. Frames are written as "file:function"."""
+"""Build error texts for the tests of fingerprints, the hashes that decide which group a letter belongs to.
+
+The texts have the format in which a queue worker stores a Python exception. The functions here take each traceback
+frame as a string of the form "file:function".
+"""
 
 from typing import Any
 
@@ -15,6 +19,7 @@ BASE = ("ValueError: no", DRAINER_FRAME, HANDLER_FRAME, "/opt/app-1/shop/orders.
 
 
 def get_fingerprint(error_text: str | None, **options: Any) -> Fingerprint:
+    """Return the fingerprint of an error text. `options` are passed to `compute_fingerprint`."""
     return compute_fingerprint(error_text, **{"cause": "budget_spent", "reason": 5} | options)
 
 
@@ -23,7 +28,10 @@ def get_hash(error_text: str) -> str:
 
 
 def format_exception(exception_line: str, *frames: str, first_line: int = 10) -> str:
-    """Return the traceback of a single exception."""
+    """Return the traceback of a single exception, or only `exception_line` if there are no frames.
+
+    `first_line` is the line number of the first frame. The line numbers of the other frames are derived from it.
+    """
     lines = [HEADER] if frames else []
     for index, frame in enumerate(frames):
         file, _, function = frame.rpartition(":")

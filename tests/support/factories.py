@@ -29,7 +29,10 @@ _minutes = itertools.count()
 
 
 def reset_clock() -> None:
-    """Date the next letter or run at `NOON`. Each further one is a minute later."""
+    """Restart the default timestamps of `create_letter` and `create_run` at `NOON`.
+
+    Each call to one of those factories advances the default timestamp by a minute.
+    """
     global _minutes
     _minutes = itertools.count()
 
@@ -54,10 +57,18 @@ def create_letter(
     last_reported: str | None = None,
     **fields: Any,
 ) -> DeadLetter:
-    """Create a dead letter with its occurrences and subjects.
+    """Create a dead letter with its subjects and its occurrences (one row for each time that it has failed).
 
-    `payload` and `metadata` are JSON text, so a test controls their exact content. `actor` is the user who started
-    the recovery of a recovering or recovered letter.
+    Args:
+        payload: The payload as JSON text, so that a test controls its exact content.
+        metadata: The metadata, also as JSON text.
+        subjects: Pairs of type and ID, such as `("order", "42")`.
+        error: The error text, or None for a letter without an error.
+        cause: Why the message became a dead letter.
+        status: The letter's recovery status.
+        actor: The name of the user who started the recovery, if the letter is recovering or recovered.
+        last_reported: The `last_reported_error` of the latest occurrence.
+        fields: Values for other fields of `DeadLetter`.
     """
     failed_at = fields.pop("dead_lettered_at", NOON + timedelta(minutes=next(_minutes)))
     values = {
@@ -96,11 +107,12 @@ def create_letter(
 
 
 def create_recent_letter(**fields: Any) -> DeadLetter:
-    """Create a letter that failed yesterday, so that a deploy can still retry it. See `create_letter`."""
+    """Call `create_letter` for a letter that failed yesterday, which is recent enough for a retry after a deploy."""
     return create_letter(**{"dead_lettered_at": datetime.now(UTC) - timedelta(days=1), **fields})
 
 
 def _store_bodies(letter_id: UUID, payload: str, metadata: str) -> None:
+    """Store the payload and metadata with SQL, so that Python does not parse and re-encode the JSON text."""
     with connection.cursor() as cursor:
         cursor.execute(
             "UPDATE wh_dead_letters SET envelope = jsonb_build_object('event_data', %s::jsonb), metadata = %s::jsonb"
@@ -110,6 +122,7 @@ def _store_bodies(letter_id: UUID, payload: str, metadata: str) -> None:
 
 
 def _add_occurrences(letter: DeadLetter, last_reported: str | None, actor: str) -> None:
+    """Create `letter.occurrence_count` occurrences, an hour apart. Only the latest can have a recovery."""
     was_sent = letter.last_recovery_at is not None
     for number in range(1, letter.occurrence_count + 1):
         is_latest = number == letter.occurrence_count
@@ -141,7 +154,10 @@ def _add_subjects(letter: DeadLetter, subjects: Sequence[tuple[str, str]]) -> No
 
 
 def create_run(letters: Sequence[DeadLetter] = (), *, states: Sequence[ItemState] = (), **fields: Any) -> RecoveryRun:
-    """Create a recovery run with one item per letter. Items beyond the end of `states` are waiting."""
+    """Create a recovery run with one item for each letter.
+
+    `states` gives the states of the items, in the order of `letters`. Any remaining items are `WAITING`.
+    """
     created_at = fields.pop("created_at", NOON + timedelta(minutes=next(_minutes)))
     values = {
         "kind": RunKind.MANUAL,
@@ -185,5 +201,5 @@ def create_run_item(
 
 
 def create_build(**fields: Any) -> Generation:
-    """Create a build that was deployed as soon as it was seen."""
+    """Create the record of a build (a `Generation`). By default, `deployed_at` equals `first_seen_at`."""
     return Generation.objects.create(**{"deployed_at": fields.get("first_seen_at", Now()), **fields})

@@ -1,4 +1,7 @@
-"""Large fleets of workers, and the pages and periodic work that read them."""
+"""Check that pages and periodic jobs stay fast when a remote source has many workers (a *fleet*).
+
+`create_fleet` inserts the workers. `prepare_readers` returns the operations to measure.
+"""
 
 import json
 from collections.abc import Callable
@@ -22,6 +25,7 @@ from deadletters.triage.letters.services import recover
 from tests.support.protocol import RemoteWorker
 from tests.support.urls import get_url
 
+# Inserts two workers for each number n: one that is live, and one that has gone. They share a spool.
 _FLEET_SQL = """
 INSERT INTO deadletters_source_workers (
        source, worker_id, name, build, destinations, brokers, warnings, routes, logged_errors, spool_id, spooled,
@@ -35,9 +39,14 @@ SELECT 'billing', gen_random_uuid(), 'celery@host-' || n, 'v' || variant, ARRAY[
 
 
 def create_fleet(size: int, *, variants: int, routes: int) -> None:
-    """Replace all workers with `size` that stay live for an hour, and as many whose spools they have taken over.
+    """Replace all stored workers with a fleet of the source "billing".
 
-    Each variant has its own build, queue, warning, routes and patterns.
+    Args:
+        size: The number of live workers. They count as live for the next hour. Each has a predecessor that was last
+            seen an hour ago and used the same spool (the directory of unsent reports).
+        variants: The number of different configurations among the workers. Each has its own build, private queue,
+            warning, extra route and `logged_errors` pattern.
+        routes: The number of task routes that all workers have in common.
     """
     SourceWorker.objects.all().delete()
     routes_json = json.dumps({f"billing.tasks.task_{number}": "default" for number in range(routes)})
@@ -46,7 +55,10 @@ def create_fleet(size: int, *, variants: int, routes: int) -> None:
 
 
 def prepare_readers(user: Any) -> dict[str, Callable[[], object]]:
-    """Create letters of the fleet's source, and return the functions that read its workers, by name."""
+    """Return a dict of named functions, each of which runs a page or job that reads the stored workers.
+
+    This also creates the letters, group and recovery run that the pages show. The pages are requested as `user`.
+    """
     client = Client()
     worker = RemoteWorker()
     client.force_login(user)

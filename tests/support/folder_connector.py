@@ -1,4 +1,7 @@
-"""The example connector of the reference, in a module that other processes can import."""
+"""Make the example connector in `docs/reference/connectors.md` importable, also by other processes.
+
+This module executes the page's code block titled "myproject/connectors.py", so the tests run the documented code.
+"""
 
 import re
 from pathlib import Path

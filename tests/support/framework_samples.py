@@ -1,4 +1,4 @@
-"""Messages in the formats of Dramatiq and Lambda."""
+"""Sample failed messages in the formats of Dramatiq and AWS Lambda."""
 
 import json
 
@@ -18,11 +18,18 @@ DRAMATIQ = {
 }
 FUNCTION = "arn:aws:lambda:eu-west-1:1:function:charge"
 EVENT = '{"z": 1.10,  "order_id": 12345678901234567890, "name": "é\\u00e9"}'
-"""Encoding it again would change its text."""
+"""A Lambda event whose text changes if it is parsed and serialized again, so a test can detect re-encoding."""
 
 
 def build_lambda_record(event: str | None = EVENT, via: str = "sqs") -> str:
-    """Return an on-failure record as it reaches a queue. Without an event, it describes a batch of a stream."""
+    """Return the JSON record that AWS Lambda sends to an on-failure destination, as it arrives in a queue.
+
+    Args:
+        event: The JSON text of the event that the function failed on. With None, the record describes a failed batch of
+            a Kinesis stream instead.
+        via: The service that delivers the record: "sqs", "sns" or "eventbridge". The last two wrap the record in their
+            own envelope.
+    """
     fields = {
         "version": "1.0",
         "timestamp": "2020-01-02T03:04:05.000Z",
@@ -30,6 +37,7 @@ def build_lambda_record(event: str | None = EVENT, via: str = "sqs") -> str:
         "responsePayload": {"errorType": "ValueError", "errorMessage": "no such card", "requestId": "r1"},
         **({"requestPayload": "EVENT"} if event else {"KinesisBatchInfo": {"shardId": "1", "batchSize": 5}}),
     }
+    # Insert the event after serializing, so that its text stays exactly as given.
     record = json.dumps(fields).replace('"EVENT"', event or "")
     if via == "sns":
         return json.dumps({"Type": "Notification", "Message": record})

@@ -24,7 +24,7 @@ def create_group(letter_count=1, message_type="shop.PlaceOrder", **fields):
 
 
 def add_letter(group, **fields):
-    """Add a letter to a group from `create_group`, without rolling it up."""
+    """Add a letter to a group made by `create_group`. The stored counts change only at the next `roll_up()`."""
     return create_letter(error=group.sample_line, **{"dead_lettered_at": timezone.now(), **fields})
 
 

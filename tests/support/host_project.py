@@ -1,4 +1,8 @@
-"""A separate Django project that installs Deadletters with the code blocks of `docs/how-to/install.md`."""
+"""Create and run a *host project*: a separate Django project with Deadletters installed.
+
+`create_host_project` builds the project from the code blocks of `docs/how-to/install.md`, so the tests also check that
+guide. The project has its own directory and database, and its code runs in subprocesses.
+"""
 
 import json
 import os
@@ -25,7 +29,9 @@ from psycopg.conninfo import make_conninfo
 ROOT = Path(__file__).parents[2]
 TIMEOUT_SECONDS = 180
 PYTHON = os.environ.get("TEST_HOST_PYTHON", sys.executable)
+"""The interpreter that runs the host project."""
 
+# `HostProject.evaluate` puts this before the code that it runs.
 PRELUDE = """
 import json, django
 django.setup()
@@ -41,7 +47,7 @@ def sign_in():
 
 
 def read_guide_block(title: str, page: str = "install.md") -> str:
-    """Return the code block with this title from a how-to guide."""
+    """Return the content of the fenced code block that is marked `title="<title>"` in a page of `docs/how-to`."""
     text = (ROOT / "docs" / "how-to" / page).read_text()
     (block,) = re.findall(rf'^ *```\w+ title="{re.escape(title)}"\n(.*?)^ *```', text, re.MULTILINE | re.DOTALL)
     return dedent(block)
@@ -56,14 +62,15 @@ def get_conninfo(database: str) -> str:
 
 @contextmanager
 def create_database(template: str = "template0") -> Iterator[str]:
-    """Create a database on the test server and yield its name."""
+    """Create a temporary database on the test server, yield its name, and drop it afterwards."""
     name = f"host_{uuid.uuid4().hex}"
     with psycopg.connect(get_conninfo("postgres"), autocommit=True) as connection:
         connection.execute(sql.SQL("CREATE DATABASE {} TEMPLATE {}").format(*map(sql.Identifier, (name, template))))
         try:
             yield name
         finally:
-            # WITH (FORCE) would fail, because this role may not terminate autovacuum. A plain DROP cancels it.
+            # DROP DATABASE WITH (FORCE) would fail, because this role may not terminate an autovacuum worker. So end
+            # only this role's sessions. A plain DROP DATABASE cancels autovacuum by itself.
             connection.execute(
                 "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = %s AND usename = current_user",
                 [name],
@@ -72,7 +79,11 @@ def create_database(template: str = "template0") -> Iterator[str]:
 
 
 def dump_schema(database: str, *options: str) -> str:
-    """Return the output of `pg_dump --schema-only` without the lines that vary, or the monthly partitions."""
+    """Return the output of `pg_dump --schema-only`, in a form that can be compared between databases.
+
+    The monthly partitions of the delivery log are left out. So are the `restrict` and `unrestrict` commands, whose key
+    differs in every dump.
+    """
     command = ["pg_dump", "--schema-only", "--exclude-table=delivery_log_2*", *options, get_conninfo(database)]
     return re.sub(r"^\\(un)?restrict .*", "", subprocess.check_output(command, text=True), flags=re.MULTILINE)
 
@@ -85,7 +96,10 @@ def load_dump(database: str, dump: str) -> None:
 
 @dataclass
 class HostProject:
-    """The project `mysite`, with an empty app `shop`, a Celery app, and its own database and broker key prefix."""
+    """A generated Django project named `mysite`, with methods to edit and run it.
+
+    The project has an empty app `shop`, a Celery app, its own database, and its own prefix for keys in the broker.
+    """
 
     directory: Path
     database: str
@@ -100,7 +114,7 @@ class HostProject:
             stream.write(f"\n{dedent(text)}\n")
 
     def run(self, *arguments: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-        """Run the project's Python with these arguments."""
+        """Run the project's Python interpreter with `arguments`. If `check` is true, assert that it succeeds."""
         result = subprocess.run(
             [PYTHON, *arguments],
             cwd=self.directory,
@@ -135,7 +149,10 @@ class HostProject:
         return "".join(self.run(*shlex.split(command)[1:]).stderr for command in commands)
 
     def start(self, *arguments: str) -> subprocess.Popen[bytes]:
-        """Start `python -m ARGUMENTS` in the background. It is killed with the project and logs to `processes.log`."""
+        """Start `python -m <arguments>` in the background, with its output going to `processes.log`.
+
+        `close` kills the process.
+        """
         with (self.directory / "processes.log").open("ab") as log:
             process = subprocess.Popen(
                 [PYTHON, "-m", *arguments],
@@ -153,6 +170,7 @@ class HostProject:
             self.start(*command.split())
 
     def close(self) -> None:
+        """Kill the background processes and their children, and print the end of their log."""
         for process in self.processes:
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
@@ -203,7 +221,11 @@ def create_host_project(directory: Path, *, template: str = "template0", **varia
 
 @contextmanager
 def create_role(host: HostProject, grants: str, placeholder: str) -> Iterator[tuple[str, str]]:
-    """Create a role with the privileges that `grants` gives to `placeholder`, and yield its name and password."""
+    """Create a temporary PostgreSQL role, and yield its name and password.
+
+    `grants` is SQL that grants privileges to a role named `placeholder`. It is executed in the host's database, with
+    the new role's name in place of `placeholder`.
+    """
     password_file = Path(os.environ["DEADLETTERS_DATA_DIR"], "superuser-password")
     superuser = {"user": "postgres", "password": password_file.read_text().strip()} if password_file.exists() else {}
     name = f"role_{uuid.uuid4().hex}"

@@ -12,7 +12,10 @@ Markup = HttpResponse | Tag | str
 
 
 def parse(markup: Markup) -> Tag:
-    """Parse a response or an HTML string. An element is returned unchanged. Do not modify the result."""
+    """Parse a response or an HTML string. An element that is already parsed is returned unchanged.
+
+    Do not modify the result, because it is cached.
+    """
     if isinstance(markup, Tag):
         return markup
     return _parse_text(markup if isinstance(markup, str) else markup.content.decode())
@@ -20,7 +23,7 @@ def parse(markup: Markup) -> Tag:
 
 @lru_cache(maxsize=4)
 def _parse_text(text: str) -> Tag:
-    """Tests query a page several times, and parsing it costs about as much as rendering it."""
+    """Parse HTML. The result is cached, because parsing is slow and tests query the same page several times."""
     return BeautifulSoup(text, "html.parser")
 
 

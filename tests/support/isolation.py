@@ -1,4 +1,4 @@
-"""Keep a test independent of the tests that ran before it."""
+"""Keep a test's query plans independent of the tests that ran before it."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -8,9 +8,9 @@ from django.db import connection
 
 @contextmanager
 def fresh_tables(*tables: str) -> Iterator[None]:
-    """Truncate tables, and analyze them once the block has filled them.
+    """Truncate `tables` before the `with` block, and run ANALYZE on them after the block has filled them.
 
-    Query plans otherwise depend on the dead rows and the statistics that earlier tests have left.
+    Otherwise, query plans would depend on the dead rows and statistics that earlier tests have left.
     """
     with connection.cursor() as cursor:
         cursor.execute(f"TRUNCATE {', '.join(tables)} CASCADE")

@@ -5,7 +5,10 @@ from typing import Any
 
 
 def is_identical(first: Any, second: Any) -> bool:
-    """Return True if the values are equal in type and sign too: 1 is not 1.0, and 0.0 is not -0.0."""
+    """Return True if two JSON values are equal, and all their parts also have the same type and sign.
+
+    Unlike `==`, this distinguishes 1 from 1.0, and 0.0 from -0.0.
+    """
     if type(first) is not type(second):
         return False
     match first:

@@ -1,4 +1,8 @@
-"""A temporary Kafka broker on 127.0.0.1, and the Java programs in `tests/kafka`. `make kafka` gets the libraries."""
+"""Run a temporary Kafka broker on 127.0.0.1, and the Java programs in `tests/kafka`.
+
+Both need Java libraries, which `make kafka` downloads. There are two sets of libraries, which the `class_path`
+arguments name: "apache" for Apache Kafka itself, and "spring" for Spring Kafka.
+"""
 
 import base64
 import secrets
@@ -21,10 +25,14 @@ from tests.support.workers import ROOT, TIMEOUT, eventually
 LIBRARIES = ROOT / ".venv-kafka"
 SOURCES = ROOT / "tests" / "kafka"
 QUICK_START = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-Xms128m", "-Xmx512m")
+"""JVM options for a fast start and a small heap."""
 
 
 def find_libraries(class_path: str) -> str:
-    """Return the entry of a class path for the libraries of "apache" or "spring", or else call `skip_or_fail`."""
+    """Return the Java class path entry for the "apache" or "spring" set of libraries.
+
+    If Java or the libraries are not installed, skip the test, or fail it in CI.
+    """
     require_program("javac", package="default-jdk-headless")
     if not (LIBRARIES / class_path / ".installed").exists():
         skip_or_fail("The Java libraries are not installed. Run `make kafka`.")
@@ -53,7 +61,7 @@ class JavaProcess(subprocess.Popen[bytes]):
         assert self.poll() is None, self.read_output()[-4000:]
 
     def wait_for_output(self, text: str) -> None:
-        """Wait until the program has printed `text`. Fail with its output if it exits without."""
+        """Wait until the program has printed `text`. If the program exits first, fail and show its output."""
         eventually(lambda: self.poll() is not None or text in self.read_output(), f"{self.log} has {text!r}")
         assert text in self.read_output(), self.read_output()[-4000:]
 
@@ -69,11 +77,11 @@ def run_java(
     """Start a Java program, and kill it afterwards.
 
     Args:
-        class_path: "apache" or "spring".
-        main_class: A class of the libraries, or one in `tests/kafka/{class_path}/src`. The latter is compiled with the
-            classes that it refers to and no others, so Spring's component scan finds no other program.
+        class_path: The set of libraries to use: "apache" or "spring".
+        main_class: A class from the libraries, or from `tests/kafka/{class_path}/src`. A class from that folder is
+            compiled with only the classes that it refers to, so that Spring's component scan finds no other program.
         arguments: The program's arguments.
-        directory: The working directory, which also gets the classes and the log.
+        directory: The working directory, where the compiled classes and the log are also written.
         sources: Further Java files to compile.
     """
     libraries = find_libraries(class_path)
@@ -94,7 +102,7 @@ def run_java(
 
 @contextmanager
 def run_broker(directory: Path) -> Iterator["Broker"]:
-    """Start a broker. Skip the test without Java or the libraries, except in CI."""
+    """Start a Kafka broker, and kill it afterwards. Without Java or the libraries, skip the test (fail in CI)."""
     broker = Broker(directory)
     try:
         broker.start()
@@ -104,7 +112,7 @@ def run_broker(directory: Path) -> Iterator["Broker"]:
 
 
 def read_records(servers: str, topic: str) -> list[Message]:
-    """Return the records that a topic has now. Those of each partition are in order."""
+    """Return all records that are currently in `topic`. The records of each partition are in order."""
     config = {"bootstrap.servers": servers, "group.id": "test", "enable.auto.commit": False}
     with closing(Consumer(config | {"enable.partition.eof": True, "fetch.wait.max.ms": 10})) as consumer:
         unfinished_partitions = set(consumer.list_topics(topic, timeout=TIMEOUT).topics[topic].partitions)
@@ -122,19 +130,20 @@ def read_records(servers: str, topic: str) -> list[Message]:
 
 
 def find_free_ports(count: int) -> list[int]:
+    """Return `count` different free ports."""
     with ExitStack() as stack:
         servers = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
         return [server.getsockname()[1] for server in servers]
 
 
 class Broker:
-    """One process that is both broker and KRaft controller. Its data and its ports survive a restart.
+    """A Kafka process that is both the broker and the KRaft controller. Its data and ports survive a restart.
 
     Attributes:
-        servers: A listener without TLS, whose clients may do everything.
-        secure_servers: A listener with TLS and SASL. Its certificate is valid only for "localhost".
-        secure_options: The librdkafka properties with which the user "deadletters" connects to it. That user may do
-            nothing until a test creates ACLs.
+        servers: The address of a listener without TLS, whose clients have all permissions.
+        secure_servers: The address of a listener with TLS and SASL. Its certificate is valid only for "localhost".
+        secure_options: The librdkafka properties for connecting to `secure_servers` as the user "deadletters". That
+            user has no permissions until a test creates ACLs.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -176,7 +185,7 @@ class Broker:
 
     @contextmanager
     def pause(self) -> Iterator[None]:
-        """Inside the block, the broker keeps its connections but answers nothing."""
+        """Suspend the broker during the `with` block, so that its connections stay open but get no answers."""
         assert self._process is not None
         self._process.send_signal(signal.SIGSTOP)
         try:
@@ -198,7 +207,10 @@ class Broker:
         return AdminClient({"bootstrap.servers": self.servers, "allow.auto.create.topics": False, "log_level": 0})
 
     def _wait_for_leaders(self, admin: AdminClient, partition_counts: Mapping[str, int]) -> None:
-        """Wait until each partition answers, which is later than when the metadata names its leader."""
+        """Wait until every partition answers a request for its offsets. `partition_counts` is keyed by topic name.
+
+        Checking the metadata is not enough, because it names a partition's leader before that leader answers requests.
+        """
         request = {
             TopicPartition(name, partition): OffsetSpec.latest()
             for name, count in partition_counts.items()

@@ -1,4 +1,7 @@
-"""A consumer's topics on Kafka, or on librdkafka's mock cluster, which needs no Java."""
+"""Set up Kafka topics with dead letters, for the tests of the Kafka connector.
+
+`KafkaSource` works with a real broker, or with librdkafka's mock cluster, which needs no Java.
+"""
 
 import itertools
 import socket
@@ -28,7 +31,11 @@ _offsets = itertools.count()
 
 
 class MockAdminClient(AdminClient):
-    """The mock cluster has no controller, which `describe_topics` would wait for. Its topics keep their IDs."""
+    """An `AdminClient` that works with librdkafka's mock cluster.
+
+    The real `describe_topics` waits for a controller, which the mock cluster does not have. This class uses a topic's
+    name as its ID, and reports no configuration.
+    """
 
     def describe_topics(self, topics: TopicCollection, **_options: Any) -> dict[str, Future[Any]]:
         futures = {name: Future() for name in topics.topic_names}
@@ -43,7 +50,7 @@ class MockAdminClient(AdminClient):
 
 @contextmanager
 def run_mock_cluster() -> Iterator[str]:
-    """Yield the servers of a mock cluster. Its topics have four partitions, and cannot be deleted."""
+    """Start a mock Kafka cluster and yield its address. Its topics have four partitions, and cannot be deleted."""
     owner = Producer({"test.mock.num.brokers": 1, "log_level": 0})  # The cluster ends with this client.
     (broker,) = owner.list_topics(timeout=TIMEOUT).brokers.values()
     with patch("deadletters.connectors.kafka.reader.AdminClient", MockAdminClient):
@@ -51,7 +58,10 @@ def run_mock_cluster() -> Iterator[str]:
 
 
 def build_spring_headers(topic: str, group: str = "billing") -> list[tuple[str, Any]]:
-    """Return the headers that Spring's dead-letter recoverer appends, each time for another record."""
+    """Return the headers that Spring Kafka adds to a record of `topic` when it dead-letters the record.
+
+    Each call uses a new original offset, so the headers describe a different record.
+    """
     return [
         ("kafka_dlt-exception-stacktrace", TRACE),
         ("kafka_dlt-original-topic", topic),
@@ -62,12 +72,17 @@ def build_spring_headers(topic: str, group: str = "billing") -> list[tuple[str, 
 
 
 class KafkaSource:
-    """The topics of the group "billing". This class takes Spring's part; `test_kafka_frameworks.py` runs the real one.
+    """The topics of the consumer group "billing", with methods that make records fail.
+
+    This class implements `connector_sources.Source`, which documents the methods that the contract tests call. It
+    writes dead letters as Spring Kafka would. `test_kafka_frameworks.py` tests with Spring Kafka itself.
 
     Attributes:
-        topic, dead_letter_topic: The original topic and its dead-letter topic.
-        queue: The replay topic.
-        consumer: The group's entry in the option `topics`.
+        broker: The real broker, or None if `servers` is the address of a mock cluster.
+        topic: The topic that the group consumes.
+        dead_letter_topic: The topic to which failed records are written.
+        queue: The replay topic, to which the connector sends recoveries.
+        consumer: The group's entry in the connector's `topics` option.
     """
 
     def __init__(self, servers: str, broker: Broker | None = None) -> None:
@@ -95,7 +110,7 @@ class KafkaSource:
         if self.broker:
             self.broker.create_topic(name, 4, config)
         else:
-            self.producer.list_topics(name, timeout=TIMEOUT)
+            self.producer.list_topics(name, timeout=TIMEOUT)  # The mock cluster creates a topic on first use.
 
     def write(self, value: bytes | None, key: bytes | None = None, headers: Headers = (), **options: Any) -> None:
         """Write a record to the dead-letter topic, with exactly these headers."""
@@ -112,27 +127,35 @@ class KafkaSource:
         assert errors == [None]
 
     def write_with_header_name(self, name: bytes) -> None:
-        """Write a record by Produce version 3, because clients send only valid names. The mock checks no checksum."""
+        """Write a record with a header named `name`, which may be invalid, to the dead-letter topic.
+
+        Kafka clients send only valid header names, so this method builds a Produce request (version 3) by hand. It
+        works only with the mock cluster, which does not verify checksums.
+        """
 
         def with_length(data: bytes) -> bytes:
-            return bytes([2 * len(data)]) + data  # A zigzag varint below 64.
+            return bytes([2 * len(data)]) + data  # For lengths below 64, a zigzag varint is one byte: 2 * length.
 
+        # No attributes, zero timestamp and offset deltas, a null key, the value "{}", and one header.
         record = with_length(b"\0\0\0\1" + with_length(b"{}") + b"\2" + with_length(name) + with_length(b"x"))
+        # The batch header: format version 2, a zero checksum, no producer ID, and one record.
         content = pack(">ibIhiqqqhii", -1, 2, 0, 0, 0, 0, 0, -1, -1, -1, 1) + record
         batch = pack(">qi", 0, len(content)) + content
         topic = self.dead_letter_topic.encode()
+        # API key 0 (Produce), version 3, acks=1, a timeout of 1000 ms, and one topic.
         request = pack(">hhihhhiih", 0, 3, 1, -1, -1, 1, 1000, 1, len(topic)) + topic
-        request += pack(">iii", 1, 0, len(batch)) + batch
+        request += pack(">iii", 1, 0, len(batch)) + batch  # One partition, number 0.
         host, port = self.servers.split(":")
         with socket.create_connection((host, int(port)), TIMEOUT) as connection:
             connection.sendall(pack(">i", len(request)) + request)
             assert connection.recv(1000)
 
     def fail(self, value: bytes | None, key: bytes | None = None, headers: Headers = (), **options: Any) -> None:
-        """Dead-letter a record of the original topic."""
+        """Write a record to the dead-letter topic, with the headers that say that it failed in `self.topic`."""
         self.write(value, key, [*headers, *build_spring_headers(self.topic)], **options)
 
     def add_failures(self, count: int) -> list[bytes]:
+        # Alternate between JSON that would change if it were re-encoded, and bytes that are not UTF-8.
         bodies = [b"\xff\x00%d" % n if n % 2 else b'{"z": %d,  "a": 1.50}' % n for n in range(count)]
         for number, body in enumerate(bodies):
             self.fail(body, b"order-%d" % number)
@@ -153,7 +176,7 @@ class KafkaSource:
         return [record.value() for record in self.consume()]
 
     def consume(self, topic: str = "") -> list[Message]:
-        """Return the new records of a topic, by default the replay topic."""
+        """Return the records of `topic` that no earlier call has returned. The default is the replay topic."""
         records = read_records(self.servers, topic or self.queue)
         by_position = {(record.topic(), record.partition(), record.offset()): record for record in records}
         new = [record for position, record in by_position.items() if position not in self._consumed_positions]

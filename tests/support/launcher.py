@@ -31,19 +31,19 @@ def get_free_port() -> int:
 
 
 def server_pids(data: Path) -> list[int]:
-    """Return the pids of the PostgreSQL and Valkey processes."""
+    """Return the IDs of the PostgreSQL and Valkey processes that run in the data directory `data`."""
     pids = [int(entry.name) for entry in Path("/proc").glob("[0-9]*")]
     directories = [data / "postgres", data / "valkey"]
     return [pid for pid in pids if any(processes.runs_in_directory(pid, directory) for directory in directories)]
 
 
 def get_web_command(port: int) -> list[str]:
-    """Return the command of a server like that of `deadletters web`, which does not collect the static files first."""
+    """Return a command that serves the dashboard on `port`. Unlike `deadletters web`, it skips `collectstatic`."""
     return [sys.executable, "-c", f"from deadletters.standalone.server import serve; serve('127.0.0.1', {port})"]
 
 
 def is_healthy(url: str) -> bool:
-    """Return whether the dashboard at this URL, which ends in a slash, serves requests."""
+    """Return True if the dashboard at `url` passes its health check. `url` must end with a slash."""
     with suppress(OSError), urllib.request.urlopen(f"{url}healthz", timeout=TIMEOUT_SECONDS):
         return True
     return False
@@ -51,7 +51,7 @@ def is_healthy(url: str) -> bool:
 
 @contextmanager
 def run_broker(directory: Path) -> Iterator[str]:
-    """Start another Valkey, and yield its URL."""
+    """Start a separate Valkey server with its data in `directory`, and yield its URL."""
     services = create_services(DataPaths(data=make_data_dir(directory)), database=False, broker=True)
     try:
         services.start()

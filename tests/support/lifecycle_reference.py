@@ -1,4 +1,7 @@
-"""Render the tables of `docs/reference/lifecycle.md`. To update them, call `update_page()` in `manage.py shell`."""
+"""Generate the tables in `docs/reference/lifecycle.md` from the rules in the code.
+
+To update that page after changing a rule, call `update_page()` in `manage.py shell`.
+"""
 
 import re
 from collections.abc import Iterable
@@ -26,6 +29,10 @@ def name_class(warning_class: WarningClass) -> str:
 
 
 def describe_class(rule: WarningRule) -> str:
+    """Return the text for the "Class" column in the table of warnings.
+
+    Some warnings change their class after a timeout, or if the source sends receipts. The text then names both classes.
+    """
     if rule.after_timeout:
         return f"{name_class(rule.warning_class)}, then {name_class(rule.after_timeout)}"
     if rule.with_receipts:
@@ -34,6 +41,7 @@ def describe_class(rule: WarningRule) -> str:
 
 
 def describe_policy(policy: RecoveryPolicy) -> list[object]:
+    """Return the Reason, Limit and First delay cells for a default policy."""
     reason = policy.get_failure_reason_display() or "any other"
     if not policy.is_automatic:
         return [reason, "Needs attention", "None"]
@@ -61,10 +69,11 @@ def render_tables() -> list[str]:
 
 
 def render_page() -> str:
-    """Return the page with current tables, each of which is found by its first line."""
+    """Return the text of the page with each table regenerated. A table is located by its header row."""
     page = PAGE.read_text()
     for table in render_tables():
         head = table.splitlines()[0]
+        # Match the header row and all following lines that start with "|".
         (old_table,) = re.findall(rf"^{re.escape(head)}\n(?:\|.*\n)+", page, re.MULTILINE)
         page = page.replace(old_table, table)
     return page

@@ -13,7 +13,10 @@ def get_row_ids(markup: Markup) -> list[UUID]:
 
 
 def list_ids(client: Client, **params: str) -> list[UUID]:
-    """Return the ids on the page that the parameters select. Without parameters, these are the open letters."""
+    """Request the letter list with the query parameters `params`, and return the ids of the letters on the page.
+
+    Without parameters, the list shows the open letters.
+    """
     response = client.get("/letters/", params)
     assert response.status_code == 200
     return get_row_ids(response)

@@ -26,7 +26,7 @@ def open_connection() -> psycopg.Connection:
 
 @contextmanager
 def lock_table(table: str) -> Iterator[None]:
-    """Lock a table against reads and writes from a second connection."""
+    """Hold an exclusive lock on `table` from a second connection, so that the test's reads and writes of it block."""
     with open_connection() as session:
         session.execute(f"LOCK TABLE {table} IN ACCESS EXCLUSIVE MODE")
         yield
@@ -62,7 +62,11 @@ def wait_for_lock_waiter() -> None:
 
 
 def run_in_lock_order(first, second):
-    """Run `first` in a transaction that commits only once `second` is waiting for its lock."""
+    """Call `first` and `second` in two threads, so that `second` has to wait for a lock that `first` has taken.
+
+    `first` runs in a transaction. `second` starts when `first` has returned, and the transaction commits only once
+    `second` is blocked. Return both results.
+    """
     has_begun = threading.Event()
 
     def lead():

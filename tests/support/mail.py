@@ -1,4 +1,7 @@
-"""The body of a typical mail task, which logs its error and returns. Workers without Django import it."""
+"""The body of a typical mail task, which logs an error instead of raising it.
+
+This module must not import Django, because workers without Django use it.
+"""
 
 import logging
 import smtplib

@@ -1,4 +1,4 @@
-"""Local servers that receive notifications."""
+"""Capture the alerts that the dashboard sends through the Apprise library, using local HTTP and SMTP servers."""
 
 import json
 import re
@@ -25,9 +25,9 @@ PAGERDUTY = f"pagerduty://{'a' * 32}@{'b' * 20}"
 
 @contextmanager
 def receive_webhooks() -> Iterator[tuple[str, list[dict[str, Any]]]]:
-    """Yield an Apprise URL and the JSON bodies that were posted to it.
+    """Start a local HTTP server. Yield its Apprise URL, and a list that collects the JSON bodies that it accepts.
 
-    The server responds with a 500 if "/broken" is appended to the URL, or if the title is "Rejected".
+    The server responds with a 500 if "/broken" is appended to the URL, or if the notification's title is "Rejected".
     """
     received = []
 
@@ -54,7 +54,7 @@ def receive_webhooks() -> Iterator[tuple[str, list[dict[str, Any]]]]:
 
 @contextmanager
 def receive_mail(port: int | None = None) -> Iterator[tuple[str, list[EmailMessage]]]:
-    """Yield an Apprise URL and the e-mails that were sent to it."""
+    """Start a local SMTP server. Yield its Apprise URL, and a list that collects the e-mails that it receives."""
     received = []
 
     class Handler:
@@ -72,7 +72,10 @@ def receive_mail(port: int | None = None) -> Iterator[tuple[str, list[EmailMessa
 
 @contextmanager
 def intercept_services(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[dict[str, Any]]]:
-    """Send Apprise's requests to a local server instead of their service, and yield their JSON bodies."""
+    """Redirect requests for services such as Slack or PagerDuty to a local server.
+
+    Yield a list that collects the JSON bodies of the requests.
+    """
     send = HTTPAdapter.send
     with receive_webhooks() as (local_url, received):
 
@@ -86,7 +89,11 @@ def intercept_services(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[dict[st
 
 @contextmanager
 def mock_pager(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], list[dict[str, Any]]]]:
-    """Yield a function that checks the rules, drains the outbox, and returns what the services have received."""
+    """Intercept the HTTP requests to alerting services such as PagerDuty, and yield a function to collect them.
+
+    Each call of that function checks the alert rules, sends the resulting notifications from the outbox, and returns
+    the JSON bodies of the new requests.
+    """
     with intercept_services(monkeypatch) as received:
 
         def take_events() -> list[dict[str, Any]]:
@@ -101,7 +108,7 @@ def mock_pager(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], list[di
 
 
 def check_alerts() -> list[Notification]:
-    """Group the new letters, check the rules, and return the notifications instead of sending them."""
+    """Group the new letters, check the alert rules, and return the notifications instead of sending them."""
     update_groups()
     notifications: list[Notification] = []
     _, failed = check_rules(lambda _channel, notification: notifications.append(notification))
@@ -110,7 +117,11 @@ def check_alerts() -> list[Notification]:
 
 
 def get_gist(title: str) -> tuple[str, str]:
-    """Return the tasks for which the title of an incident asks for action, or "", and what has happened."""
+    """Parse the title of an incident's notification, and return the pair (tasks that need action, event).
+
+    For example, "Action needed. Incident started: KeyError in shop.Pay" gives `("shop.Pay", "Incident started")`. The
+    first value is "" unless the title starts with "Emergency" or "Action needed".
+    """
     match = re.fullmatch(r"(?P<action>[\w ]+)\. (?P<event>Incident[\w ()]+): .* in (?P<tasks>.+)", title)
     assert match, title
     tasks = match["tasks"] if match["action"] in ("Emergency", "Action needed") else ""

@@ -1,4 +1,4 @@
-"""Helpers for the overview tests."""
+"""Helpers for tests of the overview, the dashboard's home page."""
 
 from datetime import timedelta
 
@@ -13,24 +13,25 @@ OVERVIEW = "/"
 
 
 def get_section(client, name, **parameters):
-    """Request one section as htmx does."""
+    """Request the section `name` of the overview as an htmx fragment, and return the response."""
     response = client.get(reverse("deadletters:overview_section", args=[name]), parameters, headers=HTMX)
     assert response.status_code == 200
     return response
 
 
 def get_section_value(client, name, **parameters):
-    """Return the data that a section was rendered from."""
+    """Request the section `name` of the overview, and return its data from the template context."""
     return get_section(client, name, **parameters).context["section"]["result"].value
 
 
 def create_visit(client, before=timedelta(hours=14)):
-    """Record a visit that ended `before` ago, and return its time."""
+    """Record in the client's session that the user last visited the dashboard `before` ago. Return that time."""
     seen_at = timezone.now() - before
     session = client.session
     session[visits.SEEN_AT] = seen_at.isoformat()
     session.save()
-    client.cookies[settings.SESSION_COOKIE_NAME] = session.session_key  # A cookie session's key is its content.
+    # With cookie-based sessions, the key contains the session data, so saving has changed the key.
+    client.cookies[settings.SESSION_COOKIE_NAME] = session.session_key
     return seen_at
 
 

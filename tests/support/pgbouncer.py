@@ -35,7 +35,11 @@ min_pool_size = 4
 
 @contextmanager
 def run_pgbouncer(database: dict[str, Any] | None = None, pool_mode: str = "transaction") -> Iterator[int]:
-    """Yield the port on 127.0.0.1. It accepts any user name. Skips the test if PgBouncer is missing, except in CI."""
+    """Start PgBouncer on 127.0.0.1, and yield its port. It accepts any user name.
+
+    `database` is a dict like an entry of `settings.DATABASES`, and defaults to the test database. If PgBouncer is not
+    installed, skip the test, or fail it in CI.
+    """
     program = require_program("pgbouncer", package="pgbouncer")
     database = database or settings.DATABASES["default"]
     port = get_free_port()

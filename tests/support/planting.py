@@ -1,4 +1,11 @@
-"""Plant a secret that the masking rules recognise in everything that a sender controls."""
+"""Test secret masking by planting secrets in every field whose content the sender of a message controls.
+
+A test calls the `plant_*` functions to store letters and messages full of secrets. It then passes the product's output
+to `find_leak`. The masking rules can recognise each planted secret, so any secret in the output is a bug.
+
+Every secret starts with `MARK`. The `place` argument of the `build_*` functions is appended to it, so that a leaked
+secret shows which field it came from.
+"""
 
 import bz2
 import gzip
@@ -37,11 +44,13 @@ from tests.support.protocol import RemoteWorker, acknowledgement, failure, recei
 MARK = "zq7" * 4
 """The start of every secret. The rest of a secret says where it was planted."""
 
-# The mark as it is, in hexadecimal, and in Base64 at each of the three alignments. Half of it is already a leak.
+# The forms of `MARK` that count as a leak: its first half as plain text, its hexadecimal encoding, and its Base64
+# encoding at each of the three possible byte alignments.
 _FORMS = [MARK[:6], MARK.encode().hex(), *(b64encode(MARK[start : start + 9].encode()).decode() for start in range(3))]
 _LEAK = re.compile("|".join(map(re.escape, _FORMS)), re.IGNORECASE)
 
 DECODERS = [{"content_type": "text/x-reversed", "decoder": f"{__name__}.decode_reversed"}]
+"""A value for the DECODERS setting, with a custom decoder for JSON whose bytes are reversed."""
 
 
 def decode_reversed(body: Any) -> Any:
@@ -49,7 +58,7 @@ def decode_reversed(body: Any) -> Any:
 
 
 def find_leak(text: str) -> str | None:
-    """Return the text around the first secret, or None."""
+    """Return the first planted secret in `text` with some surrounding text, or None if `text` contains no secret."""
     match = _LEAK.search(text)
     if match is None:
         return None
@@ -57,12 +66,15 @@ def find_leak(text: str) -> str | None:
 
 
 def build_url(place: str) -> str:
-    """Return a text whose secret is recognised by its format."""
+    """Return a URL whose password is a planted secret. Masking recognises it by its format, in any field."""
     return f"amqp://shop:{MARK}{place.replace('_', '')}@broker/"
 
 
 def build_document(place: str) -> dict[str, Any]:
-    """Return JSON with a secret in each position. Only its name marks `pin` and `auth` as secret."""
+    """Return a JSON object with secrets in values, in a key, in name-value pairs and in embedded JSON text.
+
+    The values of `pin` and `auth` look ordinary, so masking can recognise them only by their keys.
+    """
     value = f"{MARK}{place}"
     return {
         "pin": f"{value}pin",
@@ -76,7 +88,11 @@ def build_document(place: str) -> dict[str, Any]:
 
 
 def build_trace() -> str:
-    """Return a traceback that loses the start of a private key when its middle is dropped for storage."""
+    """Return an overlong traceback that contains a private key.
+
+    The middle of a long traceback is dropped when it is stored. The key is positioned so that this removes its BEGIN
+    line, but keeps its second half.
+    """
     key = "-----BEGIN " + "PRIVATE KEY-----\n" + f"{MARK}tracecut\n" * 50 + "-----END " + "PRIVATE KEY-----\n"
     frame = '  File "shop.py", line 1, in pay\n'
     frames = frame * ((DEFAULT_LIMITS.trace // 2 - len(key) // 2) // len(frame))
@@ -84,6 +100,7 @@ def build_trace() -> str:
 
 
 def build_error(place: str) -> Exception:
+    """Return an exception with secrets in its message, subjects, cause, note and detail."""
     # The second secret crosses the length at which a stored message is truncated.
     message = f"{build_url(place)}\n".ljust(DEFAULT_LIMITS.message - 35) + build_url(f"{place}cut")
     error = attribute(
@@ -98,7 +115,10 @@ def build_error(place: str) -> Exception:
 
 
 def iter_bodies() -> Iterator[tuple[bytes, str, dict[str, Any]]]:
-    """Yield (body, content type, further fields of the message) for each encoding, and at each limit."""
+    """Yield message bodies that contain secrets: very large, deeply nested, malformed, and in many encodings.
+
+    Each item is a tuple of the body, its content type, and a dict of extra fields for `build_message`.
+    """
     limits = PayloadLimits()
     document = build_document("body")
     text = json.dumps(document).encode()
@@ -129,14 +149,14 @@ def iter_bodies() -> Iterator[tuple[bytes, str, dict[str, Any]]]:
 
 
 def plant_in_queues() -> None:
-    """Leave a letter and a failed message that awaits a retry in each of our queues."""
+    """Plant secrets in the inbox, outbox and perspectives. Each gets a dead letter and a message awaiting a retry."""
 
     def fail(_message: Any) -> None:
         raise build_error("handler")
 
     payload = build_document("payload")
     headers = {"pin": f"{MARK}header", build_url("name"): build_url("header")}
-    for attempts in (1, 5):
+    for attempts in (1, 5):  # With one attempt, a message becomes a letter. With five, it waits for a retry.
         message_type = build_url(f"type{attempts}")
         stream = build_url(f"stream{attempts}")
         handles(message_type, max_attempts=attempts, after_death="hold")(fail)
@@ -149,13 +169,18 @@ def plant_in_queues() -> None:
     # A broker's message that cannot be received becomes a letter at once.
     headers = {**build_document("received"), "ce-partitionkey": build_url("partition")}
     store_batch([IncomingMessage(body=MARK.encode(), headers=headers, content_type=build_url("content"))], "orders")
-    with override_settings(QUEUES=settings.QUEUES | {"TRANSPORT_MAX_WAIT_SECONDS": 1e-6}):  # The outbox has no route.
+    # The outbox messages have no route. Make them fail at once instead of waiting for one.
+    with override_settings(QUEUES=settings.QUEUES | {"TRANSPORT_MAX_WAIT_SECONDS": 1e-6}):
         for source in SOURCES:
             drain(source)
 
 
 def plant_in_imports(connector: MemoryConnector) -> None:
-    """Import a message with a secret in each of its fields, and one for each body."""
+    """Plant secrets in letters that are imported through `connector`.
+
+    The imports include a message with a secret in every field, a message for each body from `iter_bodies`, and a line
+    of an import file.
+    """
     texts = {field.name: build_url(field.name) for field in fields(ImportedMessage) if field.type in (str, str | None)}
     error = Failure(message=build_url("message"), trace=build_trace(), detail=build_document("detail"))
     message = build_message(
@@ -177,7 +202,7 @@ def plant_in_imports(connector: MemoryConnector) -> None:
 
 
 def build_record(place: str) -> dict[str, Any]:
-    """Return the fields that a line of an import file shares with a worker's record."""
+    """Return a failure record full of secrets, valid both as a line of an import file and in a worker's report."""
     return {
         **{name: build_url(place + name) for name in ("type", "id", "destination", "error", "build", "token")},
         **{name: build_document(place + name) for name in ("headers", "properties", "detail", "decoded")},
@@ -187,6 +212,7 @@ def build_record(place: str) -> dict[str, Any]:
 
 
 def plant_in_remote_source() -> None:
+    """Plant secrets in a remote worker's heartbeat, in its failure reports, and in its receipt for a recovery."""
     worker = RemoteWorker()
     worker.beat(
         name=build_url("worker"),
@@ -204,7 +230,10 @@ def plant_in_remote_source() -> None:
 
 
 def plant_with_sql() -> None:
-    """Write a letter as another SQL client can, and one with the preview of bytes that earlier versions stored."""
+    """Plant secrets in two letters that are written directly to the database, bypassing the product's code.
+
+    The second letter has a binary payload with a text preview, in the format that earlier versions stored.
+    """
     document = json.dumps(build_document("sql"))
     create_letter(
         payload=document,
@@ -212,7 +241,7 @@ def plant_with_sql() -> None:
         source_table=build_url("source"),
         perspective_name=build_url("perspective"),
         generation=build_url("generation"),
-        error="x" * 270 + build_url("line"),
+        error="x" * 270 + build_url("line"),  # `create_letter` cuts the error line at 300 characters, inside the URL.
         last_reported=build_url("reported"),
         occurrence_count=2,
     )

@@ -10,12 +10,12 @@ FORM = "#policy-form, #recoverypolicy_form"
 
 
 def post(client: Client, url: str, **values: Any) -> Any:
-    """Open the form, change some values, and choose Save once."""
+    """Open the policy form at `url`, change the fields in `values`, submit it once, and return the response."""
     return client.post(url, get_form_data(client.get(url), FORM) | values)
 
 
 def submit(client: Client, url: str, **values: Any) -> Any:
-    """Like `post`, but choose Save again if the form asks for a review."""
+    """Submit the policy form like `post`. If the response asks the user to review the change, confirm it."""
     response = post(client, url, **values)
     if response.status_code == 200 and select(response, "#policy-review"):
         return client.post(url, get_form_data(response, FORM))

@@ -1,4 +1,4 @@
-"""Poll a page with Django's test client, as `polling.js` does."""
+"""Imitate the requests with which `polling.js` refreshes parts of an open page, using Django's test client."""
 
 import json
 from typing import Self
@@ -11,7 +11,11 @@ from deadletters.triage.groups.queries.lookup import get_by_fingerprint
 
 
 class Poll:
-    """The poll of one element of a page. It remembers the version of each response."""
+    """Sends the polling requests of one page element, as a browser would.
+
+    Each request carries the `X-Version` header of the previous response, so that the server can tell whether the
+    content has changed. `X-Rows` lists the table rows that the page shows.
+    """
 
     def __init__(self, client: Client, document: BeautifulSoup, element: Tag) -> None:
         self.client = client
@@ -26,6 +30,7 @@ class Poll:
 
     @classmethod
     def find(cls, client: Client, url: str, selector: str) -> Self:
+        """Load the page at `url`, and return a `Poll` for the element that matches the CSS `selector`."""
         document = BeautifulSoup(client.get(url).text, "html.parser")
         return cls(client, document, document.select_one(selector))
 
@@ -36,7 +41,10 @@ class Poll:
 
 
 def list_polled_urls(letter: DeadLetter) -> dict[str, str]:
-    """Return the pages that show a grouped letter of order 42, by name."""
+    """Return the URLs of the pages that refresh themselves by polling, keyed by a short name.
+
+    `letter` must already belong to a group, and must have the subject "order 42".
+    """
     letter.refresh_from_db()  # Grouping has changed its fingerprint.
     return {
         "letter": letter.get_absolute_url(),

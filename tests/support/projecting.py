@@ -1,4 +1,9 @@
-"""Helpers for tests that use the `project` fixture."""
+"""Helpers for tests of perspectives, the read models that are built from events.
+
+A *projection* is the function that applies events to a perspective. The `project` fixture in `tests/db/conftest.py`
+registers a test projection, and returns a `state` dict that records its calls. For each event, that projection also
+sends an inbox message, which shows whether its transaction has committed.
+"""
 
 import json
 
@@ -36,12 +41,18 @@ def append_events(stream, count):
 
 
 def applied_versions(state):
-    """Return the versions for which the projection returned normally, even if they were later rolled back."""
+    """Return the versions of the events that the test projection has applied without raising an exception.
+
+    This includes events whose transaction was later rolled back. `state` is the dict from the `project` fixture.
+    """
     return [message.meta.version for message in state["applied"]]
 
 
 def committed_versions():
-    """Return the versions whose database writes were kept. The projection sends one inbox message per event."""
+    """Return the versions of the events for which the test projection's transaction has committed.
+
+    The versions are read from the inbox, because the `project` fixture's projection sends one message per event.
+    """
     return [json.loads(message.event_data)["version"] for message in own(InboxMessage).order_by("position")]
 
 
@@ -50,20 +61,36 @@ def get_cursor(stream, perspective="totals"):
 
 
 def remove_handlers(handlers):
-    """Deploy a build without handlers, projections or hooks, and let the old build's workers stop."""
+    """Simulate the deploy of a build that has no handlers, projections or hooks.
+
+    This empties the registry `handlers`, and deletes the records of the old build's workers.
+    """
     handlers.__init__()
     ServiceInstance.objects.all().delete()
 
 
 def delete_subscriptions():
-    """Delete the demo's subscriptions, which `migrate` has stored, and its handlers. Needs the `handlers` fixture."""
+    """Remove the demo shop's handlers, and the perspectives and subscriptions that `migrate` has stored for them.
+
+    The test must use the `handlers` fixture, which restores the registry afterwards.
+    """
     remove_handlers(registry)
     for model in (Perspective, PerspectiveSubscription, DeadLetterSubscription):
         model.objects.all().delete()
 
 
 def create_perspectives_in_many_states():
-    """Register and store perspectives. `revenue` is sequential, has the key `sales`, and is blocked by `order-1`."""
+    """Create nine perspectives, each in a different state.
+
+    - `totals` is up to date.
+    - `revenue` is blocked by a failed event of the stream `order-1`. It applies all streams in one sequence, and is
+      stored under its former name, `sales`.
+    - `visits` is catching up on old events, and `search_index` is being rebuilt.
+    - `stock` needs a rebuild.
+    - `customers` may be a renamed perspective.
+    - `invoices` subscribes to an event type that its code does not handle.
+    - `clients` has no code, and `coupons` is retired.
+    """
 
     def apply(message):
         if message.payload == "broken":
@@ -95,6 +122,7 @@ def create_perspectives_in_many_states():
     for name in ("customers", "visits", "visits"):
         append_event("customer-1", f"test.{name}", 1)
     append_event("product-1", "test.search_index", 1)
+    # A negative position marks an event as part of a catch-up or rebuild.
     own(PerspectiveEvent).filter(perspective_name__in=("search_index", "visits")).update(
         position=F("position") - 10**15
     )

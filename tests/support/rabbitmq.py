@@ -1,4 +1,4 @@
-"""Build RabbitMQ topologies, and act as their consumers."""
+"""Declare RabbitMQ queues and exchanges for a test, and publish, consume and reject their messages."""
 
 from collections.abc import Mapping
 from struct import pack
@@ -12,6 +12,7 @@ from tests.support.workers import eventually
 
 
 def encode_table(fields: Mapping[str, bytes]) -> bytes:
+    """Encode an AMQP field table. Each value must already be encoded, like the values of `FIELDS`."""
     content = b"".join(pack("B", len(name)) + name.encode() + field for name, field in fields.items())
     return pack(">I", len(content)) + content
 
@@ -39,11 +40,17 @@ FIELDS = {
     "table": b"F" + encode_table({"n": b"s\x00\x01"}),
     "x-original-url": b"S\x00\x00\x00\x01/",
 }
-"""A header of every AMQP field type, as it is on the wire."""
+"""Sample headers of every AMQP field type. Each value is in wire format: a one-byte type code, then the data."""
 
 
 class Topology:
-    """Queues and exchanges with unique names. `work` and `dlq` are the queues that most tests need."""
+    """The RabbitMQ queues and exchanges of one test. A random prefix makes their names unique.
+
+    Attributes:
+        work: The name of the queue that a consumer reads.
+        dlq: The name of the dead-letter queue.
+        config: The entry in the CONNECTORS setting for a connector that imports from `dlq`.
+    """
 
     def __init__(self, url: str, queue_type: str) -> None:
         self.url = url
@@ -61,11 +68,18 @@ class Topology:
         return f"{self.prefix}.{suffix}"
 
     def exchange(self, suffix: str, kind: str, **arguments: Any) -> str:
+        """Declare an exchange, and return its full name."""
         self.channel.exchange_declare(self.name(suffix), kind, auto_delete=False, arguments=arguments)
         return self.name(suffix)
 
     def queue(self, suffix: str, *bindings: tuple[Any, ...], **arguments: Any) -> str:
-        """Declare a queue. A binding is an exchange and a key, and `message_ttl=1` stands for `x-message-ttl`."""
+        """Declare a queue, and return its full name.
+
+        Args:
+            suffix: The name of the queue, without the prefix.
+            bindings: Tuples of an exchange, a routing key and, optionally, a dict of headers to match.
+            arguments: RabbitMQ's queue arguments, spelled as keywords. For example, `message_ttl` sets `x-message-ttl`.
+        """
         name = self.name(suffix)
         arguments = {"queue_type": self.queue_type, **arguments}
         arguments = {f"x-{key.replace('_', '-')}": value for key, value in arguments.items()}
@@ -76,7 +90,10 @@ class Topology:
         return name
 
     def declare_simple(self, **arguments: Any) -> None:
-        """Declare `work`, which dead-letters to `dlq` through the default exchange. `arguments` are those of `dlq`."""
+        """Declare the queues `work` and `dlq`, so that messages rejected from `work` go to `dlq`.
+
+        `arguments` are the queue arguments for `dlq`.
+        """
         self.queue("dlq", **arguments)
         self.queue("work", dead_letter_exchange="", dead_letter_routing_key=self.dlq)
 
@@ -85,10 +102,11 @@ class Topology:
         self.channel.basic_publish(message, exchange=exchange, routing_key=key)
 
     def get(self, queue: str) -> Any:
-        """Wait for a message, and leave it unacknowledged."""
+        """Wait for a message in `queue`, and return it without acknowledging it."""
         return eventually(lambda: self.channel.basic_get(queue), f"{queue} has a message")
 
     def take(self, queue: str) -> Any:
+        """Wait for a message in `queue`, acknowledge it, and return it."""
         message = self.get(queue)
         self.channel.basic_ack(message.delivery_tag)
         return message

@@ -30,7 +30,7 @@ class BrokenGetattribute(Exception):
 
 
 class BrokenMapping(Mapping[str, int]):
-    """A collection that raises."""
+    """A mapping that lists one key, but raises when the key's value is read."""
 
     def __getitem__(self, key: str) -> int:
         raise RuntimeError("no")

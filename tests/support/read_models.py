@@ -1,4 +1,13 @@
-"""An application whose builds can be swapped, and whose read models list the events that they have applied."""
+"""Simulate an application with perspectives (read models), to test them across deploys.
+
+Each event's payload is a number. A projection (the function that applies an event) inserts that number into the table
+`test_applied`, so a test can see which events were applied, and in which order:
+
+    application.deploy(application.declare("sales"))
+    sell(1, 2)
+    ...  # Drain the perspective's events.
+    assert application.read() == [1, 2]
+"""
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -22,14 +31,27 @@ SALE, REFUND = "test.Sale", "test.Refund"
 
 
 class Application:
-    """Each event's payload is a number. A projection fails on the numbers in `broken`."""
+    """A simulated application whose set of perspectives can be replaced, as by a deploy.
+
+    Attributes:
+        broken: The event payloads, which are numbers, for which a projection raises `Terminal`.
+        build: Holds the current build's temporary registry of projections. Closing it unregisters them.
+    """
 
     def __init__(self) -> None:
         self.broken: set[int] = set()
         self.build = ExitStack()
 
     def declare(self, name="sales", *, table="sales", types=(SALE,), independent=False, **options):
-        """Return a declaration for `deploy`, of a perspective that writes to `table`."""
+        """Return a function that registers a perspective. Pass the function to `deploy`.
+
+        Args:
+            name: The name of the perspective.
+            table: The name of the simulated table that it writes to, which is stored in `test_applied.name`.
+            types: The event types that it applies.
+            independent: The `independent_streams` option of `projects`.
+            options: Further options for `projects`.
+        """
 
         def apply(event):
             assert event.type in types
@@ -47,7 +69,10 @@ class Application:
         return partial(projects(name, *types, independent_streams=independent, **options), apply)
 
     def deploy(self, *declarations, renames=()):
-        """Stop the previous build, and start one with these declarations and renamed types."""
+        """Replace the running build with a build that has the perspectives in `declarations`.
+
+        Each declaration comes from `declare`. `renames` has a pair of former and new name for each renamed event type.
+        """
         self.build.close()
         ServiceInstance.objects.all().delete()
         self.build.enter_context(registry.temporary())
@@ -58,6 +83,7 @@ class Application:
         subscribe()
 
     def read(self, table="sales") -> list[int]:
+        """Return the payloads that projections have written to the simulated `table`, in order."""
         return [row.number for row in fetch_all("SELECT number FROM test_applied WHERE name = %s ORDER BY id", [table])]
 
 
@@ -71,6 +97,7 @@ def create_application() -> Iterator[Application]:
 
 
 def get_all_statuses() -> dict[str, Status]:
+    """Return the status of each perspective, keyed by each of its current and former names."""
     statuses = get_statuses(now=database_now(), missing=find_missing_everywhere())
     return {name: status for status in statuses for name in status.perspective.names}
 
@@ -80,10 +107,12 @@ def get_status(name="sales") -> Status:
 
 
 def retire(key="sales", event_type=""):
+    """Retire the perspective `key`, or only its subscription to `event_type` if that is given."""
     retire_subscription(key=key, type=event_type, user=SystemUser())
 
 
 def get_open_letters():
+    """Return the test's open and held letters, ordered by perspective and payload."""
     letters = own(DeadLetter).filter(recovery_status__in=(RecoveryStatus.PENDING, RecoveryStatus.HELD))
     return letters.order_by("perspective_name", "envelope__event_data")
 
@@ -97,7 +126,7 @@ def purge(letter):
 
 
 def sell(*numbers, stream=None):
-    """Append a sale for each number, by default to a stream of its own."""
+    """Append a `SALE` event for each number, to `stream` or by default to the stream `order-<number>`."""
     for number in numbers:
         append_event(stream or f"order-{number}", SALE, number)
 

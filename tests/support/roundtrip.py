@@ -1,4 +1,9 @@
-"""Helpers that take a message through its whole lifecycle: send, fail, display and recover."""
+"""Helpers that take a message through its whole lifecycle: send, fail, display and recover.
+
+A typical test registers a `FailingHandler`, sends a message, and calls `drain_until_dead_lettered`. It then checks the
+letter with `render_all_views`, and ends with `fix_and_recover`. `INBOX_SENDERS` and `NON_INBOX_SOURCES` let the test
+repeat this for each way to send a message, and for each queue.
+"""
 
 import io
 import json
@@ -54,7 +59,7 @@ class FailingHandler:
 
 @dataclass
 class FailingTransport(FailingHandler):
-    """A failing transport that also records the exact bytes of each message."""
+    """A `FailingHandler` that stands in for an outbox transport. It also records each message's bytes in `sent`."""
 
     sent: list[bytes] = field(default_factory=list)
 
@@ -72,7 +77,7 @@ def register_failing_handler(error: Callable[[], BaseException] | None = None, *
 
 
 def send_with_python(text: str) -> None:
-    """Send the value of a JSON text with Python's `send`."""
+    """Parse the JSON `text`, and send it as a payload with `queues.send`."""
     send(TYPE, json.loads(text))
 
 
@@ -83,7 +88,7 @@ def send_with_command(text: str) -> None:
 
 
 def send_with_sql(text: str) -> None:
-    """Insert a JSON text as a writer in another language does."""
+    """Insert the JSON `text` into the inbox with SQL, as a service in another language would."""
     insert(text)
 
 
@@ -112,9 +117,13 @@ def insert(text: str, *, raw: bytes | None = None, message_type: str = TYPE) -> 
 
 @dataclass(frozen=True, kw_only=True)
 class SourceCase:
-    """How to queue messages in the outbox or a perspective, and make them fail.
+    """A test parameter that bundles the helper functions for one queue: the outbox or a perspective.
 
-    `write` queues JSON text through the Python API, and `insert` with SQL.
+    Attributes:
+        source: The name of the queue's table.
+        register_failing: Installs a failing transport or projection, and returns it.
+        write: Queues a JSON text through the Python API.
+        insert: Queues a JSON text with SQL.
     """
 
     source: str
@@ -126,7 +135,10 @@ class SourceCase:
 def register_failing_transport(
     patch: pytest.MonkeyPatch, error: Callable[[], BaseException] | None = None
 ) -> FailingTransport:
-    """Replace the inbox transport with a failing one. DESTINATION must be routed to it."""
+    """Patch `InboxTransport.publish` to call a new `FailingTransport`, and return that transport.
+
+    The test's settings must route `DESTINATION` to the inbox transport.
+    """
     transport = FailingTransport() if error is None else FailingTransport(error=error)
     patch.setattr(InboxTransport, "publish", lambda _, message: transport(message))
     return transport
@@ -184,7 +196,7 @@ NON_INBOX_SOURCES = (
 
 
 def drain_until_dead_lettered(attempts: int = 1, source: str = "wh_inbox") -> DeadLetter:
-    """Drain once per attempt and return the only dead letter."""
+    """Process the messages in `source`, skipping retry delays, `attempts` times. Return the only dead letter."""
     for _ in range(attempts):
         make_messages_due(source)
         drain(source)
@@ -207,7 +219,10 @@ def post_recover(letter: DeadLetter) -> None:
 
 
 def logged_in_client(group: str = "Leads", *, admin: bool = False) -> Client:
-    """Return a client for a member of the group. Server errors are returned as responses rather than raised."""
+    """Return a test client that is signed in as a member of `group`, and as a superuser if `admin` is true.
+
+    The client returns server errors as responses instead of raising them.
+    """
     name = f"{group}-admin" if admin else group
     user = User.objects.filter(username=name).first() or create_user(name, group, is_staff=admin, is_superuser=admin)
     client = Client(raise_request_exception=False)
@@ -244,7 +259,7 @@ def download_payload(letter: DeadLetter) -> bytes:
 
 
 def filter_matches(letters: Sequence[DeadLetter], **filters: str) -> bool:
-    """Return True if the filtered list contains exactly these letters."""
+    """Return True if the letter list, requested with the query parameters `filters`, shows exactly `letters`."""
     update_index()
     response = logged_in_client("Viewers").get("/letters/", filters)
     assert response.status_code == 200

@@ -1,4 +1,8 @@
-"""Helpers that create dead letters and drive recovery runs."""
+"""Helpers that create dead letters from `test.N` messages, and recover them in runs.
+
+A *run* recovers a set of letters, and has one *item* for each letter. The *dispatcher* (`dispatch_runs`) advances the
+runs and sends their letters. In production it runs in the background, but these helpers call it directly.
+"""
 
 from collections import Counter
 from collections.abc import Callable
@@ -19,6 +23,7 @@ from tests.support.rows import send_numbers
 
 ALL_LETTERS = Matching(filters=LetterFilter(type="test.N"))
 SINGLE_BATCH = Plan(canary=0, ramp=0, stop_failures=None)
+"""A plan that sends at full speed, without a trial on a few letters first, and does not stop after failures."""
 
 
 class OrderHandler:
@@ -46,7 +51,7 @@ def drain_inbox() -> None:
 
 
 def dead_letter_messages(count: int, stream: str | None = None) -> None:
-    """Send messages and drain them into the dead letters."""
+    """Send `count` messages of type `test.N`, drain the inbox, and assert that each has become a dead letter."""
     before = DeadLetter.objects.count()
     send_numbers(count, stream)
     drain_inbox()
@@ -54,7 +59,7 @@ def dead_letter_messages(count: int, stream: str | None = None) -> None:
 
 
 def start_run(user: Any, scope: Scope = ALL_LETTERS, plan: Plan = SINGLE_BATCH) -> UUID:
-    """Prepare and start a run."""
+    """Prepare and start a recovery run for the letters in `scope`, and return its id. No letter is sent yet."""
     run_id = services.prepare(user=user, scope=scope)
     dispatch_runs(AMPLE_SECONDS)
     services.start(user=user, run_id=run_id, plan=plan, count=runs.count_waiting(run_id), acknowledge_warnings=True)
@@ -69,7 +74,7 @@ def start_and_dispatch(user: Any, plan: Plan = SINGLE_BATCH) -> UUID:
 
 
 def run_to_completion(run_id: UUID) -> RecoveryRun:
-    """Alternate between dispatching and draining until the run has ended and no item is in flight."""
+    """Dispatch runs and drain the inbox until the run has ended and all its sent letters have an outcome."""
     for _ in range(100):
         dispatch_runs(AMPLE_SECONDS)
         drain_inbox()

@@ -15,7 +15,11 @@ LETTER_AGE = timedelta(hours=2)
 
 
 def create_grouped_letter(**fields: Any) -> DeadLetter:
-    """Create a letter whose fingerprint is final, so that its policy does not wait for refingerprinting."""
+    """Create a letter, and add it to its group at once.
+
+    The letter's fingerprint is marked as checked. Otherwise, no policy would recover the letter until a periodic job
+    had recomputed the fingerprint.
+    """
     letter = create_letter(**fields)
     DeadLetter.objects.filter(pk=letter.pk).update(fingerprint_checked_at=timezone.now())
     rollup.roll_up()
@@ -23,7 +27,7 @@ def create_grouped_letter(**fields: Any) -> DeadLetter:
 
 
 def create_due_letter(**fields: Any) -> DeadLetter:
-    """Create a letter that became due a minute ago, under a policy that allows one recovery."""
+    """Create a letter that failed two hours ago, and became due for automatic recovery a minute ago."""
     now = timezone.now()
     return create_grouped_letter(
         **{"dead_lettered_at": now - LETTER_AGE, "next_recovery_at": now - timedelta(minutes=1), **fields}
@@ -31,6 +35,7 @@ def create_due_letter(**fields: Any) -> DeadLetter:
 
 
 def scan() -> int:
+    """Let the scheduler add the due letters to recovery runs, and return the number of letters that it scanned."""
     return scheduler.scan_due_letters(seconds=AMPLE_SECONDS).scanned
 
 
@@ -40,13 +45,14 @@ def scheduled_letter_ids() -> list[set[Any]]:
     id_sets = []
     for run in runs:
         letter_ids = run.scope.get("letters")
-        if not letter_ids:
+        if not letter_ids:  # The scope of a policy's run is a filter, so only its items name the letters.
             letter_ids = map(str, run.items.values_list("dead_letter_id", flat=True))
         id_sets.append(set(letter_ids))
     return id_sets
 
 
 def id_set(*letters: DeadLetter) -> set[str]:
+    """Return the ids of `letters` as strings, for comparison with `scheduled_letter_ids`."""
     return {str(letter.pk) for letter in letters}
 
 

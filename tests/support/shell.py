@@ -19,7 +19,10 @@ class CommandResult:
 
 
 def run(*args: object) -> CommandResult:
-    """Run the command. Errors from argparse give exit code 1 here, although a real shell gets 2."""
+    """Run `manage.py dead_letters` with `args`, and return its exit code and output.
+
+    Invalid arguments give the exit code 1 here, although they give 2 in a real shell.
+    """
     out, err = io.StringIO(), io.StringIO()
     code = 0
     try:

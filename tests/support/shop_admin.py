@@ -1,4 +1,7 @@
-"""A URLconf whose admin site stands for a host project's: users are its customers, and groups its teams."""
+"""A URLconf with a second admin site, for testing `FailuresMixin` as a shop's own admin would use it.
+
+To avoid extra models, Django's `User` stands in for the shop's customers, and `Group` for its teams.
+"""
 
 from django.contrib import admin
 from django.contrib.auth.models import Group, User
@@ -12,7 +15,7 @@ site = admin.AdminSite(name="shop")
 
 @admin.register(User, site=site)
 class CustomerAdmin(FailuresMixin, admin.ModelAdmin):
-    """Like many admins, it chooses its columns and fields without calling `super()`."""
+    """An admin that overrides the methods for its columns and fields without calling `super()`, as many admins do."""
 
     subject_type = "customer"
     list_editable = ("first_name",)

@@ -19,6 +19,7 @@ def log_in(client, password=PASSWORD, username="olga", **extra):
 
 
 def submit_code(client, code):
+    """Submit a two-factor code, and return True if the client is then signed in."""
     client.post(reverse("mfa_authenticate"), {"code": code})
     return get_user(client).is_authenticated
 
@@ -33,7 +34,7 @@ def get_totp_code(secret: str = TOTP_SECRET) -> str:
 
 
 def configure_oidc(settings, monkeypatch, issuer: str) -> None:
-    """Configure the provider through the documented environment variables."""
+    """Configure an OpenID Connect provider through the documented environment variables."""
     monkeypatch.setenv("DEADLETTERS_OIDC_ISSUER", issuer)
     monkeypatch.setenv("DEADLETTERS_OIDC_CLIENT_ID", "deadletters")
     monkeypatch.setenv("DEADLETTERS_OIDC_CLIENT_SECRET", "client-secret")

@@ -1,4 +1,8 @@
-"""A driver that lets one test run against the inbox, the outbox and a perspective."""
+"""Run the same test against each of the built-in queues: the inbox, the outbox and a perspective.
+
+The queues differ in how a message is sent, and in what processes it: a handler, a transport or a projection.
+`SourceDriver` hides these differences. A *source* is the table of a queue, such as "wh_inbox".
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -32,9 +36,11 @@ QUEUES = (Queue(source=INBOX), Queue(source=OUTBOX), Queue(source=PERSPECTIVES, 
 
 @dataclass(frozen=True, kw_only=True)
 class Call:
-    """One call of a handler, transport or projection.
+    """A record of one call to the test's handler, transport or projection.
 
-    `number` counts the calls with this payload, from 1. `message` is None for a transport.
+    Attributes:
+        number: 1 for the first call with this payload, 2 for the second, and so on.
+        message: The message that a handler or projection received. None for a transport.
     """
 
     payload: Any
@@ -45,7 +51,12 @@ class Call:
 
 @dataclass
 class SourceDriver:
-    """Queues messages in one source and records their calls. Set `side_effect` to control each call."""
+    """Sends messages to one queue, drains the queue, and records each call to its handler, transport or projection.
+
+    Attributes:
+        side_effect: Runs during each call. To make a message fail, set it to a function that raises.
+        calls: The calls so far, in order.
+    """
 
     queue: Queue
     side_effect: Callable[[Call], object] = lambda call: None
@@ -61,6 +72,7 @@ class SourceDriver:
         return [call.payload for call in self.calls]
 
     def record_call(self, payload: Any, stream_id: UUID | None, message: Message | None = None) -> None:
+        """Record a call to the handler, transport or projection, and run `side_effect`."""
         number = 1 + sum(call.payload == payload for call in self.calls)
         call = Call(payload=payload, stream_id=stream_id, number=number, message=message)
         self.calls.append(call)
@@ -80,6 +92,7 @@ class SourceDriver:
 
     @property
     def key(self) -> str:
+        """The name of the primary key column of the queue's table."""
         return PRIMARY_KEYS[self.source]
 
     def drain(self) -> DrainReport:
@@ -96,7 +109,10 @@ class SourceDriver:
         return next(iter(self.rows(work_id)), None)
 
     def rows(self, *work_ids: UUID) -> list[dict[str, Any]]:
-        """Return the given queue rows (by default, all). The extra key `waits` is the seconds until each is due."""
+        """Return the queue's rows with the ids `work_ids` as dicts, or all the test's rows if no id is given.
+
+        Each dict has the extra key `waits`: the number of seconds until the message is due.
+        """
         with connection.cursor() as cursor:
             cursor.execute(
                 f"SELECT w.*, extract(epoch FROM w.scheduled_for - clock_timestamp()) AS waits FROM {self.source} w"
@@ -112,7 +128,7 @@ class SourceDriver:
         return list(entries.values_list("attempt", "outcome"))
 
     def claim(self, limit: int = 100, per_stream: int = 50) -> tuple[list[claims.ClaimedMessage], claims.Lease]:
-        """Claim as a drainer of another process does."""
+        """Claim due messages as a worker in another process would. Return the messages and their lease."""
         return claim_messages(self.queue, limit=limit, per_stream=per_stream)
 
     def start_and_crash(self) -> claims.ClaimedMessage:
@@ -123,11 +139,9 @@ class SourceDriver:
         return rows[0]
 
     def make_all_due(self) -> None:
-        """Make every waiting message due."""
         make_messages_due(self.source)
 
     def expire_leases(self) -> None:
-        """Expire every lease."""
         expire_message_leases(self.source)
 
     def _execute(self, statement: str, *arguments: Any) -> None:
@@ -140,7 +154,11 @@ def always_fail(call: Call) -> None:
 
 
 def attempt_counters(row: dict[str, Any]) -> tuple[int, int, bool]:
-    """Return a row's attempts, its uncounted attempts, and whether it is suspected of causing a crash."""
+    """Return the `attempts`, `releases` and `suspect` columns of a queued message's row.
+
+    `releases` is the number of attempts that do not count towards the attempt cap. `suspect` is true if the message may
+    have crashed a worker.
+    """
     return row["attempts"], row["releases"], row["suspect"]
 
 
@@ -164,9 +182,10 @@ _SENDERS: dict[str, Callable[[Any, str | None], UUID]] = {INBOX: _send, OUTBOX: 
 
 
 def create_driver(queue: Queue, patch: pytest.MonkeyPatch, **options: Any) -> SourceDriver:
-    """Create a driver and register its handler, transport or projection with `options`.
+    """Create a `SourceDriver` for `queue`, and install the handler, transport or projection that reports to it.
 
-    The outbox needs a route for DESTINATION. By default, streams continue after a dead-lettering.
+    `options` are passed to `handles` or `projects`. By default, a dead letter does not block its stream. For the
+    outbox, `options` are ignored, and the test's settings must route `DESTINATION` to the inbox transport.
     """
     driver = SourceDriver(queue=queue)
     if queue.source == OUTBOX:

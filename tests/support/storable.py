@@ -13,7 +13,7 @@ def is_storable(text: str) -> bool:
 
 
 def is_failure_storable(failure: Failure) -> bool:
-    """Return True if the failure's text and JSON are storable. Raises ValueError for NaN."""
+    """Return True if PostgreSQL can store all strings in `failure`. Raise `ValueError` if its JSON contains NaN."""
     structure = failure.structure()
     json.dumps(structure, allow_nan=False)
     return all(map(is_storable, [failure.text, *iter_strings(structure)]))

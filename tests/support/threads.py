@@ -5,7 +5,7 @@ from queues.drainer import DrainReport, drain
 from queues.drainer.threads import close_threads
 
 TIMEOUT = 20
-"""Seconds to wait for another thread. Only a broken drainer reaches it."""
+"""Seconds to wait for another thread. A test waits this long only if the drainer is broken."""
 
 
 def drain_threaded(**options: object) -> DrainReport:

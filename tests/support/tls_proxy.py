@@ -13,9 +13,10 @@ import trustme
 
 @contextmanager
 def run_tls_proxy(port: int, authority: trustme.CA, on_response: Callable[[str, bytes], None]) -> Iterator[str]:
-    """Serve a local port over HTTPS, and yield the URL. The proxy answers with 502 while that port is closed.
+    """Run an HTTPS proxy in front of the HTTP server on the local `port`, and yield the proxy's URL.
 
-    `on_response` gets the path and the body of each response before the client does.
+    The proxy responds with 502 while nothing listens on `port`. `authority` issues the proxy's certificate.
+    `on_response` is called with the request path and the response body, before the response is sent to the client.
     """
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     authority.issue_cert("localhost").configure_cert(context)

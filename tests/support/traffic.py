@@ -1,4 +1,8 @@
-"""Messages of several types on a stepped clock, with a ledger to compare the times of notifications with."""
+"""Simulate the messages of a shop, for tests of when alerts are sent.
+
+`Traffic` sends and handles the messages, and records when each one failed or succeeded. A test compares these times
+with the times of the notifications. All times are minutes on a `Timeline`, the simulated clock in `clock`.
+"""
 
 from dataclasses import dataclass, field
 from typing import Any
@@ -36,12 +40,13 @@ class GatewayError(Exception):
 
 @dataclass
 class Delivery:
-    """The history of one message. The times are minutes of the timeline.
+    """The planned errors and the recorded history of one message. Times are minutes on the simulated clock.
 
     Attributes:
-        error: Every attempt raises this exception, on every build.
-        transient_error: Only the next attempt raises this exception.
-        first_failures: By exception class, when the message first raised it.
+        error: An exception that every attempt raises, even after a deploy.
+        transient_error: An exception that only the next attempt raises.
+        first_failures: Maps each exception class to the minute at which the message first raised it.
+        handled_at: The minute at which the message succeeded, or None.
     """
 
     message_type: str
@@ -52,10 +57,12 @@ class Delivery:
 
 
 class Traffic:
-    """Sends and handles messages.
+    """Sends a shop's messages, and handles them with a handler that fails when the test tells it to.
 
     Attributes:
-        errors: By message type, the exception that its handler raises for messages without an error of their own.
+        errors: Maps a message type to the exception that its handler currently raises. A message's own `Delivery.error`
+            takes precedence.
+        deliveries: The history of each message, by message id.
     """
 
     def __init__(self, settings: Any, timeline: Timeline) -> None:
@@ -79,18 +86,19 @@ class Traffic:
         delivery.handled_at = self.timeline.minute
 
     def send(self, message_type: str, error: Exception | None = None, **send_options: Any) -> Delivery:
+        """Send a message and return its `Delivery`. If `error` is given, every attempt raises it."""
         message_id = send(message_type, {"number": len(self.deliveries)}, **send_options).message_id
         self.deliveries[message_id] = Delivery(message_type, error)
         return self.deliveries[message_id]
 
     def deploy(self, build: str) -> None:
-        """Replace the workers with those of `build`."""
+        """Simulate a deploy: replace the registered workers with one worker that runs `build`."""
         ServiceInstance.objects.all().delete()
         self.settings.QUEUES = {**self.settings.QUEUES, "GENERATION": build}
         heartbeat.beat()
 
     def maintain(self) -> None:
-        """Run the periodic jobs of recovery that `Timeline.work` omits."""
+        """Apply pending policy changes and time out overdue recoveries. `Timeline.work` omits these periodic jobs."""
         process_updates(seconds=AMPLE_SECONDS)
         timeouts.sweep()
 
@@ -99,7 +107,7 @@ class Traffic:
         return sorted(delivery.first_failures[error_class] for delivery in self._list_affected(error_class))
 
     def get_finish_time(self, error_class: type) -> int:
-        """Return the minute at which the last message that has raised `error_class` succeeded."""
+        """Return the minute by which all messages that ever raised `error_class` had succeeded."""
         minutes = []
         for delivery in self._list_affected(error_class):
             assert delivery.handled_at is not None, delivery

@@ -1,4 +1,4 @@
-"""Triage a letter without creating a user."""
+"""Helpers for tests of an operator's decisions about a letter, such as holding it or giving it up."""
 
 from contextlib import contextmanager
 
@@ -9,12 +9,17 @@ from tests.support.claims import claim_messages
 
 
 def set_disposition(letter_id, disposition):
+    """Apply an operator's decision (a `Disposition`) to a letter. The test does not need to create a user."""
     return change_letter(dead_letter_id=letter_id, user=SystemUser(), changes={"operator_disposition": disposition})
 
 
 @contextmanager
 def while_claimed(queue=None):
-    """Let a drainer have the due messages, so that a decision is too late, and then return them to the queue."""
+    """Keep the due messages of `queue` claimed during the `with` block, as if a worker were about to run them.
+
+    An operator's action inside the block therefore comes too late to cancel them. Afterwards, the messages are released
+    back to the queue. The default queue is the inbox.
+    """
     queue = queue or Queue(source=INBOX)
     rows, lease = claim_messages(queue)
     assert rows

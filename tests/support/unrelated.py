@@ -1,10 +1,10 @@
-"""Rows that belong to no test, and that no test may change or lock.
+"""Detect SQL statements that change or lock more rows than they should.
 
-A statement that has lost one of its conditions still does the right thing to the row that a test checks. Only other
-rows show the fault. The `unrelated_rows` fixture inserts such rows, in many states, and checks them after the test.
-None of them is due, so drainers and periodic jobs have no reason to touch them.
+An UPDATE that lacks part of its WHERE clause still updates the row that a test checks, so the test passes. The bug
+shows only in other rows. The `unrelated_rows` fixture therefore inserts *unrelated rows*, in many states, and fails
+the test if they were changed or locked. None of them is due, so workers and periodic jobs have no reason to touch them.
 
-The product sees these rows like any others. A test leaves them out of its queries with `own()` or `own_sql()`:
+The product sees the unrelated rows like any others. A test excludes them from its queries with `own()` or `own_sql()`:
 
     assert own(DeadLetter).count() == 1
     sql(f"DELETE FROM wh_inbox WHERE {own_sql('wh_inbox')}")
@@ -50,9 +50,12 @@ from queues.models import (
 from queues.sql import name_constants, render_sql
 
 ID_PREFIX = "00000000-0001-0000-0000-0000000000"
-"""Two more digits make an id. It sorts before any random one, so a faulty `LIMIT 1` finds the unrelated row first."""
+"""The UUID of an unrelated row, without its last two digits.
+
+These UUIDs sort before random ones, so a faulty query with `LIMIT 1` finds an unrelated row first.
+"""
 COMMON_STREAMS = [*map(stream_uuid, ("s", "a", "order-1")), UUID(int=9)]
-"""The streams that most tests use. The unrelated perspective has streams with the same ids."""
+"""The streams that most tests use. The perspective named "unrelated" has streams with the same ids."""
 
 _ID_RANGE = (f"{ID_PREFIX}00", f"{ID_PREFIX}ff")
 _HAS_UNRELATED_ID = Q(pk__range=_ID_RANGE)
@@ -78,11 +81,12 @@ _IS_UNRELATED: dict[type[Model], Q] = {
 
 
 class RowVersion(NamedTuple):
-    """A stored row.
+    """A snapshot of one database row, for detecting whether the row is later changed or locked.
 
     Attributes:
-        location: PostgreSQL's `ctid`, which even an update to the same values changes.
-        locked_by: PostgreSQL's `xmax`: the last transaction that has locked the row, or "0".
+        location: PostgreSQL's `ctid`. Every UPDATE changes it, even if the values stay the same.
+        locked_by: PostgreSQL's `xmax`: the ID of the last transaction that has locked the row, or "0" for none.
+        columns: The row's values by column name, without NULLs.
     """
 
     table: str
@@ -92,21 +96,27 @@ class RowVersion(NamedTuple):
 
 
 def own(model: type[Model]) -> QuerySet:
-    """Return a model's rows, leaving out the unrelated ones. This also works without the fixture."""
-    if model is FailureGroup:  # A roll-up creates the group of the unrelated letters.
+    """Return a QuerySet of the test's own rows of `model`, excluding those that the `unrelated_rows` fixture adds.
+
+    This also works in a test that does not use the fixture.
+    """
+    if model is FailureGroup:  # `roll_up()` creates a group for the unrelated letters too.
         return FailureGroup.objects.exclude(sample_letter_id__range=_ID_RANGE)
     return model.objects.exclude(_IS_UNRELATED.get(model, Q()))
 
 
 def own_sql(table: str) -> str:
-    """Return the SQL condition that matches the same rows as `own()`, in a statement about one table."""
+    """Return an SQL condition that excludes the rows that the `unrelated_rows` fixture has added to `table`.
+
+    The condition uses an unqualified `ctid`, so it works only in a statement on a single table.
+    """
     locations = ",".join(f'"{row.location}"' for row in _read_rows() if row.table == table)
     return f"ctid <> ALL ('{{{locations}}}'::tid[])"
 
 
 @contextmanager
 def add_unrelated_rows() -> Iterator[None]:
-    """Insert the rows of `unrelated.sql`. Fail if the block updates, deletes, locks or adds an unrelated row."""
+    """Insert the rows of `unrelated.sql`. Fail if the `with` block updates, deletes, locks or adds unrelated rows."""
     with transaction.atomic():
         execute(_render_inserts())
     with _watch_rows(is_only_unrelated=True):
@@ -114,18 +124,23 @@ def add_unrelated_rows() -> Iterator[None]:
 
 
 def protect_existing_rows() -> AbstractContextManager[None]:
-    """Fail if the block updates, deletes or locks a letter, run, stream or message that exists when it starts.
+    """Fail if the `with` block updates, deletes or locks any letter, run, stream or message that existed before it.
 
-    This is for a test that needs neighbours in a particular state. It creates them before the block, and its own rows
-    inside the block.
+    Use this if a test must show that rows in a particular state are left alone. Create those rows before the block, and
+    create the rows that may change inside the block.
     """
     return _watch_rows(is_only_unrelated=False)
 
 
 @contextmanager
 def _watch_rows(*, is_only_unrelated: bool) -> Iterator[None]:
+    """Compare rows before and after the `with` block, and fail the test if any was updated, deleted or locked.
+
+    If `is_only_unrelated` is true, only the unrelated rows are compared, and adding an unrelated row also fails.
+    """
     with transaction.atomic():
-        connection.check_constraints()  # A deferred check of a foreign key would lock its target later.
+        # Run the deferred foreign key checks now. They lock the referenced rows, which must not happen in the block.
+        connection.check_constraints()
     rows_before = _read_rows(is_only_unrelated)
     yield
     rows_after = {(row.table, row.location): row for row in _read_rows(is_only_unrelated)}
@@ -161,6 +176,7 @@ def _read_rows(is_only_unrelated: bool = True) -> list[RowVersion]:
 
 @cache
 def _select_rows(is_only_unrelated: bool) -> QuerySet:
+    """Return one UNION query over all watched tables. Each result is a list of the fields of a `RowVersion`."""
     selections = []
     for model, is_unrelated in _IS_UNRELATED.items():
         table = model._meta.db_table

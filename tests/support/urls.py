@@ -1,4 +1,8 @@
-"""Build a working URL for any dashboard view, creating the sample rows that it refers to."""
+"""Build a working URL for any dashboard view, creating the sample rows that it refers to.
+
+`get_url` takes the value of each path parameter from `PARAM_FACTORIES`. The factories, such as `letter` and `run`,
+reuse an existing row or create one.
+"""
 
 from collections.abc import Callable
 from typing import Any
@@ -17,6 +21,7 @@ from tests.support.rows import insert_row
 SECRET = "the secret of the letter"
 """A marker in the sample rows' errors and reasons, used to detect leaks to unauthorized users."""
 
+# The query strings that some views require, by URL name.
 REQUIRED_QUERIES = dict.fromkeys(("subject_detail", "subject_add_note", "subject_erase"), "?type=order&id=42")
 REQUIRED_QUERIES["search"] = "?q=order"
 
@@ -32,7 +37,11 @@ def get_url_params(name: str) -> list[str]:
 
 
 def get_url(name: str, *objects: Any) -> str:
-    """Reverse a URL for model instances or keys. Without them, use sample rows and create any that are missing."""
+    """Return the URL of the dashboard view `name`.
+
+    `objects` are the model instances or plain values for the path parameters. If none are given, sample rows are used,
+    and are created if necessary.
+    """
     if objects:
         args = [getattr(obj, "pk", obj) for obj in objects]
     else:
@@ -52,7 +61,7 @@ def group() -> FailureGroup:
 
 
 def fingerprint() -> str | None:
-    """Return a fingerprint that a group has."""
+    """Return the error fingerprint of the sample letter, after making sure that its group exists."""
     group()
     return letter().error_fingerprint
 
@@ -62,14 +71,14 @@ def run() -> RecoveryRun:
 
 
 def policy() -> RecoveryPolicy:
-    """Return the lower of two manual policies, which can therefore move up."""
+    """Return the second of two sample recovery policies, so that the view that moves a policy up can work."""
     values = {"source": "wh_inbox", "mode": "manual"}
     RecoveryPolicy.objects.get_or_create(message_type="by.Hand", defaults={**values, "name": "day"})
     return RecoveryPolicy.objects.get_or_create(message_type="shop", defaults={**values, "name": "night"})[0]
 
 
 def version() -> int:
-    """Return a payload version of the sample letter, editing the letter first if necessary."""
+    """Make sure that the sample letter has a stored payload version, and return the version number 1."""
     sample = letter()
     if not sample.payloads.exists():
         encoded = EncodedPayload(json="{}", raw=None, size=2)
@@ -112,4 +121,4 @@ PARAM_FACTORIES: dict[str, Callable[[], Any]] = {
     "extension": lambda: "csv",
     "view_id": lambda: view().pk,
 }
-"""Returns a sample value for each URL parameter."""
+"""Maps the name of each path parameter to a function that returns a sample value."""

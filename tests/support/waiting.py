@@ -1,4 +1,4 @@
-"""Helpers that drive automatic recovery, with a clock that moves only when a test says so."""
+"""Run automatic recovery step by step in a test. Time is simulated by moving stored timestamps into the past."""
 
 from datetime import timedelta
 from typing import Any
@@ -24,6 +24,7 @@ from tests.support.unrelated import own
 
 MINUTE = timedelta(minutes=1)
 
+# Moves back the `imported_at` timestamp in the `origin` JSON of an imported letter.
 _ORIGIN_SQL = """
 CASE WHEN origin ? 'imported_at'
      THEN origin || jsonb_build_object('imported_at', (origin ->> 'imported_at')::timestamptz - %s) ELSE origin END
@@ -31,7 +32,7 @@ CASE WHEN origin ? 'imported_at'
 
 
 def pass_time(duration: timedelta) -> None:
-    """Move the times of runs, letters and builds into the past."""
+    """Simulate that `duration` has passed, by moving back the timestamps of letters, recovery runs and builds."""
     for model in (RecoveryRun, RecoveryItem, RecoveryToken, Occurrence, DeadLetter, Generation):
         values: dict[str, Any] = {
             field.name: F(field.name) - duration for field in model._meta.fields if isinstance(field, DateTimeField)
@@ -42,7 +43,7 @@ def pass_time(duration: timedelta) -> None:
 
 
 def settle() -> None:
-    """Dispatch and deliver until nothing more happens without time passing."""
+    """Advance the recovery runs and drain all queues, repeatedly, until no message is due."""
     dispatch_runs(AMPLE_SECONDS)
     while any(drain(source).messages for source in SOURCES):
         dispatch_runs(AMPLE_SECONDS)
@@ -54,13 +55,16 @@ def create_policy(**fields: Any) -> RecoveryPolicy:
 
 
 def automate_imports(**fields: Any) -> RecoveryPolicy:
-    """Create or change an automatic policy, below all others, for the ordinary failures of every connector."""
+    """Create or update a policy that automatically recovers the letters that connectors import.
+
+    The policy is marked as a default, so the policies that a test adds take precedence.
+    """
     selectors = {"name": "imported", "cause": "imported", "is_default": True}
     return RecoveryPolicy.objects.update_or_create(**selectors, defaults=fields)[0]
 
 
 def run_schedule(after: timedelta = timedelta()) -> None:
-    """Let some time pass, run the recovery schedule once, and settle."""
+    """Let the time `after` pass, start the automatic recoveries that are due, and process their messages."""
     if after:
         pass_time(after)
     scan()

@@ -1,6 +1,8 @@
-"""A stand-in for the parts of Whizbang's schema that the connector uses, written from its documented behaviour.
+"""An emulation of the database schema of Whizbang, a .NET messaging library, for testing the Whizbang connector.
 
-One table, `work_rows`, stands for the inbox, the outbox and the perspective events.
+The schema has only the parts that the connector uses, and was written from Whizbang's documented behaviour. One table,
+`work_rows`, stands in for Whizbang's inbox, outbox and perspective events. In `recovery_status`, 0 means pending and 3
+means recovered.
 """
 
 SCHEMA_SQL = """

@@ -1,4 +1,8 @@
-"""Run real worker processes of the sample project in `tests/system/worker/shop`."""
+"""Run real worker processes of the sample project in `tests/system/worker/shop`.
+
+`Shop` starts the processes, and reads what their handlers have done. Starting a new interpreter is slow, so management
+commands are forked from a *fork server*: a process that has already loaded Django.
+"""
 
 import json
 import os
@@ -19,9 +23,10 @@ from queues.core.sources import SOURCES
 
 ROOT = Path(__file__).parents[2]
 TIMEOUT = 180
-"""Seconds to wait for another process. Only a failing test reaches it."""
+"""Seconds to wait for another process. Only a failing test waits this long."""
 
 CREATE_EFFECTS_TABLE = "CREATE TABLE test_effects (n bigserial, message_id uuid, payload text)"
+"""Creates the table that the sample project's handlers write to, and that `Shop.effects` reads."""
 
 
 def eventually(condition: Callable[[], Any], description: str) -> Any:
@@ -45,7 +50,11 @@ def database_url() -> str:
 
 @dataclass(frozen=True)
 class ForkedProcess:
-    """A child of the fork server, with the interface of `Popen`. Its ID and exit status are in files beside its log."""
+    """A handle on a process that the fork server has started, with the same methods as `subprocess.Popen`.
+
+    The process is not a child of the test process. The fork server therefore writes its process ID and exit status to
+    files next to `log`, with the suffixes ".pid" and ".exit".
+    """
 
     log: Path
 
@@ -74,7 +83,7 @@ class ForkedProcess:
 
 @dataclass(frozen=True)
 class ForkServer:
-    """The process of `tests.system.worker.fork_server`, and the environment that it was started with."""
+    """A running `tests.system.worker.fork_server` process, and the environment variables that it was started with."""
 
     process: subprocess.Popen[bytes]
     environment: dict[str, str]
@@ -82,6 +91,7 @@ class ForkServer:
 
 @contextmanager
 def start_fork_server(directory: Path, **overrides: str) -> Iterator[ForkServer]:
+    """Start the process that forks management commands. `overrides` are extra environment variables."""
     environment = {
         **os.environ,
         "DJANGO_SETTINGS_MODULE": "tests.system.worker.settings",
@@ -111,7 +121,7 @@ class Shop:
 
     @property
     def gate(self) -> Path:
-        """The handlers that wait at the gate continue when this file exists."""
+        """The path of a file that a test creates to unblock the sample handlers that wait or fail until it exists."""
         return self.directory / "gate"
 
     @property
@@ -119,7 +129,10 @@ class Shop:
         return self.directory / "journal"
 
     def run(self, *argv: str, **environment: str) -> ForkedProcess:
-        """Start a management command. `fork_server` lists the variables that `environment` may contain."""
+        """Start the management command `argv` in a forked process, without waiting for it to end.
+
+        `environment` sets environment variables. The module `tests.system.worker.fork_server` lists the supported ones.
+        """
         process = ForkedProcess(self._get_log_path(len(self.processes)))
         request = {"argv": argv, "environment": self._get_environment() | environment, "log": str(process.log)}
         stdin = self.fork_server.process.stdin
@@ -148,14 +161,14 @@ class Shop:
         return self.run("queues", "drain", source, "--until-empty", **environment)
 
     def drain_to_the_end(self, source: str = "inbox", **environment: str) -> list[int | None]:
-        """Restart a drainer, as a supervisor would, until it exits normally. Return the exit statuses."""
+        """Restart a drainer after each crash, as a supervisor would, for at most 11 runs. Return the exit statuses."""
         statuses: list[int | None] = []
         while 0 not in statuses and len(statuses) <= 10:
             statuses.append(self.drainer(source, **environment).wait())
         return statuses
 
     def starts(self, message_type: str | None = None) -> list[str]:
-        """Return the payload of every handler call, or of those for one type, in order."""
+        """Return the payloads of the handler calls that have started, in order, optionally only for `message_type`."""
         path = self.directory / "starts"
         if not path.exists():
             return []
@@ -187,7 +200,7 @@ class Shop:
 
 
 def expire_leases() -> None:
-    """Expire the leases of all sources, and of periodic work."""
+    """Expire the leases on all queued messages, streams and periodic jobs."""
     with connection.cursor() as cursor:
         for table in (*SOURCES, "wh_streams"):
             cursor.execute(f"UPDATE {table} SET lease_expiry = now() - interval '1 s' WHERE lease_token IS NOT NULL")
