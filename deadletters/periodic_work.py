@@ -1,6 +1,6 @@
 """The dashboard's periodic jobs.
 
-`list_work` says which jobs exist and how often they run, and the functions below it implement them.
+`list_jobs` says which jobs exist and how often they run, and the functions below it implement them.
 `queues.maintenance.periodic.PeriodicJob` describes the options. A job runs every 60 seconds by default, and sooner if
 its `is_needed` condition holds. A job that returns True has more to do, and is due again at once.
 
@@ -69,7 +69,7 @@ class AlertRulesFailed(Exception):
     """Some alert rules could not be checked. The remaining rules were checked as usual."""
 
 
-def list_work() -> list[periodic.PeriodicJob]:
+def list_jobs() -> list[periodic.PeriodicJob]:
     """Return the dashboard's periodic jobs.
 
     The `run-scheduled` command runs the jobs in this order, so a single pass can import a letter and then recover it.

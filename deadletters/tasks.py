@@ -42,4 +42,4 @@ def dispatch_runs(task: Task) -> None:
 
 
 schedule.ENTRIES.append(RECOVERY_SCHEDULE)
-periodic.PROVIDERS.insert(0, periodic_work.list_work)
+periodic.PROVIDERS.insert(0, periodic_work.list_jobs)

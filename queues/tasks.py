@@ -136,7 +136,7 @@ def cleanup() -> None:
     deduplication.delete_expired()
 
 
-def list_work() -> list[PeriodicJob]:
+def list_jobs() -> list[PeriodicJob]:
     """Return the periodic jobs of the queues. Any worker can run them."""
     return [
         PeriodicJob(
@@ -154,4 +154,4 @@ def list_work() -> list[PeriodicJob]:
     ]
 
 
-periodic.PROVIDERS.append(list_work)
+periodic.PROVIDERS.append(list_jobs)

@@ -75,7 +75,7 @@ Runs = dict[str, Future[RunResult]]
 """The future result of each run, by the name of the job."""
 
 
-def start_due_work(
+def start_due_jobs(
     celery_queues: Collection[str] | None = None,
     *,
     beside_handlers: bool = False,

@@ -191,7 +191,7 @@ def is_recovered_after(**age):
     DueWork.objects.update(due_at=None, started_at=timezone.now() - timedelta(**age))
     app.tasks["deadletters.recover_due"]()
     tick()
-    runner.start_due_work(["recovery"], beside_handlers=True)
+    runner.start_due_jobs(["recovery"], beside_handlers=True)
     return RecoveryItem.objects.count() > items
 
 
@@ -240,7 +240,7 @@ def test_disabled_schedule_stops_recovery_on_every_path(edit):
     edit_schedule(**edit)
 
     assert not is_recovered_after(days=1)
-    runner.start_due_work(everything=True)
+    runner.start_due_jobs(everything=True)
     assert not RecoveryRun.objects.exists()
 
 

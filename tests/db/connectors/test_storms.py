@@ -133,7 +133,7 @@ def test_import_with_a_backlog_gives_way_to_other_work_after_its_time(memory, mo
     monkeypatch.setattr(periodic_work, "IMPORT_INTERVAL_SECONDS", 0)
     memory.failed += [build_failure(number) for number in range(3)]
 
-    runs = runner.start_due_work(everything=True)
+    runs = runner.start_due_jobs(everything=True)
 
     assert len(memory.failed) == 2
     assert runs["check alerts"].result().outcome is runner.Outcome.SUCCEEDED

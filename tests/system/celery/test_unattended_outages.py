@@ -28,7 +28,7 @@ def run_periodic_work():
     """Do the work of the dashboard's worker once. Return True if no recovery was in flight before or afterwards."""
     recovering = DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERING)
     was_idle = not recovering.exists()
-    for run in runner.start_due_work(everything=True, patience=TIMEOUT).values():
+    for run in runner.start_due_jobs(everything=True, patience=TIMEOUT).values():
         assert not run.result(TIMEOUT).error
     drain(OUTBOX)
     return was_idle and not recovering.exists()

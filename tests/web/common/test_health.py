@@ -116,7 +116,7 @@ def watch(page):
     """Return the causes and the activities that are reported once the checks for progress have failed for a while."""
     pass_time(LATE, *(job.name for job in progress.JOBS))
     with transaction.atomic():  # The work then runs on this thread.
-        runner.start_due_work(celery_queues=[])
+        runner.start_due_jobs(celery_queues=[])
     return get_causes(page), get_overdue_metrics(page)
 
 
@@ -226,11 +226,11 @@ def test_work_that_keeps_failing_is_reported_with_its_masked_error(page, monkeyp
 
     run_scheduled()
     monkeypatch.setattr(refingerprint, "refingerprint", fail)
-    runner.start_due_work(everything=True)
+    runner.start_due_jobs(everything=True)
     assert not get_causes(page)
 
     pass_time(LATE)
-    runner.start_due_work()
+    runner.start_due_jobs()
 
     assert get_causes(page) == ["failing"]
     text = get_text(page.get("/runs/"), "#overdue")

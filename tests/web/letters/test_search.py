@@ -48,7 +48,7 @@ def add_rule(settings):
 
 
 def is_index_due():
-    (state,) = periodic.get_states([work for work in periodic_work.list_work() if work.name == "index letters"])
+    (state,) = periodic.get_states([work for work in periodic_work.list_jobs() if work.name == "index letters"])
     return state.is_needed
 
 

@@ -84,7 +84,7 @@ def test_rule_from_a_letter_is_previewed_audited_and_applied_to_old_and_new_lett
     assert select(page.post(url, data, follow=True), "progress")
     assert page.post(url, data).status_code == 422
 
-    (state,) = periodic.get_states([work for work in periodic_work.list_work() if work.name == "apply subject rules"])
+    (state,) = periodic.get_states([work for work in periodic_work.list_jobs() if work.name == "apply subject rules"])
     assert state.is_needed
     scan.continue_scan()
     assert [get_subjects(each) for each in (letter, by_keyword, other_type)] == [["order 42"], ["order 43"], []]

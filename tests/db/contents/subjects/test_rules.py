@@ -57,7 +57,7 @@ def purge_with_sql(letter):
 
 
 def is_scan_needed():
-    (state,) = periodic.get_states([work for work in periodic_work.list_work() if work.name == "apply subject rules"])
+    (state,) = periodic.get_states([work for work in periodic_work.list_jobs() if work.name == "apply subject rules"])
     return state.is_needed
 
 
