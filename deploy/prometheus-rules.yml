@@ -23,7 +23,7 @@ groups:
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: Periodic work ({{ $labels.activity }}) is overdue. The dashboard names the likely cause.
+          summary: A periodic job ({{ $labels.activity }}) is overdue. The dashboard names the likely cause.
       - alert: DeadlettersQueueBacklog
         expr: max by (source) (deadletters_queue_wait_seconds) > 600
         for: 5m
@@ -53,7 +53,7 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: The dashboard has been behind with the reports of {{ $labels.source }} for 10 minutes.
+          summary: The dashboard has had a backlog of reports from {{ $labels.source }} for 10 minutes.
       - alert: DeadlettersRecordsDropped
         expr: max by (source) (deadletters_source_records{state="dropped"}) > 0
         labels: {severity: ticket}

@@ -79,7 +79,7 @@ class AlertRuleAdmin(AuditedAdmin):
     ordering = ("name", "id")
     list_display = ("name", "condition", "channel", "source", "message_type", "is_enabled")
     help_texts = {
-        "name": "Tells this rule from the others, such as “Payments on call”.",
+        "name": "A name that identifies this rule, such as “Payments on call”.",
         "kind": "What to notify about. “Incident” suits most teams.",
         "is_enabled": "Clear this to keep the rule without checking it.",
     }
@@ -97,7 +97,7 @@ class AlertRuleAdmin(AuditedAdmin):
             return dict(super().get_changeform_initial_data(request))
         letter = find_example(request.GET, get_allowed_sources(request.user, *self.get_permissions("add")))
         if letter is None:
-            message = "The form is empty, because the group has no letter whose values can be entered here."
+            message = "The form was not prefilled: the group has no letter with usable values."
             self.message_user(request, message, messages.WARNING)
             return {}
         return {

@@ -56,7 +56,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
     help_texts = {
         "name": "Optional. A letter's page names the policy that applies to it.",
         "source": "Only the letters of this source.",
-        "failure_reason": "Only letters with this kind of error.",
+        "failure_reason": "Only letters with this category of error.",
     }
 
     @admin.display(description="source")
@@ -139,7 +139,7 @@ class PauseForm(OptimisticLockForm):
 
     username = ""  # `SourcePauseAdmin.get_form()` sets this for each request.
     allow_unknown = forms.BooleanField(
-        label="Pause even if unknown",
+        label="Allow an unknown name",
         help_text="For example, before the deploy that adds it.",
         required=False,
     )

@@ -273,9 +273,9 @@ def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         elif absence:
             yield Finding(key=name, summary=absence, path=path)
         elif name in locked_out:
-            yield Finding(key=name, summary=f"A worker of {name} is using a token that has ended", path=path)
+            yield Finding(key=name, summary=f"A worker of {name} is using an expired or revoked token", path=path)
         elif workers and workers.abandoned_at and workers.abandoned_at < heard_until - silence:
-            summary = f"A worker of {name} has gone with {workers.abandoned:,} records in its spool"
+            summary = f"A worker of {name} went offline with {workers.abandoned:,} records in its spool"
             yield Finding(key=f"{name}:abandoned", summary=summary, path=path)
         yield from _find_lost_records(name, workers, path)
     yield from _find_delayed_sources(rule)
@@ -324,7 +324,7 @@ def _find_delayed_sources(rule: AlertRule) -> Iterator[Finding]:
     for reception in failing:
         yield Finding(
             key=f"{reception.source}:behind",
-            summary=f"The dashboard has been behind with {reception.source} for {rule.minutes:,} min",
+            summary=f"The dashboard has had a backlog of reports from {reception.source} for {rule.minutes:,} min",
             detail="A web server is overloaded or does not answer. Failures wait in the workers' spools.",
             path=reverse("deadletters:source_list"),
         )

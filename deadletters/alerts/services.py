@@ -159,7 +159,9 @@ def _check_condition(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[
         if key not in reported_keys
     ]
     Alert.objects.bulk_create(Alert(rule=rule, key=finding.key, last_seen_at=now) for finding in new_findings)
-    resolutions = [Finding(key=key, action=RESOLVED, summary="It is over", is_success=True) for key in ended_keys]
+    resolutions = [
+        Finding(key=key, action=RESOLVED, summary="The alert has cleared", is_success=True) for key in ended_keys
+    ]
     return [*new_findings, *resolutions]
 
 

@@ -83,13 +83,13 @@ class CommentBody(Body):
 
 class VersionedBody(CommentBody):
     version = serializers.IntegerField(
-        source="row_version", required=False, help_text="The answer is 409 if the record has another version."
+        source="row_version", required=False, help_text="The response is 409 if the record has another version."
     )
 
 
 class RecoveryRequest(VersionedBody):
     acknowledge_warnings = serializers.BooleanField(
-        required=False, help_text="You have read the record's `warnings`. Without it, the answer is 409 if it has any."
+        required=False, help_text="Acknowledges the record's `warnings`. Without it, any warning causes a 409 response."
     )
 
 

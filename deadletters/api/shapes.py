@@ -69,7 +69,11 @@ LETTER_RISKS = Shape(
     "LetterRisks",
     notices=List(Text(), help_text="Risks of recovering the letter now, which need no acknowledgement."),
     new_route=Masked(null=True, help_text="The queue to which the task is now routed, if that has changed."),
-    call_choices=List(Nested(_CALL_CHOICE), get_call_choices, help_text="Set if an argument would move."),
+    call_choices=List(
+        Nested(_CALL_CHOICE),
+        get_call_choices,
+        help_text="Set if the task's parameters have changed so that an argument would move.",
+    ),
     linked_tasks=List(Nested(_LINKED_TASK), lambda letter: (letter.origin or {}).get("linked_tasks", [])),
     has_unreadable_body=Boolean(lambda letter: "is_unchecked" in (letter.origin or {})),
 )

@@ -210,7 +210,7 @@ class RecordResult(serializers.Serializer):
 
 class RecordResults(serializers.Serializer):
     results = RecordResult(many=True)
-    upload_seconds = serializers.FloatField(help_text="The least time before the worker's next upload of failures.")
+    upload_seconds = serializers.FloatField(help_text="The minimum time before the worker's next upload of failures.")
 
 
 class Claim(serializers.Serializer):
@@ -260,8 +260,12 @@ class Heartbeat(serializers.Serializer):
     counts_age = IntegerField(required=False, help_text="The seconds since the oldest outcome in the counts.")
     logged_errors = DictField(child=CharField(), required=False, help_text="The worker's option of that name.")
     fail_on_logged_exception = BooleanField(required=False, help_text="From clients without `logged_errors`.")
-    fail_on_logged_error = ListField(child=CharField(), required=False, help_text="Likewise.")
-    ignore_logged_errors = ListField(child=CharField(), required=False, help_text="Likewise.")
+    fail_on_logged_error = ListField(
+        child=CharField(), required=False, help_text="From clients without `logged_errors`."
+    )
+    ignore_logged_errors = ListField(
+        child=CharField(), required=False, help_text="From clients without `logged_errors`."
+    )
     checks = ListField(child=CharField(), required=False, help_text="The checks that the worker supports.")
     follows_pace = BooleanField(required=False, help_text="The worker reads `heartbeat_seconds`.")
     is_stopped = BooleanField(required=False)

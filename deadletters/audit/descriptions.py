@@ -143,7 +143,10 @@ ACTIONS = {
     "run_remove_patch": (gettext_lazy("Remove patch"), gettext_lazy("Removed the JSON Patch from the run")),
     "run_start": (gettext_lazy("Start run"), gettext_lazy("Started the run")),
     "run_pause": (gettext_lazy("Pause run"), gettext_lazy("Paused the run")),
-    "run_pause_canary": (gettext_lazy("Pause after canary"), gettext_lazy("Paused, because a canary may not return")),
+    "run_pause_canary": (
+        gettext_lazy("Pause after canary"),
+        gettext_lazy("Paused, because a canary's failure might not be reported"),
+    ),
     "run_resume": (gettext_lazy("Resume run"), gettext_lazy("Resumed the run")),
     "run_end_wait": (gettext_lazy("End wait"), gettext_lazy("Ended the run's wait")),
     "run_stop": (gettext_lazy("Stop run"), gettext_lazy("Stopped the run")),

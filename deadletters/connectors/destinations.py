@@ -243,7 +243,7 @@ def get_notices(letter: DeadLetter) -> list[str]:
     try:
         if connector.find_unconsumed([letter.destination]):
             notices.append(
-                _("Nobody consumes the queue “%(queue)s”. Start a consumer. Hold cancels a recovery that is unsent.")
+                _("Nobody consumes the queue “%(queue)s”. Start a consumer. Hold cancels an unsent recovery.")
                 if is_recovering
                 else _("Nobody consumes the queue “%(queue)s”. Start a consumer, or choose another destination.")
             )
@@ -253,7 +253,7 @@ def get_notices(letter: DeadLetter) -> list[str]:
     # A worker without `MOVES_CHECK` does not wait for an operator's consent when a task's parameters have changed.
     workers = SourceWorker.objects.live().filter(source=letter.source_table)
     if letter.is_celery_task and workers.exclude(checks__contains=[MOVES_CHECK]).exists():
-        notices.append(_("A worker does not ask before changed parameters move an argument."))
+        notices.append(_("A worker does not check whether changes to the task's parameters move an argument."))
     sql = """
         SELECT deadletters_keeps_routing_key(metadata, origin, destination),
                deadletters_has_unnamed_arguments(metadata, origin, envelope)

@@ -77,7 +77,7 @@ KEPT_ROWS: Mapping[str, tuple[Any, Sequence[str]]] = {
         ("deadletters_subject_counts", "deadletters_subject_deltas"),
     ),
     "rules": (
-        _("Policies, rules and pauses that would apply to other messages without the ID. Edit them."),
+        _("Policies, rules and pauses that would match other messages if the ID were erased. Edit them."),
         ("deadletters_recovery_policies", "deadletters_alert_rules", "deadletters_subject_rules", "queues_pauses"),
     ),
 }

@@ -174,7 +174,7 @@ def _apply_rules(subject_type: str) -> None:
 
 def _refuse_if_held(subject_type: str, subject_id: str) -> None:
     if hold := LegalHold.objects.filter(lifted_at=None, subject_type=subject_type, subject_id=subject_id).first():
-        problem = _("is under legal hold %(id)s. Nothing of it can be erased until the hold is lifted") % {
+        problem = _("is under legal hold %(id)s. None of its data can be erased until the hold is lifted") % {
             "id": hold.pk
         }
         raise field_error("subject", problem, code="legal_hold")

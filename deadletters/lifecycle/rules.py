@@ -102,7 +102,7 @@ TRANSITIONS = (
         Event.CANCEL,
         (RECOVERING,),
         RECOVERING,
-        "An operator stops the recovery or its automation, or another delivery succeeds.",
+        "An operator cancels the recovery or switches off automatic recovery, or another delivery succeeds.",
     ),
     Transition(
         Event.WITHDRAW,
@@ -118,9 +118,11 @@ TRANSITIONS = (
         Event.REDELIVER,
         (*UNRESOLVED, GIVEN_UP),
         REDELIVERED,
-        "A source without receipts accepts the message, or a task that seemed dead retries.",
+        "A source without receipts accepts the message, or a task whose worker seemed lost retries.",
     ),
-    Transition(Event.DISCARD, (*UNRESOLVED, REDELIVERED), GIVEN_UP, "A task that seemed dead is revoked or ignored."),
+    Transition(
+        Event.DISCARD, (*UNRESOLVED, REDELIVERED), GIVEN_UP, "A task whose worker seemed lost is revoked or ignored."
+    ),
     Transition(
         Event.SUCCEED,
         (*UNRESOLVED, GIVEN_UP, REDELIVERED),
@@ -173,7 +175,7 @@ ITEM_TRANSITIONS = (
         "The message is refused, or fails with another error or as another letter.",
     ),
     ItemTransition(tuple(ItemState), ItemState.RECOVERED, "The message succeeds, however late that is reported."),
-    ItemTransition(_ENDED, ItemState.WAITING, "The letter is due again, or a pause has taken its recovery back."),
+    ItemTransition(_ENDED, ItemState.WAITING, "The letter is due again, or a pause has cancelled its recovery."),
 )
 
 
@@ -215,7 +217,7 @@ WARNING_RULES: Mapping[WarningCode, WarningRule] = {
     WarningCode.MAY_HAVE_RUN: WarningRule(
         WarningClass.REPEAT,
         "The task may have done some or all of its work.",
-        "If a worker seemed dead, the outcome of that delivery.",
+        "If a worker seemed lost, the outcome of that delivery.",
     ),
     WarningCode.MAY_BE_RUNNING: WarningRule(
         WarningClass.WAIT,

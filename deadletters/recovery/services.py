@@ -463,7 +463,7 @@ def _get_chosen_signatures(run_id: UUID, plan: Plan) -> list[str]:
     option = "by_name" if plan.by_name else "by_position"
     rows = [row for row in preview.find_refused_signatures(run_id) if plan.by_position or row.fits_by_name]
     if not rows:
-        raise field_error(option, _("applies only if a worker's refusal of one of these letters offers that choice"))
+        raise field_error(option, _("applies only if a worker refused a letter's arguments and offered this option"))
     if not plan.include_held and all(row.held == row.letters for row in rows):
         raise field_error(option, _("would apply only to held letters, which the run does not include"))
     return [row.signature for row in rows]

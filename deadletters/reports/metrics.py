@@ -130,7 +130,7 @@ def _collect_perspectives(now: datetime) -> Iterator[Metric]:
 def _collect_health() -> Iterator[Metric]:
     health = Health()
     overdue = GaugeMetricFamily(
-        "deadletters_overdue_seconds", "How long periodic work has been overdue, or 0.", labels=["activity"]
+        "deadletters_overdue_seconds", "How long a periodic job has been overdue, or 0.", labels=["activity"]
     )
     for activity in Activity:
         overdue.add_metric([activity.value], health.get_delay(activity).total_seconds())

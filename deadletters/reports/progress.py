@@ -61,7 +61,7 @@ def check_beat() -> None:
     Workers start the periodic jobs themselves while beat is down, so no other job would become overdue and reveal it.
     """
     if ticks.is_beat_stopped():
-        raise NoProgress("Celery beat has stopped. Workers do the periodic work until you start it again.")
+        raise NoProgress("Celery beat has stopped. Workers run the periodic jobs until you start it again.")
 
 
 JOBS = (

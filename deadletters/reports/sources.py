@@ -91,7 +91,7 @@ class SourceRow:
             warnings.append(message % {"count": f"{count:,}", "queue": escape_controls(mask_and_truncate(queue, 200))})
         for token in self.tokens:
             if token.is_refused:
-                warnings.append(_("A worker is using a token that has ended. It can neither report nor recover."))
+                warnings.append(_("A worker is using an expired or revoked token. It cannot report or recover."))
             elif token.is_in_use and token.expires_at:
                 time_left = timeuntil(token.expires_at, self.now)
                 warnings.append(_("A worker still uses a token that expires in %(time)s.") % {"time": time_left})

@@ -55,7 +55,7 @@ def explain_empty(context: Any, *, needs_grouping: bool = False) -> str:
     if needs_grouping and load_section("ungrouped letters", has_ungrouped_letters).value is not False:
         return _("Some dead letters have not been grouped yet.")
     if health is None:
-        return _("This may be out of date.")
+        return _("This list may be out of date.")
     if needs_grouping and health.get_delay(Activity.GROUPING):
         return _("Grouping is overdue, so new errors do not appear here.")
     if health.get_delay(Activity.IMPORTS):

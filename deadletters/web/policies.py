@@ -109,7 +109,7 @@ def add(request: HttpRequest) -> HttpResponse:
     letter = find_example(request.GET, get_allowed_sources(request.user, ADD_POLICY, RECOVER))
     selectors = known.get_selectors(letter) if letter else None
     if selectors is None:
-        messages.warning(request, _("The form is empty, because the group has no letter whose values it can show."))
+        messages.warning(request, _("The form was not prefilled: the group has no letter with usable values."))
         return _edit(request, None, RecoveryPolicy())
 
     policy = RecoveryPolicy(**selectors)

@@ -152,7 +152,7 @@ def revoke(request: HttpRequest, source_name: str) -> HttpResponse:
         else:
             services.revoke_tokens(user=request.user, name=source_name, token_id=token_id)
     except ObjectDoesNotExist:
-        conflict = _("That token had already ended. Nothing was changed.")
+        conflict = _("That token had already expired or been revoked. Nothing was changed.")
         return _render_detail(request, source_name, HTTPStatus.CONFLICT, conflict=conflict)
     messages.success(request, message)
     return redirect("deadletters:source_detail", source_name)

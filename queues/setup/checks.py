@@ -147,7 +147,7 @@ def check_database_limits(**_: Any) -> list[CheckMessage]:
     missing = get_missing_options(database)
     if not missing:
         return []
-    message = "If a machine vanishes, connections to the default database can hang, and keep their locks, for hours."
+    message = "If a host becomes unreachable, connections to the default database can hang and hold locks for hours."
     return [checks.Warning(message, hint=f'Add {missing} to DATABASES["default"]["OPTIONS"].', id="queues.W013")]
 
 
@@ -167,7 +167,7 @@ def check_broker_limits(**_: Any) -> list[CheckMessage]:
     hints = [f"Add {missing} to CELERY_BROKER_TRANSPORT_OPTIONS."] if missing else []
     if driver == "amqp" and not 0 < (celery.broker_heartbeat or 0) <= 30:  # Two missed heartbeats take a minute.
         hints.append(f"Set CELERY_BROKER_HEARTBEAT = {HEARTBEAT_SECONDS}.")
-    message = "If the broker vanishes, Celery's workers and beat can wait for it for many minutes."
+    message = "If the broker becomes unreachable, Celery's workers and beat can wait for it for many minutes."
     return [checks.Warning(message, hint=" ".join(hints), id="queues.W014")] if hints else []
 
 

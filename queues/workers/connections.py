@@ -127,7 +127,7 @@ def connect_for_periodic_work() -> Iterator[None]:
         return
     semaphore = _get_slots().periodic_work
     if not semaphore.acquire(timeout=HANDOVER_SECONDS):
-        raise NoFreeConnection("Periodic work is using all of its database connections in this process.")
+        raise NoFreeConnection("Periodic jobs are using all of their database connections in this process.")
     has_released = threading.Lock()  # An atomic flag, because both the timer and this thread call `release_once`.
 
     def release_once() -> None:

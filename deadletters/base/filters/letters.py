@@ -148,7 +148,7 @@ class LetterFilter(TimeRangeFilter):
     status: str = term(CodeField(STATUSES, label=_("Status"), help_text=_("Recovery status")))
     again: str = term(ChoiceField(AGAIN, label=_("Failed again"), help_text=_("Failed again after a recovery")))
     disposition: str = term(
-        CodeField(DISPOSITIONS, label=_("Requested"), help_text=_("What an operator has asked for"))
+        CodeField(DISPOSITIONS, label=_("Requested"), help_text=_("The action that an operator requested"))
     )
     hold: str = term(ChoiceField(HOLDS, label=_("Hold reason"), help_text=_("Why the system holds the letter")))
     owner: str = term(OwnerField(label=_("Owner"), help_text=_("Assigned user, or - for unassigned")))

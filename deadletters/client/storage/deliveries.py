@@ -291,7 +291,7 @@ class Deliveries:
         with journal.read_abandoned(path) as entries:
             for entry in entries:
                 if entry is None:
-                    self._warn("damage", f"The journal {path} of a dead worker was damaged. A task may have no letter.")
+                    self._warn("damage", f"The journal {path} of a lost worker was damaged. A task may have no letter.")
                 elif "worker" in entry.values:
                     worker = entry
                 elif entry.progress in (journal.SUCCEEDED, journal.LOGGED_PROBLEM, journal.RETRIED):

@@ -52,5 +52,5 @@ def mask_payload(
         return MaskedJSON(None, error.reason, has_decoder_error=isinstance(error, DecoderError))
     document = replace(mask_json(text, parameters=parameters), is_decoded=True)
     if not document.hidden_reason and LIMIT_NOTICE.search(document.text):
-        return replace(document, hidden_reason="Values beyond the size that a worker reports are left out.")
+        return replace(document, hidden_reason="Values that exceed the worker's size limit are omitted.")
     return document

@@ -35,7 +35,7 @@ def register(subparsers: Any) -> None:
     parser.add_argument("--release", action="store_true", help="end the holds of the restore, and no others")
     add_comment_option(parser)
 
-    description = "run the periodic work once, without Celery; `queues drain` delivers the messages"
+    description = "run the periodic jobs once, without Celery; `queues drain` delivers the messages"
     add_subcommand(subparsers, "run-scheduled", handle_run_scheduled, description)
 
 

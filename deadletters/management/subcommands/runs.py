@@ -71,7 +71,7 @@ def register(subparsers: Any) -> None:
         ("pause", services.pause, "cancel queued recoveries, and send nothing until the run is resumed"),
         ("resume", services.resume, "resume a paused run"),
         ("end-wait", services.end_wait, "let a run continue without what it is waiting for"),
-        ("stop", services.stop, "end or discard a run, and withdraw its recoveries that are still queued"),
+        ("stop", services.stop, "end or discard a run, and cancel its recoveries that are still queued"),
     ):
         add_comment_option(add_run_action(name, partial(handle_state_change, service=service), description))
 

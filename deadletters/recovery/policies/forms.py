@@ -248,7 +248,7 @@ class PolicyForm(_ModelForm):
         was_repeat = self.instance.mode == PolicyMode.REPEAT
         is_moved = was_repeat and bool({"source", "message_type"} & set(self.changed_data))
         if is_moved or "_saveasnew" in self.data:  # The admin's "Save as new" button.
-            message = _("This mode does not pass to another task. Add a policy for that task.")
+            message = _("This mode cannot be moved or copied to another task. Add a policy for that task.")
             return ValidationError(message, code="carried_over")
         return None
 

@@ -172,7 +172,7 @@ class Preview:
         if policy.cause == EXPIRED_CAUSE:
             yield _("The senders of these tasks did not want them to run late. It sends them anyway.")
         if policy.error_class or policy.error_code:
-            yield _("A letter that fails with another error leaves this policy.")
+            yield _("If a letter fails with another error, this policy no longer applies to it.")
         if not is_recovery_enabled():
             yield _("Policies send nothing at the moment, because automatic recovery is switched off.")
 
@@ -181,7 +181,7 @@ class Preview:
         if retry is DeployRetry.OFF:
             return _("A deploy sends no letter.")
         if retry is DeployRetry.NO_BUILD:
-            return _("No build is named, so a deploy sends no letter until the workers name their builds.")
+            return _("A deploy sends no letter until the workers report a build name.")
         if self.policy.source:
             text = _("A deploy or a rollback sends a letter at most once for each build.")
         else:
@@ -284,7 +284,7 @@ class Preview:
             return _describe_unseen_error(policy, known.list_errors(letters))
         matches = list(self._list_matches())
         if not matches and (error_filter or policy.cause or policy.failure_reason is not None):
-            return _("No letter has had the values under “Advanced” together with the others.")
+            return _("No letter matches both the “Advanced” fields and the other fields.")
         chosen_ids = choose_policies(matches, self.policies)
         chosen = [candidate for candidate in self.policies if candidate.pk in chosen_ids]
         if chosen and policy not in chosen:

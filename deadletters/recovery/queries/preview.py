@@ -142,7 +142,9 @@ class Order:
 
     def describe(self) -> str:
         if self.has_early_canaries:
-            return _("Oldest first, but the order cannot be kept: a letter that may not return is tried first.")
+            return _(
+                "Oldest first, but the order cannot be kept: a letter whose failure might not be reported goes first."
+            )
         if self.unordered > 1:
             return _("Oldest first, but the order cannot be kept: letters without a stream are processed in parallel.")
         return _("Oldest first.")

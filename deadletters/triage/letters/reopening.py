@@ -48,7 +48,9 @@ def explain_obstacle(letter: DeadLetter) -> str:
     if letter.source_table == OUTBOX:
         return _("from the outbox, and every consumer would repeat or discard the message (publish a new one instead)")
     if letter.origin is None:
-        return _("from a task that has committed its work (send a new message or enqueue a new task instead)")
+        return _(
+            "from a handler or task that has committed its work (send a new message or enqueue a new task instead)"
+        )
     if letter.origin.get("is_read_only"):
         return _("from a source that resends only its own copy of the message, which it has already used")
     if not letter.is_routable:

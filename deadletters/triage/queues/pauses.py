@@ -273,7 +273,7 @@ def check_pause(
     if kind == PauseKind.SOURCE and lane:
         raise field_error("value", _("must be empty for a whole source"))
     if kind != PauseKind.SOURCE and not lane:
-        raise field_error("value", _("must name what is paused"))
+        raise field_error("value", _("must name a message type, destination or perspective"))
     if lane != make_storable(lane) or len(lane) > MAX_LANE_LENGTH:
         raise field_error(
             "value", _("must be text of at most %(limit)s characters") % {"limit": f"{MAX_LANE_LENGTH:,}"}

@@ -48,7 +48,9 @@ RECOVER_MESSAGES = {
     RecoverResult.CONFLICT: gettext_lazy("Not sent: a message with the same ID is already in the queue."),
     RecoverResult.UNSUPPORTED: gettext_lazy("Not sent: letters from this source cannot be recovered here."),
     RecoverResult.REDELIVERED: gettext_lazy("Not sent: %(by)s already sent this letter at %(at)s."),
-    RecoverResult.NO_DESTINATION: gettext_lazy("Not sent: the letter has no destination. Its page says what to do."),
+    RecoverResult.NO_DESTINATION: gettext_lazy(
+        "Not sent: the letter has no destination. Open the letter for instructions."
+    ),
     RecoverResult.HAS_WARNINGS: gettext_lazy("Not sent: %(warnings)s To send it anyway, recover it on its own page."),
     RecoverResult.SAME_CALL_RUNNING: gettext_lazy("Not sent: a run is sending an identical call. Wait for its result."),
     RecoverResult.RECOVERY_PAUSED: gettext_lazy("Not sent: recovery is paused. Try again after it is resumed."),

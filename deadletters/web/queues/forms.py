@@ -40,7 +40,7 @@ class PauseForm(ActionForm):
         required=False,
     )
     allow_unknown = forms.BooleanField(
-        label=_("Pause even if unknown"),
+        label=_("Allow an unknown name"),
         help_text=_("For example, before the deploy that adds it."),
         required=False,
     )

@@ -125,7 +125,7 @@ def change_state(request: HttpRequest, run_id: UUID) -> HttpResponse:
 def _describe_state_change(action: str, run: RecoveryRun) -> str:
     """Return the message for a successful action. `run` is the run before the action."""
     if action == "pause":
-        return _("Paused the run. Its letters wait for Resume. Recoveries that have left will still complete.")
+        return _("Paused the run. Its letters wait for Resume. Recoveries that were already sent will still complete.")
     if action == "resume":
         return _("Resumed the run.")
     if action == "end_wait":

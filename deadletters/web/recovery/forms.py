@@ -108,7 +108,7 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
     )
     in_flight = forms.IntegerField(
         label=_("Letters at a time"),
-        help_text=_("The most that are recovering at once."),
+        help_text=_("The maximum number of letters that are recovering at once."),
         min_value=1,
         max_value=plan.MAX_IN_FLIGHT,
         required=False,
@@ -118,7 +118,7 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
     )
     stop_percent = forms.FloatField(
         label=_("Failure rate (%)"),
-        help_text=_("The run stops only if this is reached too."),
+        help_text=_("The run stops only if the failure rate also reaches this value."),
         min_value=0.01,
         max_value=100,
         required=False,

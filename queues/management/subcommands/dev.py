@@ -39,7 +39,7 @@ TICK_SECONDS = 1
 
 class Command(BaseCommand):
     help = (
-        "Drain every queue, run the periodic work, and reload when the code changes. Needs no broker, and prints the"
+        "Drain every queue, run the periodic jobs, and reload when the code changes. Needs no broker, and prints the"
         " traceback of each failure. For development only."
     )
 
@@ -69,7 +69,7 @@ class Command(BaseCommand):
         """Drain all queues and run the periodic jobs until `stop` is set."""
         wakeups.disable()
         _print_failures()
-        self.write_line("Draining all queues and running the periodic work. Quit with Ctrl-C.")
+        self.write_line("Draining all queues and running the periodic jobs. Quit with Ctrl-C.")
         with suppress(Error):  # Without a heartbeat, the periodic jobs could report that no worker drains the queues.
             heartbeat.beat(SOURCES)
         ticker = runner.start_thread(partial(_tick_until_stopped, stop))

@@ -62,15 +62,15 @@ _HOLD_NOTES: Mapping[str | None, Any] = {
 }
 # The sentence for a letter that no policy recovers, by whether a deploy would retry the letter.
 _MANUAL_SENTENCES = {
-    DeployRetry.ON: _("Deploy a fix or roll back. Each other build can retry the message once."),
+    DeployRetry.ON: _("Deploy a fix or roll back. Each different build can retry the message once."),
     DeployRetry.NO_BUILD: _(
-        "No build is named, so a deploy does not send the task again: fix the cause and recover, or give up."
+        "The build has no name, so a deploy does not send the task again: fix the cause and recover, or give up."
     ),
 }
 # Sentences that follow the policy's limit of recoveries, and say whether a deploy would retry the letter anyway.
 _LIMIT_NOTES = {
     DeployRetry.ON: _("A deploy or a rollback can send it once more."),
-    DeployRetry.NO_BUILD: _("No build is named, so a deploy does not send the task again."),
+    DeployRetry.NO_BUILD: _("The build has no name, so a deploy does not send the task again."),
 }
 
 # Returns the fact to quote for each pair of a letter and its decision:
@@ -142,7 +142,7 @@ def _describe_decision(wait: LetterDecision, fact: str) -> str:
         )
     # The policy allows automatic recoveries, but has not scheduled any for this letter.
     if wait.decision is Decision.MANUAL and wait.max_recoveries:
-        return gettext("The policy has set no time, so recover manually, or hold and release to start the policy.")
+        return gettext("No recovery is scheduled, so recover manually, or hold and release to start the policy.")
     if wait.decision is Decision.MANUAL or (wait.decision is Decision.EXHAUSTED and wait.max_recoveries == 0):
         if wait.deploy_retry is DeployRetry.TOO_OLD:
             return _describe_age_limit() + " " + gettext("Fix the cause and recover, or give up.")

@@ -48,7 +48,7 @@ OUTCOME_LABELS = {
     "worker_lost": gettext_lazy("Worker lost"),
     "unconfirmed": gettext_lazy("Unconfirmed"),
     "late": gettext_lazy("Finished after its lease was lost"),
-    "released": gettext_lazy("Put back, not counted"),
+    "released": gettext_lazy("Put back without using an attempt"),
 }
 
 
