@@ -50,8 +50,9 @@ def refresh(group: FailureGroup, *, in_request: bool = False) -> None:
         is_in_group = Exists(group.fingerprints.filter(**fingerprint))
         columns = (ERROR_START if in_request else _WHOLE_ERROR, "cause", "failure_reason")
         letters = DeadLetter.objects.filter(is_in_group, pk__in=[group.sample_letter_id])
-        earlier = Occurrence.objects.filter(is_in_group, dead_letter__in=[group.sample_letter_id]).order_by("number")
-        sample = letters.values_list(*columns).first() or earlier.values_list(*columns).first()
+        occurrences = Occurrence.objects.filter(is_in_group, dead_letter__in=[group.sample_letter_id])
+        earlier_failures = occurrences.order_by("number")
+        sample = letters.values_list(*columns).first() or earlier_failures.values_list(*columns).first()
         if sample:
             _describe_error(group, sample, in_request=in_request)
         else:  # The original error is gone, so mask the stored fields again.

@@ -275,7 +275,7 @@ def _index_letters(letter_ids: Sequence[UUID], deadline: float, *, smallest_firs
     # Masking is slow, so it runs without locks. A change to a letter's contents sets its entry's `reset_at`. Read that
     # time before and after masking, and save only the entries for which it has not changed.
     entries = LetterSearchEntry.objects.filter(pk__in=letter_ids).values_list("pk", "reset_at")
-    unchanged = set(entries)
+    entries_before = set(entries)
     untitled = FailureGroup.objects.filter(title="", sample_letter_id__in=letter_ids)
     groups = {group.sample_letter_id: group for group in untitled}
     built = {entry.pk: entry for entry in build_entries(letter_ids, deadline, groups, smallest_first=smallest_first)}
@@ -284,7 +284,8 @@ def _index_letters(letter_ids: Sequence[UUID], deadline: float, *, smallest_firs
     for letter_id, has_unnamed in readable.values_list("pk", _HAS_UNNAMED_ARGUMENTS):
         built[letter_id].has_unnamed_arguments = has_unnamed
     with transaction.atomic():
-        unchanged &= set(entries.filter(pk__in=list(built)).select_for_update(skip_locked=True))
+        entries_after = set(entries.filter(pk__in=list(built)).select_for_update(skip_locked=True))
+        unchanged = entries_before & entries_after
         # An upsert is much faster than the CASE expression of bulk_update().
         LetterSearchEntry.objects.bulk_create(
             [built[letter_id] for letter_id, _reset_at in unchanged],

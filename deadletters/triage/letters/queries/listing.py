@@ -269,20 +269,21 @@ def select_for_action(
     text = _get_search_text(filters)
     if not (filters.reads_payloads or text):
         return select_matching(filters, now=now, include_recovered=include_recovered)
-    stale = _get_unindexed(filters, now, include_recovered=include_recovered)
-    stale_ids = [pk for letters in stale for pk in letters.values_list("pk", flat=True)[: MAX_UNINDEXED + 1]]
+    unindexed = _get_unindexed(filters, now, include_recovered=include_recovered)
+    unindexed_ids = [pk for letters in unindexed for pk in letters.values_list("pk", flat=True)[: MAX_UNINDEXED + 1]]
     entries = []
-    if len(stale_ids) <= MAX_UNINDEXED:
-        entries = list(search.build_entries(stale_ids, time.monotonic() + _get_search_seconds()))
-    # A letter without an entry could not be masked within the limits, unless it has been deleted meanwhile.
-    if DeadLetter.objects.filter(pk__in=set(stale_ids) - {entry.pk for entry in entries}).exists():
+    if len(unindexed_ids) <= MAX_UNINDEXED:
+        entries = list(search.build_entries(unindexed_ids, time.monotonic() + _get_search_seconds()))
+    # The search is incomplete if any of these letters still has no entry. Letters that were just deleted do not matter.
+    ids_without_entry = set(unindexed_ids) - {entry.pk for entry in entries}
+    if DeadLetter.objects.filter(pk__in=ids_without_entry).exists():
         message = _("Some letters are still being indexed, so the search is incomplete. Try again later.")
         raise ValidationError(message, code="not_indexed")
 
     def select(terms: LetterFilter) -> list[QuerySet[DeadLetter]]:
         """Return the indexed letters that match `terms`, and the unindexed letters whose new entries match."""
         indexed = select_matching(terms, now=now, include_recovered=include_recovered)
-        querysets = [letters.exclude(pk__in=stale_ids) for letters in indexed]
+        querysets = [letters.exclude(pk__in=unindexed_ids) for letters in indexed]
         if matched_ids := [entry.pk for entry in entries if _match_entry(entry, terms, text)]:
             candidates = select_matching(_without_search(terms, text), now=now, include_recovered=include_recovered)
             querysets += [letters.filter(pk__in=matched_ids) for letters in candidates]

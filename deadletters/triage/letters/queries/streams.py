@@ -70,7 +70,7 @@ def get_stream_context(letter: DeadLetter) -> StreamContext | None:
     """Return the part of the stream around a letter, or None if it has no stream or is not from a built-in queue."""
     if letter.stream_id is None or letter.source_table not in (INBOX, OUTBOX, PERSPECTIVES):
         return None
-    queue = ":".join(filter(None, (letter.source_table, letter.perspective_name)))
+    queue = f"{letter.source_table}:{letter.perspective_name}" if letter.perspective_name else letter.source_table
     blocked_by = (
         Stream.objects.filter(queue=queue, stream_id=letter.stream_id).values_list("held_by", flat=True).first()
     )
@@ -91,9 +91,9 @@ def get_stream_context(letter: DeadLetter) -> StreamContext | None:
     # one `stream_id`, so the event's real stream is `own_stream_id`.
     event_ids = {sibling: UUID(sibling.event_id) for sibling in siblings if sibling.event_id}
     events = StoredEvent.objects.filter(Q(stream_id=letter.own_stream_id), event_id__in=event_ids.values())
-    stored = dict(events.values_list("event_id", "version"))
+    version_by_event = dict(events.values_list("event_id", "version"))
     versions: dict[DeadLetter, int] = {
-        sibling: stored[event_id] for sibling, event_id in event_ids.items() if event_id in stored
+        sibling: version_by_event[event_id] for sibling, event_id in event_ids.items() if event_id in version_by_event
     }
     return _get_event_context(letter, versions, positions.get(letter), blocked_by)
 

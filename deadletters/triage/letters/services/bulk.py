@@ -153,14 +153,15 @@ def bulk_triage(
             refused = find_refused_retries(allowed, values)
             allowed = [letter for letter in allowed if letter.pk not in refused]
             changed = _add_notes(allowed, note, actor, reason) if note else save_values(allowed, values, actor, reason)
-            cancellation |= reduce(or_, (change.cancellation for change in changed.values()), Cancellation())
+            batch_cancellations = (change.cancellation for change in changed.values())
+            cancellation |= reduce(or_, batch_cancellations, Cancellation())
             is_last_batch = start + BATCH_ROWS >= len(letter_ids)
             if cancellation and is_last_batch:
                 log.record(actor=actor, action="cancel_recoveries", after=cancellation.as_json(), reason=reason)
         changed_ids.extend(changed)
         # Count the skipped letters by reason. Adding counters drops the reasons whose count is zero.
-        obstacles = map(rule.get_obstacle, letters)
-        skipped += Counter(filter(None, obstacles))
+        obstacles = [rule.get_obstacle(letter) for letter in letters]
+        skipped += Counter(obstacle for obstacle in obstacles if obstacle)
         skipped += Counter(
             {
                 _("with warnings"): len(refused),
