@@ -10,6 +10,8 @@ Terms:
 - A *triage action*, such as Hold or Assign, is an action that is defined by the columns that it sets.
 - An *imported* letter comes from another system, such as Celery or a broker, and has an `origin`. The letters of the
   built-in queues have none.
+- A *closed* letter is recovered, given up or *unconfirmed*: sent again, with no confirmation that it has succeeded.
+- A *subject* is an entity that a letter affects, such as an order or a customer.
 - An *occurrence* is one failure of a letter. A letter gains another each time that its recovered message fails again.
 - A *recovery token* (`RecoveryToken`) records one recovery that was handed to another system. A *receipt* is the
   consumer's confirmation that it has processed that recovery.

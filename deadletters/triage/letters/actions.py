@@ -39,15 +39,16 @@ class Action:
         explain_obstacle: An extra check, for a letter whose status allows the action. It returns the reason for
             refusing the action, or "". See `get_obstacle`.
         obstacle_columns: The columns that `explain_obstacle` reads.
-        values: The new values of the letter's columns. A value can be a function, which is called without arguments.
+        values: The new values, by column. A value can be a function, which is called without arguments.
         fields: The fields of `LetterTriageForm` that the user enters.
-        past_label: The label in the past tense. It is followed by a number of letters.
+        label: The action's name on buttons, such as "Hold".
+        past_label: `label` in the past tense, for messages such as "Held 3 letters".
         description: The effect, in one sentence. It is shown wherever the action is chosen, and in `--help`.
         undo: The name of the action that reverses this one.
         is_destructive: The button that confirms the action is red.
         shows_effect: The letter's page shows `description` before it acts, even if the action needs no input.
-        needs_reason: The user must enter a reason. A list offers such an action only as a bulk action, and only while
-            the list is filtered by status.
+        needs_reason: The user must enter a reason. In a list of letters, such an action is offered only as a bulk
+            action, and the list must be filtered by status.
         has_button: False if the dashboard does not offer the action.
         icon: The name of an icon.
         key: The keyboard shortcut.
@@ -76,7 +77,7 @@ class Action:
         return letter.source_table in get_allowed_sources(user, self.permission)
 
     def get_blocking_status(self, letter: DeadLetter) -> str | None:
-        """Return the name of the letter's status, such as "given_up", if it forbids this action, and otherwise None."""
+        """Return None if the letter's status allows this action. Otherwise return its name, such as "given_up"."""
         if letter.recovery_status in self.statuses:
             return None
         return _STATUS_NAMES[letter.recovery_status]
@@ -120,7 +121,7 @@ class Action:
 
     @property
     def cancels_recovery(self) -> bool:
-        """True if the action, applied to a recovering letter, cancels a recovery that has not been sent."""
+        """True if the action can be applied to a recovering letter, and then cancels its unsent recovery."""
         return RECOVERING in self.statuses and cancels_recovery(self.values)
 
     @property
@@ -265,14 +266,15 @@ TRIAGE_COLUMNS = sorted({"held_by_group", *_CHANGED_COLUMNS})
 
 
 def cancels_recovery(values: Mapping[str, Any]) -> bool:
-    """Return True if the column values hold or give up a letter, which cancels a recovery that is not yet sent."""
+    """Return True if new column `values` put a letter on hold or give it up. Both cancel an unsent recovery."""
     return values.get("recovery_status") in (HELD, GIVEN_UP)
 
 
 def get_differences(letter: DeadLetter, values: Mapping[str, Any]) -> dict[str, Any]:
     """Return the columns that an action would change on a letter, with their new values.
 
-    `values` are the column values that the action asks for. They are first adjusted to the letter's current state.
+    `values` are the column values that the action asks for. The letter's current state can override some of them. For
+    example, a recovering letter keeps its status.
     """
     if values.get("operator_disposition") == Disposition.HOLD_INDEFINITELY:
         # A hold that the letter has inherited from its group becomes a hold on the letter itself.
@@ -287,7 +289,7 @@ def get_differences(letter: DeadLetter, values: Mapping[str, Any]) -> dict[str, 
         # A recovering letter keeps its status. Its disposition takes effect when the recovery ends.
         differences.pop("recovery_status", None)
     if letter.recovery_status == REDELIVERED and letter.operator_disposition == Disposition.HOLD_INDEFINITELY:
-        # An unconfirmed letter keeps an operator's hold when it is reopened.
+        # An unconfirmed (`REDELIVERED`) letter keeps an operator's hold when it is reopened.
         differences.pop("operator_disposition", None)
     return differences
 

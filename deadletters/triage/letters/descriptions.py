@@ -4,7 +4,8 @@ That letter is the group's *sample*. Its error is masked first, and the resultin
 together with the version of the masking rules (`rules_version`). When the rules change, the fields become stale, and
 must be derived again before they are shown.
 
-Workers save the new fields. A web request that finds stale fields derives them in memory, with `in_request=True`.
+Workers derive stale fields again and save them. A web request passes `in_request=True` instead, which limits the work
+of masking, and keeps the result only in memory.
 """
 
 from django.db.models import Exists, OuterRef
@@ -29,7 +30,7 @@ _WHOLE_ERROR = Left("error_text", 2 * MAX_FIELD_LENGTH)
 
 
 def described(group: FailureGroup) -> FailureGroup:
-    """Return the group, ready for display. Missing or stale `FIELDS` are first derived in memory."""
+    """Return the group, ready for display. A missing or outdated title and error are first derived in memory."""
     refresh(group, in_request=True)
     return group
 
@@ -40,7 +41,10 @@ def group_title(group: FailureGroup) -> str:
 
 
 def refresh(group: FailureGroup, *, in_request: bool = False) -> None:
-    """Derive a group's `FIELDS` if they are missing, or were masked with other rules. Does not save the group."""
+    """Update a group's title and other descriptive `FIELDS` if they are missing, or the masking rules have changed.
+
+    The group is not saved. See `describe` for `in_request`.
+    """
     if not group.title:
         describe(group, in_request=in_request)
     elif group.rules_version != get_view_version():
@@ -65,8 +69,8 @@ def refresh(group: FailureGroup, *, in_request: bool = False) -> None:
 def describe(group: FailureGroup, *, in_request: bool = False) -> None:
     """Set a group's `FIELDS` and `rules_version` from the error of its sample letter. Does not save the group.
 
-    With `in_request`, a large payload is not read to find its secrets. The fields may then contain a notice instead of
-    the error, so they must not be saved.
+    Pass `in_request=True` during a web request. A large payload is then not read, so its secrets are unknown and a
+    notice may replace the error. Do not save the group in that case.
     """
     letters = DeadLetter.objects.filter(pk__in=[group.sample_letter_id])
     error_column = ERROR_START if in_request else _WHOLE_ERROR
@@ -89,8 +93,8 @@ def _describe_error(group: FailureGroup, sample: tuple[str | None, str | None, i
 def describe_masked_error(group: FailureGroup, text: str | None, cause: str | None, reason: int) -> None:
     """Set a group's `FIELDS` and `rules_version` from its sample's error, which the caller has already masked."""
     error = compute_fingerprint(text, cause=cause or "", reason=reason)
-    # The pattern is the message with its variable parts replaced. An error without an exception type would get the
-    # pattern as its title. Use the real message instead, because it is easier to read.
+    # The pattern is the message with its variable parts replaced. `error.title` is that pattern if the error has no
+    # exception type. Use the real message as the title then, because it is easier to read.
     is_pattern = error.message and error.title == error.pattern[:MAX_TITLE_LENGTH]
     is_outcome = error.message and error.error_class in _OUTCOMES
     group.title = error.message[:MAX_TITLE_LENGTH] if is_pattern or is_outcome else error.title

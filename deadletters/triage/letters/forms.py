@@ -120,7 +120,7 @@ class GroupTriageForm(TriageForm):
     )
 
     def clean_muted_until(self) -> datetime | None:
-        # Only a changed time must be in the future, so that a form that still shows an expired mute can be saved.
+        # A new time must be in the future. The saved time is always accepted, so that an expired mute is not an error.
         time: datetime | None = self.cleaned_data["muted_until"]
         if time and time != getattr(self.instance, "muted_until", None) and time <= timezone.now():
             raise ValidationError(_("Enter a time in the future."), code="past")

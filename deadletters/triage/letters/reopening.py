@@ -14,8 +14,8 @@ from deadletters.models import DeadLetter, RecoveryStatus
 from queues.core.sources import OUTBOX, PERSPECTIVES
 from queues.db import execute, uuid_array
 
-# Records the reopening. It also raises the letter's `cycle`, which counts its deliveries, to that of its latest
-# recovery token. Every earlier recovery then counts as past, even if it has not been recorded as sent yet.
+# Sets `reopened_at`. It also raises the letter's `cycle`, the number of its current delivery, to the cycle of its
+# latest recovery token. Every existing recovery then counts as past, including any that is not yet recorded as sent.
 _MARK_SQL = f"""
 UPDATE wh_dead_letters l
    SET reopened_at = clock_timestamp(),
@@ -61,9 +61,11 @@ def explain_obstacle(letter: DeadLetter) -> str:
 def mark_done_before(dead_letter_ids: Sequence[UUID]) -> None:
     """Record that letters are being reopened although they were recovered, or closed as duplicates.
 
-    Such a letter gets the warning `done_before`, and late results of its earlier recoveries no longer change its
-    status. If it is a recovered Celery task, further recoveries run only the task itself, because Celery has already
-    started the rest of its workflow.
+    This has three effects:
+
+    - The letter gets the warning `done_before`, because another recovery may repeat its work.
+    - Late results of its earlier recoveries no longer change its status.
+    - A recovered Celery task will run alone in further recoveries. The rest of its workflow has already been started.
 
     The caller locks the letters, and calls this before it changes their status. Letters that were neither recovered nor
     duplicates are left unchanged.

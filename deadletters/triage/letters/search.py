@@ -3,8 +3,8 @@
 Searches read these copies instead of the originals, so that a search cannot reveal a secret. The copies are stored in
 the rows of three models: `LetterSearchEntry` (one *entry* for each letter), `FailureGroup` and `SubjectCount`.
 
-Each row records the version of the masking rules that produced it, as `rules_version`. A row with any other version
-than the current one is *stale*, and readers ignore it. A row can be stale for two reasons:
+Each row records the version of the masking rules that produced it, as `rules_version`. A row is *stale* if that is not
+the current version, and searches then ignore it. A row can be stale for two reasons:
 
 - It is *pending*: its original is new or has changed. Database triggers (`search.sql`) reset the row, so this also
   works for changes in plain SQL.
@@ -50,7 +50,7 @@ BATCH_SIZE = 500
 MAX_INDEXED_LENGTH = 1_000
 """The number of searchable characters in each error line, message type, subject ID and field of a group."""
 TAKEOVER_DELAY = timedelta(minutes=5)
-"""How long newer masking rules must be unused before a worker with older rules may rebuild, as after a rollback."""
+"""After a rollback, workers with the older masking rules rebuild once the newer rules have been unused this long."""
 
 _MODELS: Sequence[Any] = (LetterSearchEntry, FailureGroup, SubjectCount)
 _ENTRY_FIELDS = (
@@ -81,8 +81,8 @@ SELECT e.dead_letter_id FROM deadletters_search_entries e
 """
 """The query for `find_newest_work`. It returns the ID of the letter `l` if the letter's entry is pending.
 
-Appending an empty string stops PostgreSQL from using the index on `rules_version`, where it would have to read every
-pending entry. It uses the primary key instead.
+A pending entry has an empty `rules_version`. The `|| ''` makes PostgreSQL find the entry by its primary key. With the
+index on `rules_version`, it would have to read every pending entry.
 """
 
 
@@ -98,9 +98,9 @@ def fold(text: str) -> str:
 def encode_identifier(identifier: str) -> str:
     """Hash a normalized identifier, such as a trace ID, to the 12 capital letters under which it is indexed.
 
-    All other indexed text is lowercase, so an identifier matches only as a whole. Otherwise a search for "404" would
-    find every trace ID that contains these digits. The hash also adds fewer and rarer trigrams to the index than
-    hexadecimal digits would.
+    Stored as plain text, every trace ID that contains "404" would match a search for "404". The hash matches only a
+    search for the whole identifier, because search terms and all other indexed text are lowercase. It also adds fewer
+    and rarer trigrams to the index than hexadecimal digits would.
     """
     return "".join(ascii_uppercase[byte % 26] for byte in blake2b(identifier.encode(), digest_size=12).digest())
 
@@ -113,6 +113,7 @@ def get_current_entries() -> QuerySet[LetterSearchEntry]:
 def get_stale(model: Any) -> QuerySet[Any]:
     """Return the rows of `LetterSearchEntry`, `FailureGroup` or `SubjectCount` that need to be masked again."""
     version = get_view_version()
+    # An index can serve `<` and `>`, but not `!=`.
     rows: QuerySet[Any] = model.objects.filter(Q(rules_version__lt=version) | Q(rules_version__gt=version))
     return rows
 
@@ -125,8 +126,8 @@ def has_stale_rows(*models: Any) -> bool:
 def is_waiting(*models: Any) -> Q:
     """Return an SQL condition that is true if any row of `models` (by default, all three) is waiting to be masked.
 
-    It compares only the lowest and the highest `rules_version` with the current version. PostgreSQL reads those from
-    the two ends of an index, even if its table statistics are misleading.
+    A row is waiting if its `rules_version` is not the current version, so it is enough to check the lowest and the
+    highest value. PostgreSQL reads those from the two ends of an index, even if its table statistics are misleading.
     """
     version = Value(get_view_version())
     condition = Q()
@@ -134,15 +135,16 @@ def is_waiting(*models: Any) -> Q:
         for order in ("rules_version", "-rules_version"):
             first_version = Subquery(model.objects.order_by(order).values("rules_version")[:1])
             condition |= ~Q(Exact(Coalesce(first_version, version, output_field=TextField()), version))
-        if model is FailureGroup:
+        if model is FailureGroup:  # A changed group is marked by clearing its `search_text`.
             condition |= Q(Exists(FailureGroup.objects.filter(search_text=None)))
     return condition
 
 
 def update_index(seconds: float = 60) -> int:
-    """Mask stale rows for up to about `seconds`, and return the number of rows that were updated.
+    """Bring the search index up to date for about `seconds` at most, and return the number of rows updated.
 
-    New and changed rows come before those that were masked with other rules. Locked rows are left for a later call.
+    New and changed letters, groups and subjects are masked first. Rows that were masked with other rules follow. Locked
+    rows are left for a later call.
     """
     deadline = time.monotonic() + seconds
     steps = ((FailureGroup, _index_groups), (SubjectCount, _index_subjects), (LetterSearchEntry, _index_fairly))
@@ -163,9 +165,11 @@ def update_index(seconds: float = 60) -> int:
 def index_samples(group_ids: Sequence[UUID], deadline: float) -> int:
     """Give titles to new groups by indexing their sample letters, and return the number of letters indexed.
 
-    A group's title comes from the error of its sample letter. Deriving the title while that letter is indexed means
-    that the error is masked only once. The groups are processed in the given order, until `deadline`. Groups that have
-    a title, or whose sample is already indexed, are skipped.
+    A group's title comes from the error of one of its letters, the sample. The title is derived while that letter is
+    indexed, so that the error is masked only once.
+
+    The groups are processed in the given order, until `time.monotonic()` reaches `deadline`. A group is skipped if it
+    has a title, or if its sample is already indexed.
     """
     samples = dict(FailureGroup.objects.filter(pk__in=group_ids, title="").values_list("pk", "sample_letter_id"))
     stale_ids = set(get_stale(LetterSearchEntry).filter(pk__in=samples.values()).values_list("pk", flat=True))
@@ -175,7 +179,8 @@ def index_samples(group_ids: Sequence[UUID], deadline: float) -> int:
 
 
 def clear_index() -> None:
-    """Start a rebuild: mark every row as stale, and give this process's masking rules precedence over all others."""
+    """Mark the whole search index as outdated, so that workers build it again with this process's masking rules."""
+    # Register these rules anew, because the most recently registered rules take precedence.
     IndexVersion.objects.filter(rules_version=get_view_version()).delete()
     _register_version()
     for model in _MODELS:
@@ -185,7 +190,7 @@ def clear_index() -> None:
         while keys := list(remaining[:BATCH_SIZE]):
             model.objects.filter(**{f"{key}__in": keys}).exclude(rules_version=PENDING).update(rules_version=OUTDATED)
             if model is LetterSearchEntry:
-                # Also make the subject rules examine these letters again.
+                # Also run the rules that find a letter's subjects again.
                 model.objects.filter(pk__in=keys).exclude(subjects_version="").update(subjects_version=OUTDATED)
             remaining = all_keys.filter(**{f"{key}__gt": keys[-1]})
 
@@ -202,8 +207,8 @@ def build_entries(
     Args:
         letter_ids: The letters to mask.
         deadline: The `time.monotonic()` at which to stop. The first entry is built even if this time has passed.
-        groups: Failure groups, by the ID of their sample letter. Their titles and other descriptions are set in memory
-            from the same masked error, which saves masking it twice.
+        groups: Failure groups, by the ID of the letter whose error describes them. Each group's title and other
+            descriptions are set in memory while that letter is masked.
         smallest_first: Process small letters before large ones.
     """
     for letter_id, letter in read_letters(letter_ids, smallest_first=smallest_first):
@@ -221,7 +226,10 @@ def build_entries(
 
 
 def _find_batch(model: Any, *, may_rebuild: bool) -> list[Any]:
-    """Return the keys of up to `BATCH_SIZE` stale rows: pending rows first and, with `may_rebuild`, then the others."""
+    """Return the keys of up to `BATCH_SIZE` rows of `model` that need to be masked.
+
+    New and changed rows come first. With `may_rebuild`, rows that were masked with other rules fill the remainder.
+    """
     # The ordering makes the planner use the index, even while its statistics say that most rows are stale.
     rows = model.objects.order_by("-rules_version").values_list(_get_key_field(model), flat=True)
     if model is FailureGroup:
@@ -242,8 +250,8 @@ def _get_key_field(model: Any) -> str:
 def _register_version() -> bool:
     """Record that this process's masking rules are in use, and return True if the process may rebuild the index.
 
-    Workers with different rules would undo each other's work. A process therefore may not rebuild while rules that
-    appeared later than its own are in use too.
+    During a deploy, workers with old and new rules would undo each other's work. The newest rules therefore win: the
+    result is False if newer rules than this process's have been used within `TAKEOVER_DELAY`.
     """
     versions = IndexVersion.objects
     current = IndexVersion(rules_version=get_view_version())
@@ -264,6 +272,7 @@ def _index_fairly(letter_ids: Sequence[UUID], deadline: float) -> int:
         return _index_letters(letter_ids, deadline)
     newest_ids = find_newest_work(_PENDING_SQL, BATCH_SIZE)
     indexed = _index_letters(newest_ids, deadline)
+    # If nothing has been indexed yet, continue even after the deadline, so that the call makes progress.
     if indexed and time.monotonic() >= deadline:
         return indexed
     done_ids = set(newest_ids)
@@ -305,7 +314,7 @@ def _index_letters(letter_ids: Sequence[UUID], deadline: float, *, smallest_firs
 def _save_descriptions(groups: Sequence[FailureGroup]) -> None:
     """Save the titles and other descriptions that were derived for new groups.
 
-    A group is skipped if it is locked, or if it has been given a title or another sample letter since it was read.
+    Locked groups are skipped. So are groups that have received a title or another sample letter in the meantime.
     """
     untitled = FailureGroup.objects.filter(pk__in=[group.pk for group in groups if group.title], title="")
     locked = set(untitled.select_for_update(skip_locked=True, no_key=True).values_list("pk", "sample_letter_id"))

@@ -20,14 +20,16 @@ MAX_ERROR_LENGTH = 64_000
 EXCERPT_LENGTH = 3_000
 LOGS_BEFORE = timedelta(hours=1)
 LOGS_AFTER = timedelta(minutes=5)
-"""A link to logs covers the time from `LOGS_BEFORE` before the first failure to `LOGS_AFTER` after the latest."""
+"""A link to logs starts `LOGS_BEFORE` earlier than the first failure, and ends `LOGS_AFTER` later than the latest."""
 
 
 def get_log_urls(letter: DeadLetter) -> dict[str, str]:
     """Return the links to a letter in external tools, under the keys "logs" and "trace".
 
-    Each URL is a configured template whose placeholders are filled with the letter's values. A key is left out if it
-    has no template, or if a value is missing or unsafe. The letter must come from `queries.detail.get_letter`.
+    Each URL comes from a configured template, whose placeholders are filled with the letter's values. A link is left
+    out if its template is not configured, or needs a value that is missing or unsafe.
+
+    The letter must come from `queries.detail.get_letter`.
     """
     templates = links.get_templates(letter.source_table, letter.message_type)
     kinds = [kind for kind in links.LOG_KINDS if kind in templates]

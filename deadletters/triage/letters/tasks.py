@@ -1,7 +1,8 @@
 """Present a letter's message as a function call, such as `shop.charge(order_id=42)`. This module defines no tasks.
 
 `describe_task` reads the call from the masked message, together with the task's place in a Celery workflow (a chain,
-group or chord). `describe_choices` shows the two ways to run a call after the task's parameters have changed.
+group or chord). If the task's parameters have changed since, the stored arguments can be matched to them by name or by
+position. `describe_choices` shows both calls.
 
 Celery has two message formats (https://docs.celeryq.dev/en/stable/internals/protocol.html):
 
@@ -42,7 +43,7 @@ class Task:
         fields: Celery's message fields, such as `id` and `retries`. Empty if this is not a Celery task.
         queue: The queue of a django.tasks task, or "".
         has_more: Some or all of the arguments cannot be shown.
-        is_workflow_sent: Celery has already started the tasks that follow this one, so a recovery will not.
+        is_workflow_sent: Celery has already started the tasks that follow this one, so a recovery skips them.
     """
 
     name: str
@@ -123,7 +124,7 @@ def describe_task(message_type: str, contents: MaskedLetter) -> Task | None:
         fields = {**body_fields, **contents.headers}
     elif isinstance(payload, dict) and arguments is not None:
         fields = payload if is_task(payload) else {}
-    elif not contents.parameters:
+    elif not contents.parameters:  # Stored parameter names would show that the message is a task.
         return None
 
     return Task(
@@ -156,10 +157,16 @@ def describe_choices(
 ) -> list[CallChoice]:
     """Return a `CallChoice` for each task in a letter whose parameters have changed since the message was sent.
 
-    This covers the letter's own task and the later tasks of its workflow. `new_parameters` lists the parameter names
-    that a worker has reported, in the format of `deadletters.common.calls`.
+    This covers the letter's own task and the later tasks of its workflow.
+
+    Args:
+        message_type: The name of the letter's own task.
+        contents: The letter's masked message, which includes the old parameter names.
+        new_parameters: The current names, as reported by a worker. An example is "order_id; shop.login(user, code)",
+            where the letter's own task comes first. `deadletters.common.calls` defines this format.
+        fits_by_name: The worker would accept the arguments by name. This is copied to each `CallChoice`.
     """
-    # The parameters by task name. A parameter text starts with those of the letter's own task, up to the first ";".
+    # Map each task's name to its parameters. Those of the letter's own task come before the first ";".
     old = get_linked_parameters(contents.parameters) | {message_type: contents.parameters.partition(";")[0]}
     new = get_linked_parameters(new_parameters) | {message_type: new_parameters.partition(";")[0]}
     calls = [(message_type, contents.payload.value), *_iter_steps(contents.payload.value)]
@@ -173,7 +180,7 @@ def describe_choices(
 
 
 def _iter_steps(value: Any) -> Iterator[tuple[str, Any]]:
-    """Yield (task name, [args, kwargs]) for each Celery signature nested in a payload, except error callbacks."""
+    """Yield (task name, [args, kwargs]) for each Celery task call nested in a payload. Error callbacks are left out."""
     match value:
         # A Celery `map` or `starmap` calls one task for each item of "it". Only the first call is shown.
         case {"task": {"task": str(name)}, "it": [row, *_]}:

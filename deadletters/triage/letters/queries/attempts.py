@@ -15,7 +15,7 @@ from queues.models import DeliveryLogEntry
 _LAST_MAY_NOT_HAVE_RUN = (SourceReason.RETRY_EXPIRED, SourceReason.TASK_REVOKED)
 """With these reasons, the last attempt that the source counted may have been discarded before it started."""
 _NOT_BY_TASK = (SourceReason.EXPIRED, SourceReason.MAXLEN, SourceReason.UNREGISTERED_TASK, SourceReason.INVALID_MESSAGE)
-"""With these reasons, the source has counted deliveries or expiries, which did not run the task."""
+"""With these reasons, the source's count is of deliveries or expiries, and not of runs of the task."""
 _MAY_HIDE_ATTEMPTS = (
     SourceReason.WORKER_LOST,
     SourceReason.WORKER_DIED,
@@ -48,7 +48,8 @@ def count_attempts(letter: DeadLetter, occurrences: Sequence[Occurrence], *, ret
         retries: The `retries` counter in the task's Celery message, or 0.
     """
     parts = [count_failed_attempts(letter, occurrence) for occurrence in occurrences]
-    # Without a report from a Celery worker, the counts come from the broker, which does not see Celery's retries.
+    # If no Celery worker has reported the failure, the counts come from the broker, which does not see Celery's
+    # retries. Add the retries when the broker's count is too low to include them.
     if not letter.worker_name and retries and retries >= sum(part.total for part in parts):
         parts.append(Attempts(retries, is_lower_bound=True))
     is_recovered = letter.recovery_status == RecoveryStatus.RECOVERED
@@ -79,8 +80,8 @@ def count_failed_attempts(letter: DeadLetter, occurrence: Occurrence) -> Attempt
 def _count_last_recovery(letter: DeadLetter) -> Attempts:
     """Return the number of attempts that a letter's successful recovery took."""
     if letter.origin is not None:
-        # The count is exactly 1 only if a Celery worker has reported no retry. Such a worker reports whether it retried
-        # a recovery, but not how often. Other consumers do not report retries at all.
+        # A Celery worker reports whether it retried a recovery, but not how often. Other consumers report neither.
+        # The count of 1 is therefore exact only when a Celery worker has reported that it did not retry.
         may_have_retried = not letter.worker_name or getattr(letter, "has_retried", None) is not False
         return Attempts(1, is_lower_bound=may_have_retried)
     successes = DeliveryLogEntry.objects.filter(

@@ -115,7 +115,7 @@ def count_by_source(**lookups: object) -> defaultdict[str, Counter[int]]:
         for model in (SourceCount, GroupDelta)
     )
     counts: defaultdict[str, Counter[int]] = defaultdict(Counter)
-    # One query reads both tables, so a concurrent roll-up cannot make a delta count twice.
+    # The roll-up moves counts from `GroupDelta` to `SourceCount`. Read both in one query, so that none is miscounted.
     for source, status, total in rolled_up.union(pending, all=True):
         counts[source][status] += int(total)
     return counts

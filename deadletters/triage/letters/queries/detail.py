@@ -80,8 +80,8 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     - `stream_name`: see `get_stream_name`.
     - `is_expected`: the Celery task lists the exception in its `throws` option.
     - `manual_links`: see `MANUAL_LINKS`.
-    - `logged_warning` and `has_retried`: the warning that the consumer logged during the latest recovery that it
-      confirmed, and whether it retried that recovery.
+    - `logged_warning`: the warning that the consumer logged during the latest confirmed recovery, or "".
+    - `has_retried`: whether the consumer retried that recovery.
 
     With `lock`, the letter is locked until the transaction ends.
 
@@ -123,8 +123,10 @@ def get_notices(letter: DeadLetter) -> dict[str, Any]:
     """Return the information to show an operator before a letter is recovered, or while it is recovering.
 
     Returns:
-        A dictionary with two keys. "notices" has masked sentences, for example that the letter's queue has no consumer.
-        "new_route" is the queue to which the letter's Celery task is now routed if that has changed, or else None.
+        A dictionary with two keys:
+
+        - "notices": Masked sentences, for example that the letter's queue has no consumer.
+        - "new_route": The new queue of the letter's Celery task if its routing has changed, and otherwise None.
     """
     if letter.recovery_status == RecoveryStatus.RECOVERING:
         return {"notices": destinations.get_notices(letter), "new_route": None}
@@ -135,9 +137,10 @@ def get_notices(letter: DeadLetter) -> dict[str, Any]:
 
 
 def get_call_choices(letter: DeadLetter) -> list[CallChoice]:
-    """Return the ways to run a letter's task after a worker has refused it because its parameters have changed.
+    """Return previews of a letter's task call, with its arguments matched by name and by position.
 
-    The list is empty if there was no such refusal. The letter must come from `get_letter`.
+    An operator chooses between the two after a worker has refused the task because its parameters have changed. Without
+    such a refusal, the list is empty. The letter must come from `get_letter`.
     """
     new_parameters = letter.refused_token.refusal_parameters if letter.refused_token else None
     if new_parameters is None:
@@ -173,10 +176,10 @@ def get_delivery(letter: DeadLetter) -> tuple[datetime | None, UUID | None, int 
 
 
 def list_other_letters(letter: DeadLetter, limit: int = 5) -> list[DeadLetter]:
-    """Return the newest other letters that a recovery of this letter has led to.
+    """Return the newest other letters that were caused by a recovery of this letter.
 
-    A recovered message carries a token that identifies its recovery. If a different message fails with that token, it
-    becomes a letter of its own, which the token records as `other_letter_id`.
+    A recovered message carries a token that identifies its recovery. A different message may carry the same token and
+    fail. That message becomes a separate letter, whose ID is stored in `RecoveryToken.other_letter_id`.
     """
     if not (letter.recoveries_total and (letter.origin or letter.source_table == OUTBOX)):
         return []
@@ -199,8 +202,9 @@ def get_stream_name(letter: DeadLetter) -> str | None:
 def get_last_actor(letter: DeadLetter) -> str:
     """Return the name of the user who is responsible for a letter's current state, or "" if there is none.
 
-    For a recovering or recovered letter, that is whoever started the recovery. Otherwise it is whoever last changed the
-    letter, or last changed its group if the group holds the letter.
+    - For a recovering or recovered letter, this is the user who started the recovery.
+    - For a letter that is held by its group, it is the user who last changed the group.
+    - For any other letter, it is the user who last changed the letter.
     """
     if letter.recovery_status in (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED):
         return letter.occurrences.order_by("number").values_list("recovery_actor", flat=True).last() or ""

@@ -12,9 +12,9 @@ Text and payload searches read each letter's masked search entry, which workers 
 `letters.search`). A letter is *unindexed* until its entry is ready, and *unsearchable* if its payload is hidden or too
 large. A page reports every reason why it may have missed letters as an `Omission`.
 
-A selection of letters is a list of disjoint querysets. There is usually one, but a group has one per fingerprint, so
-that PostgreSQL can read each in index order instead of sorting the whole group. Pages use keyset pagination: a `Cursor`
-is the time and ID of a letter.
+A selection of letters is a list of disjoint querysets, usually just one. A filter on a failure group gives one queryset
+for each of the group's error fingerprints. PostgreSQL can then read each in index order, instead of sorting the whole
+group. Pages use keyset pagination: a `Cursor` is the time and ID of a letter.
 """
 
 import time
@@ -203,7 +203,7 @@ def _list_omissions(unindexed: int, unsearchable: int) -> list[Omission]:
 
 
 def iter_pages(filters: LetterFilter, limit: int, *, size: int, now: datetime) -> Iterator[LetterPage]:
-    """Yield pages of `size` rows until they have `limit` rows in all, or a payload search reaches its deadline."""
+    """Yield the first `limit` matching letters, in pages of `size` rows. Stop early if a payload search times out."""
     while limit > 0:
         page = get_page(replace(filters, size=min(size, limit)), now=now)
         yield page
@@ -219,7 +219,10 @@ def get_cursor(row: LetterRow) -> Cursor:
 
 
 def get_querysets(filters: LetterFilter, now: datetime) -> Sequence[QuerySet[DeadLetter]]:
-    """Return the matching letters as disjoint querysets. Terms that need a scan check only the newest letters."""
+    """Return the letters that match a filter, as disjoint querysets.
+
+    If a term has no database index, only the newest letters are checked. A payload search has no such limit.
+    """
     candidates = _apply_indexed_filters(filters, now)
     if filters.reads_payloads:
         return [_apply_scan_filters(letters, filters) for letters in candidates]
@@ -230,10 +233,10 @@ def get_querysets(filters: LetterFilter, now: datetime) -> Sequence[QuerySet[Dea
 def select_matching(
     filters: LetterFilter, *, now: datetime, include_recovered: bool = False
 ) -> Sequence[QuerySet[DeadLetter]]:
-    """Return all letters that match a filter, as disjoint querysets, without limiting scans to the newest letters.
+    """Return all letters that match a filter, however old they are, as disjoint querysets.
 
-    A search still misses the letters that are not indexed yet. Recovered and unconfirmed letters are included only with
-    `include_recovered`, or if the filter asks for their status.
+    A search misses the letters that are not indexed yet. Recovered and unconfirmed letters are left out by default. To
+    include them, pass `include_recovered` or filter by their status.
     """
     candidates = _apply_indexed_filters(filters, now, include_recovered=include_recovered)
     return [_apply_scan_filters(letters, filters) for letters in candidates]
@@ -242,11 +245,11 @@ def select_matching(
 def select_newest(
     filters: LetterFilter, condition: Q, limit: int | None, *, now: datetime
 ) -> tuple[Sequence[QuerySet[DeadLetter]], bool]:
-    """Select the letters that match both `filters` and `condition`, examining only the newest of them.
+    """Select the newest letters that match both `filters` and `condition`.
 
     Returns:
-        Disjoint querysets that each read at most `limit` letters, and whether older letters were left out. If `limit`
-        is None, nothing is left out.
+        A tuple (disjoint querysets, whether older letters were left out). Each queryset examines at most `limit`
+        letters. If `limit` is None, all letters are examined.
     """
     candidates = [letters.filter(condition) for letters in _apply_indexed_filters(filters, now)]
     end = _find_cursor(candidates, offset=limit) if limit else None
@@ -259,9 +262,9 @@ def select_for_action(
 ) -> Sequence[QuerySet[DeadLetter]]:
     """Return all letters that match a filter as disjoint querysets, or raise an error if some might be missed.
 
-    An action must not silently skip letters that a search could not read. New letters keep arriving during an incident,
-    so up to `MAX_UNINDEXED` letters that are not indexed yet are masked and searched here. See `select_matching` for
-    `include_recovered`.
+    An action must not silently skip letters that a search could not read. During an incident, however, there are always
+    new letters that are not indexed yet. This function therefore masks and searches up to `MAX_UNINDEXED` of them
+    itself. See `select_matching` for `include_recovered`.
 
     Raises:
         ValidationError: The search covers too many unindexed letters, or payloads that are hidden or too large.
@@ -377,8 +380,9 @@ def newer_than(cursor: Cursor | None) -> Q:
 def _match_streams(stream_ids: Sequence[UUID]) -> Q:
     """Return a condition for the letters that belong to any of the streams, or for all letters if none is given.
 
-    A sequential perspective stores its letters under the placeholder `ALL_STREAMS`. No index covers their real stream,
-    so only the newest `SEQUENTIAL_SCAN_LIMIT` of them are checked.
+    A sequential perspective processes the events of all streams in one order, so its letters have the placeholder
+    `ALL_STREAMS` as their `stream_id`. Their real stream has no index. Only the newest `SEQUENTIAL_SCAN_LIMIT` of these
+    letters are therefore checked.
     """
     if not stream_ids:
         return Q()
@@ -407,11 +411,13 @@ def _apply_indexed_filters(
 ) -> Sequence[QuerySet[DeadLetter]]:
     """Return the letters that match those terms of a filter that a database index supports, as disjoint querysets."""
     if filters.names_secret:
-        # Match nothing, because a match would confirm a guess at a secret. `none()` has no SQL to use as a subquery.
+        # Match nothing, because a match would confirm a guess at a secret. Avoid `none()`, because it has no SQL and
+        # so cannot be used as a subquery.
         return [DeadLetter.objects.filter(pk__isnull=True)]
     since, until = filters.times(now)
     lookups = {
         "recovery_status": STATUSES.get(filters.status),
+        # A filter on the hold reason implies the status Held. `__exact` only keeps this key apart from the one above.
         "recovery_status__exact": RecoveryStatus.HELD if filters.hold else None,
         "source_table": filters.source_table,
         "failure_reason": filters.reason_number,  # This index also narrows a filter on `source_reason`.
@@ -434,8 +440,8 @@ def _apply_indexed_filters(
         letters = letters.alias(type_prefix=Left("message_type", TYPE_PREFIX)).filter(
             type_prefix=filters.type[:TYPE_PREFIX]
         )
-        # The index has only a prefix of the type. Compare the full type only if it may be longer, because the planner
-        # treats the two conditions as independent, and underestimates the number of rows.
+        # The index has only a prefix of the type, so a long type must also be compared in full. Omit that for a short
+        # type: the planner would treat the two conditions as independent, and underestimate the number of rows.
         if len(filters.type) >= TYPE_PREFIX:
             letters = letters.filter(message_type=filters.type)
     if filters.owner and not filters.is_unassigned:
@@ -466,7 +472,7 @@ def _split_by_fingerprint(letters: QuerySet[DeadLetter], group_id: UUID) -> Sequ
 
 
 def _apply_indexed_search(letters: QuerySet[DeadLetter], filters: LetterFilter) -> QuerySet[DeadLetter]:
-    """Apply the search term if an index supports it, either as an ID or as text. Otherwise change nothing."""
+    """Filter `letters` by the search term `filters.q`, as an ID or as text. Ignore a term that no index supports."""
     if filters.exact_id and not _get_search_text(filters):
         return letters.filter(_match_id(filters.exact_id))
     return text_search.filter_letters(letters, filters.q) if text_search.can_use_index(filters.q) else letters
@@ -498,7 +504,10 @@ def _apply_scan_filters(letters: QuerySet[DeadLetter], filters: LetterFilter) ->
 
 
 def _without_search(filters: LetterFilter, text: str) -> LetterFilter:
-    """Return the filter without the terms that read search entries. `text` is the result of `_get_search_text`."""
+    """Return the filter without its payload search and its text search.
+
+    `text` is the result of `_get_search_text`. If it is empty, `filters.q` is kept, because it is an ID or is empty.
+    """
     return replace(filters, payload="", attribute="", searchable="", q="" if text else filters.q)
 
 
@@ -526,6 +535,7 @@ def _exists(querysets: Sequence[QuerySet[DeadLetter]]) -> bool:
 
 
 def _get_search_seconds() -> float:
+    """Return the time limit of a search. It leaves half of a page's timeout for the page's other work."""
     return conf().page_timeout_seconds / 2
 
 
@@ -534,12 +544,12 @@ def _search_payloads(
 ) -> tuple[list[UUID], Cursor | None, bool]:
     """Find up to `limit` matching letters after the filter's cursor, newest first, until a deadline.
 
-    The candidates are read in growing windows. The search can therefore stop as soon as it has enough matches, and
-    knows where to resume after a timeout.
+    The `candidates` are read in batches (windows) of growing size. The search can therefore stop as soon as it has
+    enough matches, and knows where to resume after a timeout.
 
     Returns:
-        A tuple (letter IDs, cursor from which to resume, whether the search timed out). The cursor is None unless the
-        search timed out after finishing at least one window.
+        A tuple (letter IDs, cursor from which to resume, whether the search timed out). After a timeout, the cursor is
+        the end of the last finished window. It is None if there was no timeout, or if no window was finished.
     """
     deadline = time.monotonic() + _get_search_seconds()
     found_ids: list[UUID] = []
@@ -626,7 +636,9 @@ def match_perspective(name: str) -> Q:
 def _scan(
     candidates: Sequence[QuerySet[DeadLetter]], filters: LetterFilter
 ) -> tuple[Sequence[QuerySet[DeadLetter]], bool]:
-    """Apply the terms that have no database index, checking only the newest `get_scan_limit` letters of each queryset.
+    """Apply the filter's terms that have no database index.
+
+    If there are such terms, only the newest letters of each queryset are checked. `get_scan_limit` gives their number.
 
     Returns:
         The filtered querysets, and whether older letters were left unchecked.

@@ -30,7 +30,9 @@ def filter_letters(letters: QuerySet[DeadLetter], filters: LetterFilter) -> Quer
     """Keep the letters that match the `payload`, `attribute` and `searchable` filters.
 
     Letters that have no current search entry never match. Payloads have no database index, so the query reads each one.
-    With `searchable:no`, the result is the letters that do not match, but might if they could be searched completely.
+
+    `searchable:no` returns the undecided letters instead: no match was found, but part of their message is hidden or
+    too large to search.
     """
     matches = Q()
     if filters.payload:
@@ -81,8 +83,9 @@ def match_entry(entry: LetterSearchEntry, filters: LetterFilter) -> bool:
 def _get_spellings(term: str) -> list[str]:
     """Return the forms in which a search term could appear in a stored JSON payload.
 
-    They are the term itself, the term escaped as in a JSON string, and the term without whitespace between JSON tokens,
-    in case it was copied from a page.
+    - The term itself.
+    - The term escaped as in a JSON string.
+    - The term without the whitespace between JSON tokens. Pages add this whitespace, so a copied term may contain it.
     """
     json_escaped = json.dumps(term, ensure_ascii=False)[1:-1]  # The slice removes the quotes.
     spellings = (term, json_escaped, _JSON_SPACE.sub("", term))

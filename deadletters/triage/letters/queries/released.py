@@ -27,14 +27,18 @@ COUNT_CAP = 10_000
 MAX_LISTED = 10
 """The maximum number of message types, and of streams, that a result lists."""
 
-# Returns one row for each message that will be released in the `chosen` streams. The blocks of the `letters` are going
-# to be removed or, if `all` is true, every block. For each blocked stream (`held_by` is set):
-# - `removed` is the position of the first block that is removed. Another SQL client may have set `held_by` without
-#   adding a block. The position is then a minimal bigint, which precedes every message.
-# - `remaining` is the last position that the other blocks allow to run, or the highest bigint if there are none. It
-#   follows the rule of `queues_last_runnable` in stream_blocks.sql: a stream runs up to its first blocking letter that
-#   has not been requeued by a recovery or, if all have been requeued, through the last of them.
-# - `message` has the queued messages between these two positions, except the recoveries of the `letters`.
+# Returns one row for each message that will be released in the `chosen` streams. The parameter `letters` has the IDs of
+# the letters whose blocks will be removed. If the parameter `all` is true, every block will be removed.
+#
+# For each blocked stream (`held_by` is set), the query has three steps:
+# 1. `removed` is the position of the first block that will be removed. Another SQL client may have set `held_by`
+#    without adding a block. The position is then a very low bigint, which precedes every message.
+# 2. `remaining` is the last position that the remaining blocks allow to run:
+#    - Without any remaining block, it is the highest bigint.
+#    - Normally, it is just before the first blocking letter. Letters that a recovery has requeued are passed over.
+#    - If all blocking letters have been requeued, it is the position of the last requeued message.
+#    This copies `queues_last_runnable` in stream_blocks.sql, which has an example and also reads only 100 blocks.
+# 3. `message` has the queued messages between these two positions, except the recoveries of the `letters`.
 _SQL = """
 SELECT s.queue, s.stream_id, message.name
   FROM unnest(%(queues)s::text[], %(streams)s::uuid[]) AS chosen(queue, stream_id)

@@ -36,8 +36,8 @@ LIST_FIELDS = (
 )
 """The columns that lists load. Payloads and full error texts are left out because they can be very large."""
 
-# A letter that has no search entry yet is masked during the request. These limits bound the size of its error, and the
-# total time: `MASKING_SECONDS`, plus `MASKING_SECONDS_PER_LETTER` for each such letter.
+# A letter that has no search entry yet is masked during the request, if its error has at most `MAX_ERROR_LENGTH`
+# characters. All such letters share a time limit of `MASKING_SECONDS`, plus `MASKING_SECONDS_PER_LETTER` for each.
 MAX_ERROR_LENGTH = 64_000
 MASKING_SECONDS = 1
 MASKING_SECONDS_PER_LETTER = 0.005

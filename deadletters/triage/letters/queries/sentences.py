@@ -60,7 +60,7 @@ _HOLD_NOTES: Mapping[str | None, Any] = {
     HoldReason.NO_OUTCOME: _("No result of the last recovery has arrived."),
     HoldReason.NEEDS_BUILD: _("A worker could not run the task. Deploying another build to all workers ends the hold."),
 }
-# The sentence for a letter that no policy recovers, by whether a deploy would retry the letter.
+# Sentences for a letter that no policy recovers. The key says whether a deploy would retry the letter.
 _MANUAL_SENTENCES = {
     DeployRetry.ON: _("Deploy a fix or roll back. Each different build can retry the message once."),
     DeployRetry.NO_BUILD: _(
@@ -99,15 +99,18 @@ SELECT w.letter_id, w.decision, CASE
 def describe_waits(decisions: Sequence[LetterDecision]) -> dict[UUID, str]:
     """Return a masked plain-text explanation of why each letter is waiting, by the letter's ID.
 
-    This needs no query unless an explanation quotes a stored text, such as a warning. One query then loads all quotes,
-    and `hide_in_letter_errors` makes further queries to hide the letters' secrets in them.
+    Most explanations need no query. Some quote a stored text, such as a warning. One query loads all these quotes, and
+    further queries hide the letters' secrets in them.
     """
     facts = _load_facts([wait for wait in decisions if wait.decision in _QUOTING])
     return {wait.letter_id: _describe(wait, facts.get(wait.letter_id, "")) for wait in decisions}
 
 
 def _load_facts(waits: Sequence[LetterDecision]) -> dict[UUID, str]:
-    """Return the masked, single-line text that each letter's sentence quotes, by the letter's ID."""
+    """Return the stored text, such as a warning, to quote in each letter's explanation, by the letter's ID.
+
+    Each text is masked and shortened to a single line.
+    """
     if not waits:
         return {}
     arguments = [uuid_array([wait.letter_id for wait in waits]), [str(wait.decision) for wait in waits]]
@@ -121,7 +124,7 @@ def _load_facts(waits: Sequence[LetterDecision]) -> dict[UUID, str]:
 
 def _describe(wait: LetterDecision, fact: str) -> str:
     """Return the full explanation for one letter: its main sentence, after a remark on any mute or hold."""
-    # If the letter is suspended although its decision does not suspend it, an operator has muted it.
+    # A wait normally has the kind of its decision. Muting a letter changes the wait's kind to `SUSPENDED`.
     if wait.kind is DecisionKind.SUSPENDED and wait.decision.kind is not DecisionKind.SUSPENDED:
         unmuted_sentence = _describe(wait._replace(kind=wait.decision.kind), fact)
         return gettext("Muted, so nobody is asked to act on this yet: %(wait)s") % {"wait": unmuted_sentence}
@@ -167,7 +170,7 @@ def _describe_age_limit() -> str:
 
 
 def _describe_policy(wait: LetterDecision) -> str:
-    """Return a sentence that names the letter's policy and its limit, or "" if they do not explain the wait."""
+    """Return a sentence about the letter's policy and its limit, or "" if the letter waits for another reason."""
     limit = wait.max_recoveries
     if not limit or wait.policy_name is None:
         return ""

@@ -44,8 +44,8 @@ def get_source_choices(current: str) -> list[tuple[str | None, str]]:
 def get_filter_value(source_table: str) -> str:
     """Return the value of the `source` filter that selects a stored `source_table`, or "" if there is none.
 
-    There is none if the name contains a secret, is too long, has surrounding spaces or is reserved for another filter
-    value.
+    The result is "" if the source's name contains a secret, is too long or has surrounding spaces. The same goes
+    for a name that already has another meaning in the filter, such as "inbox".
     """
     if source_table in _NAMES:
         return _NAMES[source_table]
@@ -54,7 +54,7 @@ def get_filter_value(source_table: str) -> str:
 
 
 def check_source(source: str) -> None:
-    """Raise ValidationError unless a `source` parameter is empty or names a known source, with or without letters."""
+    """Raise `ValidationError` if `source` names an unknown source. An empty value is valid."""
     if not source or source in (*SOURCES, OTHER_SOURCES, *get_connectors()):
         return
     stored = (model.objects.filter(source_table=source).values("source_table") for model in (SourceCount, GroupDelta))

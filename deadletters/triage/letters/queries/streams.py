@@ -87,8 +87,8 @@ def get_stream_context(letter: DeadLetter) -> StreamContext | None:
     if letter.source_table != PERSPECTIVES:
         return _get_message_context(letter, letter.stream_id, positions, blocked_by)
 
-    # For a perspective, look up the version of each letter's event. A sequential perspective queues all events under
-    # one `stream_id`, so the event's real stream is `own_stream_id`.
+    # For a perspective, look up the version of each letter's event. Use `own_stream_id`, the event's real stream. It
+    # differs from `stream_id` in a sequential perspective, which queues the events of all streams as a single stream.
     event_ids = {sibling: UUID(sibling.event_id) for sibling in siblings if sibling.event_id}
     events = StoredEvent.objects.filter(Q(stream_id=letter.own_stream_id), event_id__in=event_ids.values())
     version_by_event = dict(events.values_list("event_id", "version"))

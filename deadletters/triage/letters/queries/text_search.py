@@ -17,8 +17,9 @@ from deadletters.contents.payloads.identifiers import parse_search_term
 from deadletters.models import DeadLetter
 from deadletters.triage.letters.search import encode_identifier, fold, get_current_entries
 
-# A search term is common if more than FEW_MATCHES letters contain it, and at least PAGE_MATCHES of them are among the
-# newest RECENT_LETTERS letters.
+# `_is_common` requires both of these of a search term:
+# - More than FEW_MATCHES letters contain it.
+# - At least PAGE_MATCHES of the newest RECENT_LETTERS letters contain it.
 FEW_MATCHES = 1_000
 PAGE_MATCHES = 50
 RECENT_LETTERS = 50_000
@@ -49,8 +50,8 @@ def can_use_index(term: str) -> bool:
 def get_needles(term: str) -> list[str]:
     """Return the substrings to look for in a letter's search text. The letter matches if it contains any of them.
 
-    They are the case-folded term and, if the term could be an identifier such as a trace ID, the hashes under which
-    that identifier is indexed. For a UUID, only the hashes are returned.
+    Ordinary text is found by the case-folded term. Identifiers, such as trace IDs, are stored as hashes, so a term that
+    could be an identifier adds its hashes to the list. For a UUID, only the hashes are returned.
     """
     words = [encode_identifier(identifier) for identifier in parse_search_term(term)]
     if words and parse_uuid(term):

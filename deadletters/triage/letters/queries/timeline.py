@@ -98,8 +98,8 @@ def for_letter(letter: DeadLetter, before: datetime | None = None, *, with_error
     Args:
         letter: The letter to describe.
         before: Return only events before this time. Pass `Timeline.older_than` to get the next page.
-        with_errors: If False, error texts are replaced by a placeholder. That avoids loading the payload, which is
-            needed to hide the letter's secrets in them.
+        with_errors: If False, error texts are replaced by a placeholder. This is faster, because showing an error means
+            loading the payload to learn which secrets to hide.
     """
     # An edited payload is sent under a new message ID, so a letter can have several.
     message_ids = {letter.source_id}
@@ -129,7 +129,8 @@ def for_letter(letter: DeadLetter, before: datetime | None = None, *, with_error
         occurrence.error_text = secrets.hide(occurrence.error_text or "")
         events += _build_occurrence_events(letter, occurrence, occurrence.run_id)
     if letter.reopened_at:
-        # A reopened letter has recoveries that its occurrences no longer show. Add them without duplicating any.
+        # Occurrences may no longer show the recoveries from before the reopening. Add those recoveries, replacing any
+        # event that has the same kind and time.
         earlier = {(event.kind, event.at): event for event in _build_earlier_recoveries(letter, secrets)}
         events = [event for event in events if (event.kind, event.at) not in earlier]
         events += earlier.values()
@@ -145,9 +146,9 @@ def for_letter(letter: DeadLetter, before: datetime | None = None, *, with_error
 
 
 def _hide_repeated_errors(events: Iterable[Event], current_error: str) -> Iterator[Event]:
-    """Yield the events, with the error text removed wherever it repeats the previous error in the list.
+    """Yield the events. An error that repeats the previous error in the list is cleared from its event.
 
-    The first error is compared with `current_error`, which the page already shows at the top.
+    The first error is compared with `current_error`, the letter's error that the page already shows at the top.
     """
     previous_error = mask_error_line(current_error)
     for event in events:
@@ -280,9 +281,10 @@ def _build_sent_event(occurrence: Occurrence, sent_at: datetime, run_id: UUID | 
 
 
 def _build_earlier_recoveries(letter: DeadLetter, secrets: Secrets) -> Iterator[Event]:
-    """Yield the "sent" and "recovered" events of the confirmed recoveries from before a letter was reopened.
+    """Yield timeline events for the successful recoveries that a letter had before it was reopened.
 
-    An occurrence keeps only its latest recovery, so these are read from the `RecoveryToken` rows of the letter.
+    Each recovery gives a "sent" and a "recovered" event. They are read from the letter's `RecoveryToken` rows, because
+    an occurrence keeps only its latest recovery.
     """
     items = RecoveryItem.objects.filter(pk=OuterRef("item_id"))
     requests = OperatorAction.objects.filter(

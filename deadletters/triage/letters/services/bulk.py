@@ -49,7 +49,7 @@ class BulkResult:
         ids: The letters that were changed.
         skipped: The number of skipped letters for each reason. The keys are translated labels.
         started_at: The time of the request's first audit entry, or None if no letters were selected.
-        cancellation: The recoveries that were cancelled, and those that it was too late to cancel.
+        cancellation: The recoveries that were cancelled, and those that could no longer be cancelled.
     """
 
     ids: Sequence[UUID] = ()
@@ -63,10 +63,10 @@ class BulkResult:
 
 
 def adds_recovering(scope: Letters | Matching, action: Action) -> bool:
-    """Return True if a bulk action on a filter for open letters should include recovering letters too.
+    """Return True if recovering letters should be added to the selection of a bulk action.
 
-    A recovery can take letters out of the open list at any moment. Hold and Give up can cancel a recovery, so they
-    cover those letters as well.
+    This applies when an operator holds or gives up all open letters that match a filter. Some of them may have started
+    recovering since the operator saw the list. Including those letters lets the action cancel their recoveries.
     """
     return action.cancels_recovery and isinstance(scope, Matching) and scope.filters.status == "open"
 
@@ -80,7 +80,7 @@ def resolve_selection(scope: Letters | Matching, *, now: datetime, with_recoveri
         with_recovering: Also include the recovering letters that match the filter's other terms.
 
     Raises:
-        ValidationError: The filter matches more than `MAX_LETTERS`, or its search would be incomplete.
+        ValidationError: The filter matches more than `MAX_LETTERS`, or it searches letters that cannot all be read.
     """
     if isinstance(scope, Letters):
         return list(dict.fromkeys(scope.ids))
@@ -209,7 +209,10 @@ def triage_unresolved(
 
 
 def _add_notes(letters: Sequence[DeadLetter], text: str, actor: Actor, reason: str) -> dict[UUID, ChangeSet]:
-    """Add and audit the same note on each letter, unless the actor has just added it there. Return the changes."""
+    """Add and audit the same note on each letter, and return the changes by letter ID.
+
+    A letter is skipped if the actor has just added that note to it, as when a form is submitted twice.
+    """
     duplicates = set(find_duplicates(text, actor).filter(dead_letter__in=letters).values_list("dead_letter", flat=True))
     notes = {
         letter.pk: Note(dead_letter=letter, text=text, author=actor.name)

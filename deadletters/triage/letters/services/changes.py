@@ -23,7 +23,7 @@ class ChangeSet:
     Attributes:
         before: The old values of the changed fields, by field name.
         after: Their new values.
-        cancellation: The recoveries that were cancelled, and those that it was too late to cancel.
+        cancellation: The recoveries that were cancelled, and those that could no longer be cancelled.
         released: The queued messages that can run now, because the letter no longer blocks their stream. Only
             `change_letter` sets this.
     """

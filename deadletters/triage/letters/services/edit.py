@@ -85,13 +85,13 @@ def get_draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_PAYLOAD_B
         dead_letter_id: The letter to edit.
         user: The acting user.
         max_bytes: The size of the largest payload that is loaded.
-        needs_text: If False, a larger payload gives a draft with an empty text instead of an error.
+        needs_text: If True, a larger payload raises an error. If False, it gives a draft with an empty text.
 
     Raises:
         PermissionDenied: The user may not edit payloads.
         DeadLetter.DoesNotExist: There is no such letter.
-        ValidationError: The payload is larger than `max_bytes`, or it is an imported payload in another format than
-            JSON, which is only decoded for display.
+        ValidationError: The payload is larger than `max_bytes`, or it is an imported payload that is not JSON and has
+            to be decoded for display.
     """
     authorize_letter(user, EDIT.permission, dead_letter_id)
     # Read the version first, so that a concurrent edit makes this draft stale instead of being overwritten.
@@ -107,8 +107,8 @@ def get_draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_PAYLOAD_B
         secrets = {}
         is_json = False
         is_too_large = True
-    # The built-in queues accept only JSON, so any other payload of theirs may be replaced with JSON. The consumer of an
-    # imported letter expects its own format, which cannot be rebuilt from the decoded text.
+    # A payload that is not JSON can be replaced with JSON, which is what the built-in queues expect. An imported
+    # payload that had to be decoded is an exception: its consumer expects the original format, which cannot be rebuilt.
     if not is_json:
         letter = get_letter(dead_letter_id)
         if letter.origin and mask_letter(letter).payload.is_decoded:
@@ -222,8 +222,9 @@ def _check_editable(letter: DeadLetter) -> None:
 def check_task_edit(letter: DeadLetter, before: str, after: str) -> None:
     """Raise `ValidationError` if an edit of a Celery task or Dramatiq message changes anything but its arguments.
 
-    `before` and `after` are the payload's texts. Call this with the masked texts before calling it with the real ones.
-    Otherwise a user could replace a mask with a guess, and learn from the result whether the guess was right.
+    `before` and `after` are the payload's texts. Call this twice: first with the masked texts, then with the real ones.
+    With only the real texts, a user could replace a masked secret with a guess. The check would pass only for the right
+    guess, and so reveal the secret.
     """
     if letter.origin is None:
         return
@@ -322,7 +323,7 @@ def save_version(
     if restore is not None and not 1 <= restore <= latest:
         raise DeadLetterPayload.DoesNotExist(f"There is no version {restore}.")
 
-    if letter.origin and restore != 1:
+    if letter.origin and restore != 1:  # Version 1 is the original, which needs no check.
         _check_imported_version(letter, payload, restore)
 
     content = (payload.json, payload.raw, payload.size) if payload else (None, None, None)
@@ -348,9 +349,10 @@ def save_version(
 
 
 def _check_imported_version(letter: DeadLetter, payload: EncodedPayload | None, restore: int | None) -> None:
-    """Raise `ValidationError` if a new version of an imported task differs from the original outside its arguments.
+    """Raise `ValidationError` if a new version of an imported task changes more than the task's arguments.
 
-    The new version is `payload` or, if that is None, the earlier version with the number `restore`.
+    The new version is compared with the original. Pass either `payload`, the new content, or `restore`, the number of
+    an earlier version to copy.
     """
     original_version = 1 if letter.edited_version else None  # An unedited letter has only its current payload.
     original = versions.get_text(letter.pk, original_version)

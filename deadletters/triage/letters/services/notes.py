@@ -143,10 +143,10 @@ def clean_note(text: str) -> str:
 
 
 def find_duplicates(text: str, actor: Actor) -> QuerySet[Note]:
-    """Return the notes that would make a new note with `text` a repeated submission.
+    """Return the notes with this `text` that the actor has just written, to detect a form that was submitted twice.
 
-    These are the actor's notes with the same text from within `RESUBMIT_WINDOW`. A note counts only if it is still the
-    actor's latest on its letter, group or subject. The caller filters the result by that target.
+    Each note is from within `RESUBMIT_WINDOW`, and is the actor's latest note on its letter, group or subject. The
+    caller must narrow the result to the letter, group or subject of the new note.
     """
     same_target = (
         Q(dead_letter=OuterRef("dead_letter")) | Q(group=OuterRef("group")) | Q(subject_key=OuterRef("subject_key"))

@@ -147,11 +147,11 @@ def purge_letters(
 def select_for_purge(filters: LetterFilter) -> PurgeSelection:
     """Return the letters that a purge with this filter would delete.
 
-    Open and held letters are included only if the filter asks for their status.
+    To purge open or held letters, the filter must ask for their status.
 
-    The filter's `until` acts as a minimum age. A letter must have failed before that time and, if it is closed, must
-    also have been closed before that time. Relative times use the database clock. Letters that fail or are closed after
-    this call are never included.
+    The filter's `until` acts as a minimum age: a letter must have failed before that time. A closed letter must also
+    have been closed before that time. Relative times use the database clock. Letters that fail or are closed after this
+    call are never included.
 
     Raises:
         ValidationError: The filter's search is incomplete. See `listing.select_for_action`.

@@ -35,9 +35,9 @@ class RecoverResponse:
     """The result of a request to recover a letter.
 
     Attributes:
-        result: Whether the letter was sent, or else why not.
-        by: If the letter was not sent, who started its latest recovery, if it has had any.
-        at: When that recovery was sent.
+        result: `RecoverResult.SENT`, or the reason why the letter was not sent.
+        by: For a letter that was not sent, the user who started its latest earlier recovery, or "".
+        at: The time at which that earlier recovery was sent, or None.
         warnings: The masked warnings that the user must acknowledge before the letter can be sent.
     """
 
@@ -76,18 +76,17 @@ def recover(
         destination: Another queue to send an imported letter to. See `choose_destination`.
         ignore_eta: Send the task now, even if it is scheduled for later (its ETA). This also applies to an earlier
             recovery that is still waiting for that time.
-        acknowledge_warnings: The user has read the letter's warnings. Otherwise a letter with warnings is sent only if
-            all of them are notices, which need no acknowledgement.
-        by_name: For a Celery task whose parameters have changed, match the arguments to them by their stored names.
-        by_position: For such a task, keep the arguments in their positions. The stored names are not sent, so the
-            worker does not check them.
+        acknowledge_warnings: The user has read the letter's warnings. This is required if it has any warning that is
+            more serious than a notice.
+        by_name: A worker has refused the Celery task because its parameters have changed. Match the arguments to the
+            new parameters by name.
+        by_position: After such a refusal, match the arguments by position instead. The worker then ignores the names.
 
     Raises:
         PermissionDenied: The user may not recover letters.
         DeadLetter.DoesNotExist: There is no such letter.
         StaleChange: The letter no longer has `row_version`, or its destination has changed since that version.
-        ValidationError: `by_name` or `by_position` is set, but no worker has refused the task's arguments in a way
-            that the option would fix.
+        ValidationError: `by_name` or `by_position` does not apply to this letter, or both are set.
     """
     action = ACTIONS["recover"]
     actor = authorize_letter(user, action.permission, dead_letter_id)
@@ -139,8 +138,8 @@ def _check_call_choice(letter: DeadLetter, *, by_name: bool, by_position: bool) 
 def _refresh_destination(letter: DeadLetter, row_version: int | None) -> DeadLetter:
     """Bring the destination of an imported letter up to date, and return the current letter."""
     if letter.origin and destinations.refresh(DeadLetter.objects.filter(pk=letter.pk)):
-        # The refresh has changed `row_version`. That raises `StaleChange` only if the user saw another destination, and
-        # not if the letter had none.
+        # The refresh has changed `row_version`. If the user saw another destination, raise `StaleChange`. If the letter
+        # had no destination before, skip that check.
         expected_version = row_version if letter.destination else None
         return lock_letter(letter.pk, expected_version)
     return letter
@@ -171,7 +170,10 @@ def _save_call_choice(letter: DeadLetter, *, by_name: bool) -> dict[str, bool]:
 
 
 def _explain_rejection(letter: DeadLetter, result: RecoverResult, warnings: Sequence[str]) -> RecoverResponse:
-    """Return the response for a letter that was not sent, with its warnings or else its latest recovery."""
+    """Return the response for a letter that was not sent.
+
+    If warnings were the reason, the response lists them. Otherwise it says who last recovered the letter, and when.
+    """
     if result is RecoverResult.HAS_WARNINGS:
         return RecoverResponse(result=result, warnings=warnings)
     recoveries = letter.occurrences.exclude(recovery_sent_at=None).order_by("number")

@@ -57,7 +57,7 @@ ARCHIVE_VERSION = 2
 """The version of the format. A new column needs no new version if it is nullable or has a default."""
 
 # Reads the format version of one line of an archive. Archives from before Deadletters 0.3.0 also have format version 2,
-# but cannot be restored. Their letters lack `error_class`, or keep their warnings in `origin`.
+# but cannot be restored. `is_supported` is false for them: their letters lack `error_class`, or have `origin.warnings`.
 _READ_VERSION_SQL = """
 SELECT coalesce((line ->> 'version')::integer, 1) AS version,
        letter ? 'error_class' AND letter #> '{origin, warnings}' IS NULL AS is_supported
@@ -144,8 +144,8 @@ def _archive_and_delete(letter_ids: Sequence[UUID], status: str, actor: log.Acto
     lines: dict[UUID, bytes] = {}
     if storage_alias:
         lines = {pk: f"{line}\n".encode() for pk, line in fetch_all(sql, [letter_ids, ARCHIVE_VERSION])}
-    # A line's cost estimates the memory needed to parse it. `restore_archive` rejects a line above `MAX_COST`, so such
-    # a letter is kept instead of being deleted.
+    # A line's cost estimates the memory needed to parse it. `restore_archive` rejects a line above `MAX_COST`. Such a
+    # letter could never be restored, so it is not deleted.
     costs = {pk: estimate_cost(line) for pk, line in lines.items()}
     letter_ids = [pk for pk in letter_ids if costs.get(pk, 0) <= MAX_COST]
     deleted = [letter_id for letter_id, outcome in purge_unless_held(letter_ids).items() if outcome == "purged"]
@@ -166,16 +166,19 @@ def _archive_and_delete(letter_ids: Sequence[UUID], status: str, actor: log.Acto
 
 @transaction.atomic
 def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[str]:
-    """Restore the letters of an archive, with their history. Letters whose message already has a letter are skipped.
+    """Restore the letters of an archive, with their history.
 
     Returns:
-        The numbers of letters under the keys "restored" and "skipped", and under "erased" if any were left out because
-        their subject has been erased.
+        The number of letters for each outcome:
+
+        - "restored": The letter is back in the database.
+        - "skipped": The database already has a letter for the same message.
+        - "erased": The letter was left out, because the personal data of one of its subjects has been erased.
 
     Raises:
         PermissionDenied: The user lacks the purge permission, which also covers restoring.
-        ValidationError: The file is not an archive, or its format is unsupported, or the settings lack the key that is
-            needed to recognize an erased subject. Nothing is restored.
+        ValidationError: The file is not a supported archive, or the secret key that is needed to recognize an erased
+            subject is missing from the settings. Nothing is restored.
     """
     actor = log.authorize(user, permissions.PURGE)
     counts = Counter(restored=0, skipped=0)
@@ -205,7 +208,7 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
 
 
 def _check_version(line: str) -> None:
-    """Raise `ValidationError` unless a line of an archive has a format that can be restored."""
+    """Raise `ValidationError` if a line of an archive has a format that cannot be restored."""
     (archive,) = fetch_all(_READ_VERSION_SQL, [line])
     if archive.version > ARCHIVE_VERSION:
         message = f"The archive has the newer format version {archive.version}. Upgrade Deadletters to restore it."
@@ -224,8 +227,8 @@ def _restore_letter(line: str) -> tuple[str, UUID | None]:
     """Restore the letter in one line of an archive.
 
     Returns:
-        ("restored", the letter's ID), ("skipped", None) if its message already has a letter, or ("erased", None) if the
-        personal data of one of its subjects has been erased since.
+        The outcome ("restored", "skipped" or "erased", as in `restore_archive`) and the ID of the restored letter. The
+        ID is None if the letter was not restored.
     """
     defaults = json.dumps(_get_defaults(), default=str)
     ((letter_id,),) = fetch_all("SELECT deadletters_restore_letter(%s, %s)", [line, defaults])

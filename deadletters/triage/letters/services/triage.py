@@ -65,15 +65,15 @@ def change_letter(
     reason: str = "",
     row_version: int | None = None,
 ) -> ChangeSet:
-    """Apply triage actions to a letter, and return the changes. Nothing is written or audited if no value differs.
+    """Apply triage actions to a letter, and return the changes. A request that changes nothing is not audited.
 
     Args:
         dead_letter_id: The letter to change.
         user: The acting user, who needs the permission of every action that is applied.
         action: The name of one of `TRIAGE_ACTIONS`, or "" if `changes` implies the actions.
         changes: New values for the fields of `LetterTriageForm`. A field implies the action that sets it, so
-            `{"owner": "ann"}` applies Assign. If `action` is empty, the key `operator_disposition` can select the
-            action that sets that disposition.
+            `{"owner": "ann"}` applies Assign. The key `operator_disposition` is an alternative to `action`. For
+            example, the value `Disposition.HOLD_INDEFINITELY` applies Hold.
         reason: A comment for the audit log. It is required if the action has `needs_reason`.
         row_version: The version of the letter that the user saw, or None to skip that check.
 
@@ -116,9 +116,10 @@ def change_letter(
 
 
 def _collect_actions(action: str, entered: Mapping[str, object]) -> dict[str, Action]:
-    """Return the actions that a request involves, by name: `action`, and the action that sets each entered field.
+    """Return the actions that a request involves, by name.
 
-    Raises `ValidationError` if `action` is unknown, or if no action sets one of the fields.
+    These are `action` itself and the actions that the `entered` fields imply. For example, `owner` implies Assign.
+    Raises `ValidationError` for an unknown action, or for a field that cannot be changed.
     """
     requested = {action: get_action(action, TRIAGE_ACTIONS)} if action else {}
     covered_fields = requested[action].fields if action else ()
@@ -174,6 +175,7 @@ def save_values(
         new_values = changes[ids[0]].after
         updates = {name: new_values[name] for name in columns}
         _update_letters(ids, updates, values, is_reopened=is_reopened)
+    # Every change except a new owner can affect when a policy recovers the letter.
     ids_to_schedule = [letter_id for letter_id, change in changes.items() if change.after.keys() != {"owner"}]
     apply_policies(ids_to_schedule)
     if values.get("operator_disposition") == Disposition.HOLD_INDEFINITELY:
@@ -193,7 +195,7 @@ def save_values(
 def _update_letters(ids: list[UUID], updates: dict[str, Any], values: Mapping[str, Any], *, is_reopened: bool) -> None:
     """Write the same `updates` to several letters, together with the columns that depend on them.
 
-    `updates` has only the values that differ from the stored ones, whereas `values` has all that the action sets.
+    `values` has every column value that the action sets. `updates` has only those that differ from the stored values.
     """
     if updates.keys() & {"operator_disposition", "recovery_status"}:
         updates |= _get_decision_columns(values, is_reopened=is_reopened)
@@ -204,8 +206,8 @@ def _update_letters(ids: list[UUID], updates: dict[str, Any], values: Mapping[st
         _copy_group_holds(ids)
         mark_done_before(ids)
     if updates.keys() == {"owner"}:
-        # A recovery run skips a letter whose `row_version` differs from the copy in the run's item. A new owner is no
-        # reason to skip the letter, so increment that copy too.
+        # A recovery run stores each letter's `row_version` in a `RecoveryItem`, and skips the letter if the version
+        # changes. A new owner is no reason to skip the letter, so increment the item's version too.
         items = RecoveryItem.objects.filter(dead_letter_id__in=ids, state=ItemState.WAITING)
         # Waiting for a locked item could deadlock, because its run may be waiting for our lock on the letter.
         unlocked = items.select_for_update(skip_locked=True)
@@ -218,8 +220,9 @@ def _update_letters(ids: list[UUID], updates: dict[str, Any], values: Mapping[st
 def _renew_holds(ids: list[UUID]) -> dict[UUID, ChangeSet]:
     """Make Hold take effect on letters that are already held, but that a recovery run is about to send.
 
-    A run can include held letters, but skips any whose `row_version` has changed. This function therefore increments
-    the version of each letter that waits in a run, and returns a `ChangeSet` for each of them.
+    Holding a letter again normally changes nothing, so the run would still send it. But a run skips any letter whose
+    `row_version` has changed. This function therefore increments that version for each letter that waits in a run, and
+    returns a `ChangeSet` for each of them.
     """
     if not ids:
         return {}
@@ -230,7 +233,10 @@ def _renew_holds(ids: list[UUID]) -> dict[UUID, ChangeSet]:
 
 
 def _cancel_recoveries(letters: Sequence[DeadLetter], changes: Mapping[UUID, ChangeSet]) -> dict[UUID, ChangeSet]:
-    """Cancel the recoveries of the recovering `letters`, and return their `changes` with `cancellation` filled in."""
+    """Cancel the recoveries of those `letters` that are recovering.
+
+    Returns a `ChangeSet` for each of them: its entry in `changes`, with the outcome added as `cancellation`.
+    """
     ids = [letter.pk for letter in letters if letter.recovery_status == RecoveryStatus.RECOVERING]
     cancellation = transitions.cancel_recoveries(DeadLetter.objects.filter(pk__in=ids))
     return {pk: replace(changes.get(pk, ChangeSet()), cancellation=cancellation.for_letter(pk)) for pk in ids}
@@ -267,8 +273,8 @@ def record_changes(code: str, changes: Mapping[UUID, ChangeSet], actor: Actor, r
 def _copy_group_holds(ids: Sequence[UUID]) -> None:
     """Make letters that are being reopened inherit the hold of their group, if the group is held.
 
-    Reopening sets `decided_at`, which would otherwise be taken to mean that an operator has released the letter from
-    the group's hold. Letters that are held individually are left unchanged.
+    Reopening sets a letter's `decided_at`, and so does Release. Without this step, the letter would look as if an
+    operator had released it from the group's hold. Letters that have a hold of their own are left unchanged.
     """
     held_groups = FailureGroup.objects.filter(
         Q(held_sources=None) | Q(held_sources__contains=[OuterRef("source_table")]),
