@@ -79,7 +79,8 @@ class Cancellation:
     def __or__(self, other: "Cancellation") -> "Cancellation":
         """Combine two results. A letter that is withdrawn in either result does not count as too late."""
         withdrawn = self.withdrawn | other.withdrawn
-        return Cancellation(withdrawn, (self.too_late | other.too_late) - withdrawn, self.has_more or other.has_more)
+        too_late = (self.too_late | other.too_late) - withdrawn
+        return Cancellation(withdrawn, too_late, self.has_more or other.has_more)
 
     def for_letter(self, dead_letter_id: UUID) -> "Cancellation":
         return Cancellation(self.withdrawn & {dead_letter_id}, self.too_late & {dead_letter_id})
@@ -140,12 +141,13 @@ def cancel_recoveries(letters: DeadLetterQuerySet, *, skip_locked: bool = False)
     candidate_ids = list(ordered.values_list("pk", flat=True)[: MAX_CANCELLED + 1])
     letter_ids = candidate_ids[:MAX_CANCELLED]
     chosen = recovering.filter(pk__in=letter_ids).order_by("pk")
-    locked = list(chosen.select_for_update(skip_locked=skip_locked).values_list("pk", flat=True))
+    locked_ids = list(chosen.select_for_update(skip_locked=skip_locked).values_list("pk", flat=True))
     withdrawn: frozenset[UUID] = frozenset()
-    for start in range(0, len(locked), CANCEL_BATCH_ROWS):
-        cancelled_ids = apply_event(locked[start : start + CANCEL_BATCH_ROWS], Event.CANCEL)
+    for start in range(0, len(locked_ids), CANCEL_BATCH_ROWS):
+        cancelled_ids = apply_event(locked_ids[start : start + CANCEL_BATCH_ROWS], Event.CANCEL)
         withdrawn |= withdraw_cancelled(cancelled_ids)
-    return Cancellation(withdrawn, frozenset(letter_ids) - withdrawn, has_more=len(candidate_ids) > MAX_CANCELLED)
+    too_late = frozenset(letter_ids) - withdrawn
+    return Cancellation(withdrawn, too_late, has_more=len(candidate_ids) > MAX_CANCELLED)
 
 
 def hold_restored(dead_letter_ids: Sequence[UUID]) -> Cancellation:

@@ -127,10 +127,10 @@ class Simulation:
         """Count a batch of letters. `policy` is the changed policy, or None if the change deletes it."""
         for letter_id, (old, new) in decisions.items():
             uses_changed_policy = bool(policy and new.policy_id and new.policy_id == policy.pk)
-            outlook = get_outlook(new)
-            will_be_sent = outlook in SENDING
+            new_decision = get_preview_decision(new)
+            will_be_sent = new_decision in SENDING
             if uses_changed_policy:
-                self.decisions[outlook] += 1
+                self.decisions[new_decision] += 1
             if uses_changed_policy and will_be_sent and len(self.samples) < SAMPLE_SIZE:
                 self.samples.append(letter_id)
 
@@ -161,7 +161,7 @@ def simulate(change: PolicyChange, policies: Sequence[RecoveryPolicy] | None = N
             has failed.
     """
     deadline = time.monotonic() + SIMULATE_SECONDS
-    before, after = change.get_policy_sets(policies or list(RecoveryPolicy.objects.all()))
+    policies_before, policies_after = change.get_policy_sets(policies or list(RecoveryPolicy.objects.all()))
     now = database_now()
     simulation = Simulation()
     seen: set[UUID] = set()
@@ -169,8 +169,8 @@ def simulate(change: PolicyChange, policies: Sequence[RecoveryPolicy] | None = N
     def load_batch(scope: PolicyScope, cursor: ScanCursor | None) -> tuple[Decisions, ScanCursor | None]:
         batch = queries.scan_by_scope(scope, after=cursor, limit=BATCH_ROWS)
         ids = _choose_letters(batch.ids, scope, seen)
-        old = decide(ids, now=now, policies=before)
-        new = decide(ids, now=now, policies=after, reschedule=True)
+        old = decide(ids, now=now, policies=policies_before)
+        new = decide(ids, now=now, policies=policies_after, reschedule=True)
         return {pk: (old[pk], new[pk]) for pk in old if pk in new}, batch.cursor
 
     for scope in change.get_scopes():
@@ -211,7 +211,7 @@ def exclude_masked_types(ids: Sequence[UUID]) -> list[UUID]:
     rows = DeadLetter.objects.filter(pk__in=ids).values_list("pk", "message_type", "origin__linked_tasks")
     unmasked_ids: list[UUID] = []
     for letter_id, message_type, linked_tasks in rows:
-        queues_by_linked_task = dict(linked_tasks or [])
+        queues_by_linked_task = dict(linked_tasks or [])  # Each linked task is a (name, queue) pair.
         names = [message_type, *queues_by_linked_task]
         if all(mask_text(name) == name for name in names):
             unmasked_ids.append(letter_id)
@@ -229,10 +229,10 @@ def apply_change(change: PolicyChange) -> Cancellation:
 def _get_effect(row: LetterDecision) -> Effect:
     if row.decision is Decision.SCHEDULED and row.may_send:
         return Effect.DUE
-    return _EFFECT_BY_DECISION.get(get_outlook(row), Effect.LATER)
+    return _EFFECT_BY_DECISION.get(get_preview_decision(row), Effect.LATER)
 
 
-def get_outlook(row: LetterDecision) -> Decision:
+def get_preview_decision(row: LetterDecision) -> Decision:
     """Return a letter's decision for the purposes of a preview.
 
     `IN_FLIGHT` means that the task may still be running elsewhere. If a policy will send the letter once that wait has
