@@ -1,8 +1,13 @@
 """Create dead letters for the built-in queues.
 
-A letter is created when a drainer gives up on a message (`move_failed`), when an operator dead-letters a queued message
-(`move_manually`), or when the inbox rejects a message from a broker (`add_rejected`). Each function runs in the
-caller's transaction. It describes the failure as JSON, and an SQL function in `sql/arrival/` then writes the letter.
+There are three ways to create a letter:
+
+- `move_failed`: a drainer (the worker loop that processes a queue) gives up on a message.
+- `move_manually`: an operator dead-letters a queued message.
+- `add_rejected`: the inbox rejects a message from a broker.
+
+Each function describes the failure as JSON, and an SQL function in `sql/arrival/` then writes the letter. All of this
+happens in the caller's transaction.
 
 The failures of other systems are imported by `deadletters.connectors.importing`.
 """
@@ -36,13 +41,13 @@ def move_failed(messages: Sequence[FailedMessage]) -> dict[UUID, UUID]:
     A message that fails during its recovery returns to its existing letter.
 
     Args:
-        messages: Messages that share a source and a lease.
+        messages: Messages from one queue, which a worker has claimed under one lease.
 
     Returns:
-        Letter ids by message id. Messages that are gone or no longer leased are omitted.
+        Letter ids by message id. A message is omitted if it has left the queue, or if the worker has lost its lease.
 
     Raises:
-        ValueError: The source or generation is empty.
+        ValueError: The messages have an empty `source` or `generation`.
     """
     if not messages:
         return {}
@@ -63,7 +68,8 @@ def move_failed(messages: Sequence[FailedMessage]) -> dict[UUID, UUID]:
     )
     letter_ids = dict(rows)
     scan.apply_on_arrival(list(letter_ids.values()))  # Adds the subjects that subject rules find.
-    # A message that returned to its existing letter is a failed recovery, which a run may be waiting for.
+    # Each move proposed a new letter id. If another id came back, the message already had a letter, so this is a failed
+    # recovery. Wake the dispatcher, because a recovery run may be waiting for that outcome.
     new_letter_ids = {move["dead_letter_id"] for move in moves}
     if any(str(letter_id) not in new_letter_ids for letter_id in letter_ids.values()):
         wakeups.wake_dispatcher()
@@ -168,17 +174,17 @@ def _serialize_failed(message: FailedMessage, load_secrets: Callable[[], Mapping
 
 
 def _get_source_reason(message: FailedMessage) -> str | None:
-    """Return the `DeadLetter.source_reason` for a message whose handler must run at most once, and otherwise None.
+    """Return the `DeadLetter.source_reason` that marks a message whose handler must not run again automatically.
 
-    The reason keeps the default policies from recovering the letter, which would run the handler again.
+    The default policies do not recover a letter with this mark. For any other message, the result is None.
     """
     if message.runs_once and message.reason is FailureReason.LEASE_EXPIRED:
         return SourceReason.TASK_INTERRUPTED  # The outcome is unknown, so the letter also gets a warning.
     if message.runs_once and message.cause is Cause.ATTEMPTS_EXHAUSTED:
         return RUNS_ONCE
     if message.is_retry_forbidden:
-        # The cause is terminal only because the handler forbids automatic recovery. This reason lets alerts tell the
-        # failure from a `Terminal` that the application has raised.
+        # The handler forbids automatic recovery, so the failure was given the cause "terminal". `RUNS_ONCE` lets alerts
+        # distinguish this case from a `Terminal` exception that the application has raised.
         return RUNS_ONCE
     return None
 

@@ -23,9 +23,10 @@ from queues.models.controls import RECOVERY
 ALL_SOURCES = ""
 
 recoveries_returned = Signal()
-"""Sent when the messages of recoveries return to their queue after an attempt, in the same transaction.
+"""Sent when recoveries have been attempted and their messages are back in the queue for another attempt.
 
-The argument `letter_ids` has the IDs of their letters. The receiver withdraws the recoveries that are now paused.
+A pause may have begun during the attempt. The receiver then withdraws the message, so that it is not attempted again.
+The signal is sent in the transaction that returns the messages, and its argument `letter_ids` has their letters' IDs.
 """
 
 

@@ -31,14 +31,14 @@ OUTCOME_TIMEOUT = timedelta(hours=1)
 For a letter in a recovery run, the run's own timeout takes precedence.
 """
 MAX_RETRY_DELAY = timedelta(days=31)
-"""The longest time by which a consumer can postpone that timeout, each time that it reports a retry."""
+"""The limit on how far one reported retry can postpone `OUTCOME_TIMEOUT`."""
 MAX_HANDLER_RECOVERIES = 3
-"""How often a letter whose message had no handler is sent automatically.
+"""The most times that a letter is sent automatically because its missing handler has appeared.
 
 A limit is needed because a worker with the handler may keep appearing and disappearing.
 """
 MAX_BUILD_CANARIES = 20
-"""How many letters of a group the retry after a deploy sends as trials. If all of them fail, the retry stops."""
+"""After a deploy, up to this many of a group's letters are sent as trials. If all fail, the rest are not sent."""
 MAX_DELAY = timedelta(hours=2)
 """The delay between automatic sends of a letter doubles up to this limit. A longer first delay is not shortened."""
 CANARY_INTERVAL = timedelta(minutes=1)
@@ -48,10 +48,10 @@ MAX_WAIT = timedelta(days=1)
 RUNS_ONCE = "runs_once"
 """The `source_reason` of a letter whose handler may run only once. No default policy matches such a letter.
 
-Such a handler has one attempt, and is either not atomic or a `django.tasks` function.
+This applies to a handler that is limited to one attempt, if the handler is non-atomic or is a `django.tasks` function.
 
-This is not a `SourceReason`, because the letter keeps its own `FailureReason`, whichever that is. A custom policy can
-therefore still match the letter by that reason, for example to recover it after an outage.
+Each member of `SourceReason` implies one `FailureReason`. This value is not a member, so that the letter keeps its real
+`FailureReason`. A custom policy can then match the letter by that reason, for example to recover it after an outage.
 """
 ORDINARY_CAUSES = (Cause.ATTEMPTS_EXHAUSTED, Cause.IMPORTED)
 """The causes that an automatic policy matches if its `cause` is empty.
@@ -135,7 +135,7 @@ TRANSITIONS = (
 
 
 def get_statuses(*events: Event, to: RecoveryStatus | None = None) -> tuple[RecoveryStatus, ...]:
-    """Return the statuses that a letter can have when one of `events` happens to it.
+    """Return the statuses in which a letter accepts at least one of `events`, according to `TRANSITIONS`.
 
     If `to` is given, only the transitions that lead to that status count.
     """
@@ -258,6 +258,7 @@ HOLD_DECISIONS = {
 NEEDS_BUILD_REFUSALS = ("signature_changed", "unregistered_task", "unreadable")
 """The codes with which a worker refuses a recovery that a later build may be able to run.
 
-The letter is then held with `HoldReason.NEEDS_BUILD`, which a deploy can end. It gets `HoldReason.REFUSED` instead if
-the worker gives another code, or if an operator must choose how to match the task's arguments with its new signature.
+After such a refusal, the letter is held with `HoldReason.NEEDS_BUILD`, and a deploy can end that hold. Any other code
+leads to `HoldReason.REFUSED`. A changed signature also leads to `HoldReason.REFUSED` if an operator must choose between
+passing the arguments by name and by position.
 """

@@ -1,7 +1,6 @@
 """Python wrappers for the SQL functions that recover, cancel and hold letters, and unblock their streams.
 
 The functions do not check permissions or write audit entries, and their locks last until the caller's transaction ends.
-Where a docstring says "locked letters", the caller must already have locked those rows.
 
 Cancelling a recovery has two steps: `Event.CANCEL` marks the letter, and then its message is *withdrawn*, which means
 removed from its queue. If the message can no longer be withdrawn, the cancellation is *too late*. A *call* is a task
@@ -35,9 +34,10 @@ _HOLDS_AFTER_RESTORE: dict[str | None, HoldReason] = {
     HoldReason.REFUSED: HoldReason.REFUSED,
     HoldReason.NEEDS_BUILD: HoldReason.REFUSED,
 }
-"""Maps a letter's current hold to the hold that `hold_restored` gives it instead of `RESTORED`.
+"""The holds that `hold_restored` gives instead of `HoldReason.RESTORED`, as {current hold: new hold}.
 
-These letters must stay held when the `RESTORED` holds are released, so each gets a hold that only an operator can end.
+These letters were held for another reason already. If they got `RESTORED`, releasing the holds of the restore would
+release them too. So each gets a hold that only an operator can end.
 """
 
 
@@ -135,7 +135,7 @@ def cancel_recoveries(letters: DeadLetterQuerySet, *, skip_locked: bool = False)
     """
     recovering = letters.filter(recovery_status=RECOVERING)
     # A letter stays recovering if its cancellation came too late. Sort such letters last, so that calling this function
-    # again reaches new letters. The test for NULL makes the expression False instead of NULL without a `last_event`.
+    # again reaches new letters. The `isnull` test makes the expression False, not NULL, if `last_event` is NULL.
     is_cancelled = Q(last_event=Event.CANCEL, last_event__isnull=False)
     ordered = recovering.alias(is_cancelled=is_cancelled).order_by("is_cancelled")
     candidate_ids = list(ordered.values_list("pk", flat=True)[: MAX_CANCELLED + 1])
@@ -151,12 +151,14 @@ def cancel_recoveries(letters: DeadLetterQuerySet, *, skip_locked: bool = False)
 
 
 def hold_restored(dead_letter_ids: Sequence[UUID]) -> Cancellation:
-    """Hold locked letters after a database restore, and cancel their recoveries.
+    """Hold letters after a database restore, and cancel their recoveries. The caller must have locked the letters.
 
-    Their work may have been done since the backup was taken. Resolved letters are left unchanged.
+    The letters are held because their work may have been done since the backup was taken. Resolved letters are left
+    unchanged.
     """
     letters = DeadLetter.objects.filter(pk__in=dead_letter_ids)
     cancellation = cancel_recoveries(letters)
+    # These letters stay recovering, so they cannot be held yet. Store the hold reason on them for later.
     apply_event(cancellation.too_late, Event.CANCEL, HoldReason.RESTORED)
     # Group the letters by their current hold reason, which determines their new one.
     sql = """
@@ -187,7 +189,9 @@ def recover(dead_letter_id: UUID, actor: str) -> RecoverResult | None:
 
 
 def ignore_etas(dead_letter_ids: Sequence[UUID]) -> int:
-    """Make queued recoveries due now, instead of at their task's ETA. The caller must have locked the letters.
+    """Make queued recoveries due now, even if their task is scheduled for a later time (its ETA).
+
+    The caller must have locked the letters.
 
     Returns:
         The number of recoveries that were waiting for an ETA.
@@ -209,8 +213,8 @@ def lock_calls() -> bool:
 def is_call_in_run(dead_letter_id: UUID) -> bool:
     """Return True if a recovery run is sending another letter with the same task and arguments as this letter.
 
-    This covers a letter that was sent and has no outcome yet, and one that a concurrent transaction may be about to
-    send.
+    The other letter counts if it has been sent and has no outcome yet. It also counts if it is waiting in a run while
+    another transaction is sending letters, because that transaction may be sending it.
     """
     sql = "SELECT deadletters_get_call_id(l, l.destination) FROM wh_dead_letters l WHERE l.dead_letter_id = %s"
     call_id = fetch_value(sql, [dead_letter_id])

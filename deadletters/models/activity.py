@@ -23,8 +23,8 @@ ERASED = "[erased]"
 class Note(models.Model):
     """An immutable note on a dead letter, a failure group or a subject.
 
-    A subject is identified by `DeadLetterSubject.subject_key`. Its notes are deleted when its last letter is purged,
-    and when it is erased.
+    A *subject* is a business entity, such as a customer, and is identified by `DeadLetterSubject.subject_key`. A
+    subject's notes are deleted when the subject's last letter is purged, or when the subject is erased.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -81,9 +81,10 @@ class AuditText(models.Model):
 
 
 class OperatorActionManager(models.Manager["OperatorAction"]):
-    """Annotates each audit entry with `before`, `after`, `reason` and `erased_at`.
+    """A manager that joins the two parts of each audit entry: the immutable `fixed_*` fields and the `AuditText`.
 
-    The annotations combine the entry's immutable `fixed_*` fields with its erasable `AuditText`.
+    The combined values are available as the annotations `before`, `after` and `reason`. The annotation `erased_at` is
+    copied from the `AuditText`.
     """
 
     def get_queryset(self) -> models.QuerySet["OperatorAction"]:
@@ -110,7 +111,7 @@ class OperatorAction(models.Model):
         fixed_before, fixed_after, fixed_reason: The parts of `before`, `after` and `reason` that cannot be erased. If
             an older version or another program wrote the entry, these fields hold the complete values.
         text: The parts that can be erased, if there are any.
-        ip_address: The client's address, unless the action came from a command or a worker.
+        ip_address: The client's address. None if the action came from a command or a worker.
         token_id, token_name: The API token that authenticated the request, as the command `tokens list` shows it.
     """
 

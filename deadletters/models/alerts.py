@@ -4,8 +4,11 @@ An `AlertRule` says when and where to notify, and an `Alert` records a notificat
 kind `INCIDENT` also tracks each wave of an error as an `Incident`, whose affected messages are `IncidentMessage` rows.
 The code that checks the rules is in `deadletters.alerts`.
 
-A *lane* is a message type, task, destination or perspective. An *emergency* is an incident that is serious enough to
-call the on-call operator, and a *page* is that call.
+Terms:
+
+- A *lane* is the kind of work that is failing: one message type, task, outbox destination or perspective.
+- An *emergency* is an incident that is serious enough to call the on-call operator.
+- A *page* is that call (as in "pager").
 """
 
 from datetime import datetime, timedelta
@@ -107,9 +110,10 @@ class AlertRule(models.Model):
 class Alert(models.Model):
     """A record that a rule has sent a notification, which keeps the rule from repeating that notification.
 
-    The row is deleted once the rule's condition has been false for a while. The rule can then notify again. A rule of
-    the kind `INCIDENT` uses these rows differently: it has one row for each open page, and one while Celery beat is
-    stopped.
+    The row is deleted once the rule's condition has been false for a while. The rule can then notify again.
+
+    Rules of the kind `INCIDENT` track most notifications in `Incident` rows instead. They create an `Alert` in only two
+    cases: when they page (call) the on-call operator, and when Celery beat has stopped.
 
     Attributes:
         key: Identifies what the notification was about, such as a group.
@@ -129,7 +133,10 @@ class Alert(models.Model):
 
     @property
     def opened_at(self) -> datetime:
-        """When the page was opened. Valid only for an alert that records a page, whose `last_seen_at` never changes."""
+        """When the on-call operator was paged. Use this only for an alert that records a page.
+
+        The `last_seen_at` of such an alert is never updated, so it is still the time at which the alert was created.
+        """
         return self.last_seen_at
 
 
@@ -169,15 +176,16 @@ class Incident(models.Model):
         source: The `source_table` of the incident's letters.
         lane: The message type, task, destination or perspective that fails. Not masked.
         fingerprint: The fingerprint of the first failure. Empty if the lane is unreachable, or no worker processes it.
-        error_title: The name of the error, for a message that is still queued and so may not have a group.
-        last_failed_at: When the incident's newest message began to fail. See `has_own_failures` for the meaning of
-            None.
-        is_new_error: The letters that the rule covers had never had this error before.
+        error_title: The name of the error. It is stored here because a message that is still queued may have no group.
+        last_failed_at: When the incident's newest message began to fail. None if the incident tracks only letters that
+            had failed before it began.
+        is_new_error: This is the error's first appearance among the letters that the rule covers.
         regressed_at: When the rule last noticed a regression of the error, in this or an earlier incident.
-        recurrences: How many earlier incidents of the error were announced since the error's last quiet period.
+        recurrences: How many earlier incidents of this error the rule has notified about. The count restarts once the
+            error has been absent for a while.
         severity, emergency: The result of the rule's last check. `emergency` is empty below `Severity.EMERGENCY`.
-        page: The `Alert` that records the open page, if the incident is an emergency. A rule with a chat channel
-            records pages too, but does not send them.
+        page: The `Alert` that records the open page, if the incident is an emergency. It is set even if the rule's
+            channel is a chat, to which no pages are sent.
         notified_at: When the last chat notification about this error and lane was sent, in this or an earlier incident.
         announced_size: The number of affected messages at the last notification, or 0 if there has been none.
         has_successes: One of the incident's messages has succeeded on a retry, or has been recovered.
@@ -217,9 +225,9 @@ class Incident(models.Model):
 
     @property
     def has_own_failures(self) -> bool:
-        """True if a message has begun to fail during this incident.
+        """True if the incident includes a message that has newly failed.
 
-        Otherwise the incident only tracks older letters, for example because their recovery has failed.
+        False if the incident tracks only letters that existed already, such as letters whose recovery has failed.
         """
         return self.last_failed_at is not None
 
@@ -239,14 +247,15 @@ class Incident(models.Model):
 class IncidentMessage(models.Model):
     """Links a letter, or a failing message that is still queued, to an incident.
 
-    For a letter, a trigger adds the row without an `incident`, and the rule's next check assigns the incident. A check
-    deletes the row once the message's work is finished.
+    A letter joins an incident in two steps. First a trigger adds this row with an empty `incident`. Then the alert
+    rule's next periodic check assigns the incident. A later check deletes the row once the message's work is finished.
 
     Attributes:
         message_id: Set if the message was still queued when it joined the incident.
-        failed_at: When the letter arrived. None if the row is not about a new failure, but about an existing letter
-            that has been held or whose recovery has failed.
-        first_failed_at: When the message began to fail. For an imported or `Terminal` letter, this is its arrival.
+        failed_at: When the letter arrived. None if the row was added for an existing letter, because that letter was
+            held or its recovery failed.
+        first_failed_at: When the message began to fail. For an imported letter, or one whose handler raised `Terminal`,
+            this is when the letter arrived.
     """
 
     id = models.BigAutoField(primary_key=True)

@@ -72,9 +72,10 @@ class MessageSuccessQuerySet(models.QuerySet["MessageSuccess"]):
 
 
 class MessageSuccess(models.Model):
-    """A connector's report that a message has succeeded, kept in case a failure of that message is imported later.
+    """A connector's report that a message has succeeded.
 
-    The cleanup task deletes the row after `SUCCESS_LIFETIME`.
+    Reports can be imported out of order, so a failure of the same message may still follow. The row is kept for that
+    case, until the cleanup task deletes it after `SUCCESS_LIFETIME`.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -112,9 +113,13 @@ class TaskDeliveryQuerySet(models.QuerySet["TaskDelivery"]):
 class TaskDelivery(models.Model):
     """One execution of a Celery task, tracked so that the task gets a letter if its worker crashes.
 
-    A crashed worker cannot report a failure. So a worker reports a running task together with the failure record to
-    import in case of a crash. If the worker then stays silent, `connectors/celery/running.py` imports that record, and
-    the delivery counts as *lost*. These rows are internal, and are not shown to users.
+    A crashed worker cannot report a failure, so the failure is prepared in advance:
+
+    1. While the task runs, the worker sends the failure record to use in case of a crash. This row stores the record.
+    2. If the worker then goes silent, `connectors/celery/running.py` imports the record as a letter. The delivery now
+       counts as *lost*.
+
+    These rows are internal, and are not shown to users.
 
     Attributes:
         key: A hash of the source and the ID of the worker's record.

@@ -35,7 +35,9 @@ _CLOSED = DecisionKind.CLOSED
 
 
 class Decision(StrEnum):
-    """The reason why a letter has not been recovered yet. Each member is defined as (value, kind, general sentence).
+    """The reason why a letter has not been recovered yet.
+
+    Each member is defined by a tuple of its string value and the two attributes below.
 
     Attributes:
         kind: The usual `DecisionKind` of this decision. `deadletters_decide` can return another kind for a particular
@@ -68,7 +70,7 @@ class Decision(StrEnum):
     )
     IN_RUN = "in_run", _AUTOMATIC, _("A run will send the task in its turn.")
     AWAITS_GROUP = "awaits_group", _AUTOMATIC, _("Policies apply as soon as a worker has grouped this failure.")
-    # This is not `SUSPENDED`, because alerts ignore suspended letters, so a forgotten pause would hide outages.
+    # Alerts ignore `SUSPENDED` letters. With that kind, a pause that an operator has forgotten would hide outages.
     RECOVERY_PAUSED = "recovery_paused", _AUTOMATIC, _("Nothing is sent until an operator resumes recovery.")
 
     # Open, and suspended.

@@ -8,8 +8,10 @@ class Erasure(models.Model):
     """The progress of erasing one subject, such as a customer, and afterwards the record that it was erased.
 
     An erasure works in steps, each of which processes rows in batches. The row is kept when the erasure has finished,
-    so that restoring an archive does not bring the subject back. Only a hash of the subject's ID is stored, so the
-    caller must pass the ID again to continue the erasure.
+    so that restoring an archive does not bring the subject back.
+
+    The subject's ID is itself data to erase, so only its hash is stored. To continue an interrupted erasure, the caller
+    must pass the ID again.
 
     Attributes:
         digest: The keyed hash of the subject. See `deadletters.contents.subjects.erased`.

@@ -49,14 +49,14 @@ class FailureGroup(models.Model):
         letters, open_letters: The numbers of all letters and of open letters, excluding pending deltas. Used for
             sorting.
         is_finished: No letter is open, held or recovering. This also excludes pending deltas.
-        held_sources, muted_sources: The sources whose letters the hold or the mute covers, if the user who set it has
-            permissions for only some sources. NULL for every source.
+        held_sources, muted_sources: The sources to which the group's hold or mute applies. Normally NULL, which means
+            every source. A user with permissions for only some sources holds or mutes only those.
         fixed_in_generation: In the state `FIXED`, only a failure on this build or a later one is a regression.
-        held_with: If this group has inherited its hold from groups with a nearly identical error, their IDs. The hold
-            ends when they are released. See `triage.groups.shared_holds`.
+        held_with: The IDs of the groups from which this group has inherited its hold, because their error is nearly
+            identical. The hold ends when those groups are released. See `triage.groups.shared_holds`.
         regressed_after: The failures after this time belong to the latest regression.
-        upgraded_at: When an upgrade changed the fingerprint algorithm, if the group existed then. The value is passed
-            on to a group that takes over this group's letters.
+        upgraded_at: When an upgrade changed the fingerprint algorithm. NULL for groups that were created later, except
+            that a group inherits the time when it takes over an older group's letters.
         row_version: A counter for optimistic locking.
         rules_version: The version of the masking rules with which the title, pattern, location and sample were masked.
             The rules may have changed, so show those fields only through `triage.letters.descriptions.described`.
@@ -155,10 +155,10 @@ class GroupFingerprint(models.Model):
 
     Attributes:
         site: A coarser hash that ignores the failing line, and so survives an edit of that line (`Fingerprint.site`).
-            NULL if `version` is not the current version, and until `triage.groups.refingerprint` has checked the row.
+            NULL until `triage.groups.refingerprint` has checked the row. Always NULL for an old `version`.
         replaces: The older fingerprints from whose groups this fingerprint has inherited triage state, such as a hold.
-        is_revised: The algorithm has changed in a way that may give this fingerprint's letters other fingerprints, and
-            `triage.groups.refingerprint` has yet to move those letters.
+        is_revised: The fingerprint algorithm has changed, so `triage.groups.refingerprint` must recompute the
+            fingerprints of these letters, and has not done so yet.
     """
 
     pk = models.CompositePrimaryKey("fingerprint", "version")
@@ -201,7 +201,10 @@ class GroupAlias(models.Model):
 
 
 class GroupCount(models.Model):
-    """The number of letters by fingerprint, source, status, disposition and whether they have a `next_recovery_at`."""
+    """A counter of letters (`n`) for each combination of fingerprint, source, status, disposition and `is_scheduled`.
+
+    `is_scheduled` is True for the letters that have a `next_recovery_at`.
+    """
 
     pk = models.CompositePrimaryKey(
         "fingerprint", "version", "source_table", "recovery_status", "operator_disposition", "is_scheduled"
@@ -287,7 +290,8 @@ class GroupDelta(models.Model):
 class GroupHour(models.Model):
     """The number of failures by fingerprint, hour, generation (build) and source, for trend charts.
 
-    `source_table` is empty for letters that were purged before trends were counted by source.
+    Earlier versions did not count by source. `source_table` is empty in the old counts whose letters had already been
+    purged, so that their source was unknown.
     """
 
     pk = models.CompositePrimaryKey("fingerprint", "version", "hour", "generation", "source_table")

@@ -35,7 +35,10 @@ TYPE_PREFIX = 200
 OWNER_PREFIX = 200
 
 EARLIEST_TIME = TIMESTAMP_RANGE[0]
-"""No letter is older. A query needs a lower limit such as this to use the partial index `wh_dead_letters_newest`."""
+"""The earliest time that a letter can have.
+
+A filter on this time excludes no letter, but lets PostgreSQL use the partial index `wh_dead_letters_newest`.
+"""
 
 _HAS_BLANK_ERROR = Q(error_text=None) | Q(error_text__regex=r"^\s*$")
 HAS_OUTDATED_FINGERPRINT = Q(error_fingerprint_version=1, fingerprint_checked_at=None) | Q(
@@ -43,7 +46,11 @@ HAS_OUTDATED_FINGERPRINT = Q(error_fingerprint_version=1, fingerprint_checked_at
 )
 """Matches the letters whose fingerprint `triage.groups.refingerprint` has yet to recompute.
 
-These have an unchecked fingerprint of version 1, which SQL computes, or a fingerprint of version 2 for a blank error.
+SQL assigns two provisional kinds of fingerprint:
+
+- Version 1 is a hash of the error text. It matches here until the job has checked it.
+- Version 2 is a hash of the cause and the failure reason, for a letter whose error text is blank.
+
 The condition must match `deadletters_is_outdated` in `fingerprints.sql`.
 """
 
@@ -129,9 +136,10 @@ _JOINED_FACTS = " || ' ' || ".join(f"coalesce(({fact})::text, '')" for fact in _
 WAIT_KEY_SQL = f"(left(message_type, {TYPE_PREFIX}) || ' ' || md5({_JOINED_FACTS})) COLLATE \"C\""
 """The SQL for a letter's *wait key*: its message type, followed by a hash of the `_DECISION_FACTS`.
 
-Letters with the same fingerprint and wait key form a *bucket*. They wait for the same reason (`Decision`), apart from
-differences in their times and recovery runs. The key starts with the message type, so that the index
-`wh_dead_letters_waits` can be searched by a prefix of the type.
+Letters with the same fingerprint and wait key form a *bucket*. The letters of a bucket normally wait for the same
+reason (`Decision`), although their times and recovery runs can make the reasons differ.
+
+The key starts with the message type, so that the index `wh_dead_letters_waits` can be searched by a prefix of the type.
 """
 
 QUEUE_POSITION_SQL = "coalesce(source_row -> 'position', '0')"
@@ -183,8 +191,8 @@ class DeadLetter(models.Model):
         generation: The build that was running when the message failed.
         operator_actor: The operator who last acted on the letter. `DeadLetterQuerySet.record_operator` writes this
             field and `operator_notes`.
-        error_line: The start of `error_text`. SQL truncates the text, so it cannot be masked reliably and is never
-            shown. `triage.letters.queries.rows.load_error_lines` replaces the value in memory.
+        error_line: The start of `error_text`. The stored value is never shown, because truncated text cannot be masked
+            reliably. For display, `triage.letters.queries.rows.load_error_lines` replaces the value in memory.
         cycle: The message's delivery cycle. It starts at 1, and each recovery increments it.
         envelope_raw: The exact payload bytes, if jsonb cannot represent them.
         source_row: The message's remaining columns as JSON, from which recovery rebuilds the message.
@@ -203,11 +211,11 @@ class DeadLetter(models.Model):
         duplicate_of: If the letter was given up as a duplicate, the letter whose identical call succeeded.
         last_event: The `lifecycle.rules.Event` of the latest transition, or None if there has been none.
         hold_reason: The `HoldReason` for which the system holds the letter. A hold by an operator or a group is stored
-            in `operator_disposition` instead. A recovering letter keeps its reason in case the recovery is cancelled,
-            and a given-up letter keeps some reasons in case it is reopened.
+            in `operator_disposition` instead. The value stays during a recovery, so that the hold returns if the
+            recovery is cancelled. Some reasons also stay when the letter is given up, in case it is reopened.
         last_failed_at: The latest time at which an imported message failed, by its consumer's clock.
-        dequeued_at: When the original message left its queue for good: it failed for the last time, or was found in a
-            dead-letter queue. For the message of a recovery, see `RecoveryToken.dequeued_at`.
+        dequeued_at: When the original message left its queue for good, by failing for the last time or by appearing in
+            a dead-letter queue. For the message of a recovery, see `RecoveryToken.dequeued_at`.
         warnings: The stored warnings, or None. Read them with `get_warnings`, which adds the derived warnings.
         reopened_at: When an operator last reopened the letter although its work seemed to be done.
         error_class, error_code: The masked name of the exception and its code, by which policies match the letter. Each
@@ -326,9 +334,10 @@ class DeadLetter(models.Model):
             ),
             # For the letter list and its filters. The id breaks ties for keyset pagination.
             #
-            # Every index that ends with the id is partial, even if all rows meet its condition. Otherwise, while
-            # the statistics say that the table is empty, the planner would read that whole index to look up one id. To
-            # use such an index, a query compares the column in the condition with a value, which implies IS NOT NULL.
+            # Every index that ends with the id has a condition, even if all rows meet that condition. This works around
+            # a planner problem: while the statistics say that the table is empty, the planner may read such an index in
+            # full to look up one id. With the condition, the index is available only to queries that filter on the
+            # condition's column. Any comparison with a value will do, because it implies IS NOT NULL.
             models.Index(
                 name="wh_dead_letters_newest",
                 fields=["-dead_lettered_at", "-dead_letter_id"],
@@ -515,8 +524,8 @@ class DeadLetter(models.Model):
     def own_stream_id(self) -> UUID | None:
         """The ID of the stream to which the message was originally sent, or None.
 
-        This usually equals `stream_id`. However, a sequential perspective queues the events of all streams under the
-        single ID `ALL_STREAMS`, so for its letters the original stream is looked up with a query.
+        This usually equals `stream_id`. The exception is a sequential perspective, which processes the events of all
+        streams in one order. Its letters all have the `stream_id` `ALL_STREAMS`, so a query finds the original stream.
         """
         if self.stream_id != ALL_STREAMS:
             return self.stream_id
@@ -541,7 +550,7 @@ class DeadLetter(models.Model):
 
     @cached_property
     def refused_token(self) -> "RecoveryToken | None":
-        """The token of the last recovery if that recovery could not be sent or run, and otherwise None."""
+        """The `RecoveryToken` of the last recovery, if that recovery could not be sent or run. Otherwise None."""
         if self.origin is None or not self.recoveries_total:
             return None
         tokens = list(RecoveryToken.objects.raw("SELECT * FROM deadletters_get_refusal(%s)", [self.pk]))
@@ -556,9 +565,10 @@ class DeadLetter(models.Model):
 
     @property
     def fits_by_name(self) -> bool:
-        """True if a worker refused the last recovery, but would accept the task's arguments matched by parameter name.
+        """True if passing the task's arguments by name would fix a recovery that a worker has refused.
 
-        This can happen after a deploy has changed the task's signature. See `RecoveryToken.by_name`.
+        A worker refuses a recovery when a deploy has changed the task's parameters, so that the stored arguments no
+        longer fit. See `RecoveryToken` for an example.
         """
         return self.refused_token is not None and self.refused_token.fits_by_name
 
@@ -566,7 +576,7 @@ class DeadLetter(models.Model):
     def refusal_code(self) -> str:
         """The code that says why the last recovery could not be sent or run, or an empty string.
 
-        This is the consumer's own code if the consumer refused the message, and a `Cause` if sending failed.
+        If sending failed, the code is a `Cause`. If the consumer refused the message, the consumer chose the code.
         """
         if self.refused_token is None:
             return ""
@@ -597,7 +607,7 @@ class DeadLetter(models.Model):
         return self.origin is not None and RemoteSource.objects.filter(name=self.source_table).exists()
 
     def get_warnings(self) -> list[str]:
-        """Query the sentences that an operator must read before recovering the letter. Not masked."""
+        """Query the texts of the warnings that an operator should read before recovering the letter. Not masked."""
         return list(dict.fromkeys(warning.text for warning in self.get_warning_details()))
 
     def get_warning_details(self) -> list[Any]:
@@ -614,10 +624,10 @@ class DeadLetter(models.Model):
 
 
 class DeadLetterPayload(models.Model):
-    """A version of a letter's payload. The original is saved as version 1 on the first edit.
+    """One version of an edited letter's payload.
 
-    The highest version is current. An edited payload is sent under a new `message_id`, so that consumers do not discard
-    it as a duplicate of the original.
+    The first edit saves the original payload as version 1. The highest version is current. An edited payload is sent
+    under a new `message_id`, so that consumers do not discard it as a duplicate of the original.
     """
 
     pk = models.CompositePrimaryKey("dead_letter_id", "version")
@@ -665,8 +675,9 @@ class Occurrence(models.Model):
         recovery_policy_id: The policy that sent the recovery, on its schedule or after a deploy. The policy may
             have been deleted since.
         import_key: For an imported failure, the hash by which a repeated import recognises the failure.
-        replaced_fingerprint: The fingerprint of the broker's error, if a worker's report of the same failure has
-            replaced that error. Legal holds on the group of this fingerprint still protect the letter.
+        replaced_fingerprint: The fingerprint that the failure had before its error was replaced. This happens when a
+            broker reports a failure first, and a worker then reports the same failure with its own error. Legal holds
+            on the group of the old fingerprint still protect the letter.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -744,9 +755,9 @@ class RecoveryToken(models.Model):
     a consumer's confirmation that it has processed the message. A *refusal* means that the message could not be sent,
     or that the consumer discarded the message without running it.
 
-    Several fields deal with a Celery task whose signature has changed since it failed. If `f(user, news)` has become
-    `f(user, site, news)`, the stored parameter names would *move* the second argument to the third position. The worker
-    refuses such a recovery until an operator chooses to match the arguments by name or by position.
+    Several fields deal with a Celery task whose signature has changed since it failed. Suppose that `f(user, news)`
+    failed, and has since become `f(user, site, news)`. By position, the second argument would now be `site`. By name,
+    it would *move* to the third position. The worker refuses the recovery until an operator chooses between the two.
 
     Attributes:
         secret: The random part of the token that travels with the message. No page, export or archive includes it.
@@ -755,12 +766,13 @@ class RecoveryToken(models.Model):
         by_name: An operator has confirmed the stored parameter names, so the worker may match the task's arguments with
             its parameters by name, even if that moves an argument.
         by_position: The message is sent without its parameter names, because an operator has overridden a refusal.
-        sent_at: When the other system accepted the message, or when it became unknown whether that system has it.
+        sent_at: When the other system accepted the message. Also set if a send has ended with an unknown result.
         failed_at: When the message last failed, by the source's clock if possible.
         dequeued_at: When the message left its queue for good, so that the broker will not deliver it again.
-        copy_failed_at: When a copy of the message that carried no token last failed, while this token was the letter's
-            latest.
-        other_letter_id: The first other letter whose message failed with this token.
+        copy_failed_at: When a copy of the message without a token last failed. Such a failure is recorded on the
+            letter's latest token.
+        other_letter_id: If a different message has failed while carrying this token, the letter of that message. Only
+            the first such letter is stored.
         due_at: At first, the ETA until which the message stays in the outbox. Later, the time of the consumer's next
             attempt.
         retry_error: The error after which the consumer retries, or None if it has reported no retry. Not masked.
@@ -773,8 +785,8 @@ class RecoveryToken(models.Model):
         refusal_parameters: The parameter names of the worker that refused, if they would move an argument. An operator
             then has to choose between `by_name` and `by_position`.
         fits_by_name: The worker that refused would accept a recovery with `by_name`.
-        released_for_build: If a deploy has ended the hold that followed the refusal, the deployed build. It is "" if
-            the hold ended because workers without a common build name were restarted.
+        released_for_build: A refusal puts the letter on hold. This is the build whose deploy ended that hold. It is ""
+            if a restart of workers without a common build name ended the hold.
         refused_at: When a consumer's refusal arrived.
     """
 

@@ -8,6 +8,7 @@ class Origin(TypedDict, total=False):
 
     An import omits the keys whose values are empty or False, so queries often test only whether a key exists. The
     exceptions are `is_held` and `note_digest`, which are stored together even if one is empty or False.
+
     `RowBuilder.describe_origin` builds most of the keys. If the letter exists already, the SQL in `connectors.sql`
     merges the new keys with the stored ones.
 
@@ -21,13 +22,14 @@ class Origin(TypedDict, total=False):
         identity: The source's own id for the message, such as a task id, escaped as in a JSON string.
         digest: The hash of the message's type, destination, body and `ImportedMessage.variant`. It tells apart messages
             that have the same `identity`.
-        likeness: The hash of the message's contents, if the message uses an application's own envelope format. When a
-            recovery fails and its consumer has dropped the recovery token, an import finds the letter by this hash.
+        likeness: The hash of the message's contents, if the message uses an application's own envelope format. A failed
+            recovery is normally matched with its letter by the `RecoveryToken` that the message carries. If the
+            consumer has dropped that token, an import finds the letter by this hash instead.
         call: A hash that is equal for calls of the same task with the same arguments, by which recovery finds
             duplicates. It is computed from unmasked values, so never show it.
         route: The fields of `connectors.base.Route`, which decide the letter's destination.
         unrecoverable_reason: Why the message can never be sent, as a text for operators.
-        is_read_only: The connector can send neither an edited payload nor to another destination.
+        is_read_only: The connector can send only the original payload, and only to the original destination.
         side: Who reported the failure: "worker" for a worker, or "broker" for a trusted connector that found a Celery
             task in a dead-letter queue.
         sightings: The state that is needed to recognise a worker's report and a broker's report as the same failure. It
@@ -37,8 +39,10 @@ class Origin(TypedDict, total=False):
         linked_tasks: The name and the queue (or "") of each other task that this Celery task can start, such as a
             callback. JSON returns each pair as a list.
         is_unchecked: The import could not read the Celery task's arguments, for example because the body is a pickle.
-        is_held: Whether the failure was on hold in its source, so that a later import applies only a new hold.
-        note_digest: The hash of the source's note and its author (or ""), so that a later import adds only a new note.
+        is_held: Whether the failure was on hold in its source at the last import. A later import compares this value,
+            so that it does not apply the same hold again.
+        note_digest: The hash of the source's note and its author, or "" if there is no note. A later import compares
+            this value, so that it does not add the same note again.
     """
 
     # Where the failure came from.

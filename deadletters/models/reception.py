@@ -27,7 +27,8 @@ class ReceptionQuerySet(models.QuerySet["Reception"]):
     def behind(self) -> Self:
         """Return the rows of the remote sources whose failures may be reaching the dashboard late.
 
-        Either the requests of a source's workers keep failing, or the workers may not have reconnected after an outage.
+        There are two possible causes: the workers' requests to the dashboard keep failing, or the dashboard has had an
+        outage and the workers may not have reconnected yet.
         """
         return self.exclude(source=DATABASE).filter(
             # Requests have failed for a while, and until recently.
@@ -44,14 +45,15 @@ class Reception(models.Model):
 
     Attributes:
         source: The name of a remote source, or `DATABASE`.
-        heard_until: The time up to which a lack of heartbeats counts against a worker. Each successful check extends it
-            like a lease, so it is normally in the future.
-        checked_at: When the periodic check last ran.
+        heard_until: The time up to which the dashboard counts as reachable. A worker's silence after this time does not
+            suggest a crash. Each successful check extends the time like a lease, so it is normally in the future.
+        checked_at: When the periodic check of the dashboard's reachability last ran.
         reachable_since: Since when every check has run on time and has found the dashboard reachable.
-        failing_since, failed_at: The first and the last time in a series of failed requests, which were rejected
-            because of overload or got no answer. A URL that does not answer counts as failing until the next check is
-            due.
-        heartbeat_delay: The `SourceWorker.heartbeat_delay` for the workers that do not poll for recoveries.
+        failing_since, failed_at: The start and the end of a series of failed requests. A request fails if it gets no
+            answer, or is rejected because of overload. If a URL does not answer, `failed_at` is the time of the next
+            check, because the URL may stay down until then.
+        heartbeat_delay: The extra time that workers may wait between heartbeats. It grows with the number of workers,
+            and does not apply to the workers that poll for recoveries.
         urls: Maps each dashboard URL that the workers use to the Unix time of its last recorded use.
         answered_urls: The `urls` that have answered a check at least once. The process that runs the checks may have no
             network route to the other URLs.
@@ -86,7 +88,7 @@ HEARD_UNTIL = models.Func(
 )
 """Use this instead of `Now()` to measure how long a worker has been silent. The queried model needs a `source` field.
 
-For a source without a `Reception` row, this is the current time, and not the time in the `DATABASE` row. Workers that
-use the database directly may run the checks themselves. Their crash would then stop that row from advancing, and they
-would count as live forever.
+For a source without a `Reception` row, this is the current time. It deliberately does not fall back to the `DATABASE`
+row, because the workers of such a source may be the ones that run the checks. If they crashed, the checks would stop,
+so `heard_until` would stand still, and the crashed workers would count as live forever.
 """

@@ -4,9 +4,12 @@ A `RecoveryPolicy` says which letters are recovered automatically, and a `Policy
 existing letters. A `RecoveryRun` sends a set of letters, and has a `RecoveryItem` for each. A `Generation` is a build
 of a service, whose deploy can start a run.
 
-A *canary* is a letter that a run sends as a trial, before the others. A *policy's run* sends the letters that policies
-cover. It has a *gate*, which keeps those letters waiting until their error has cleared: while the gate is closed, the
-run sends only canaries, and a success opens the gate. `deadletters.recovery` defines the other terms.
+Terms (`deadletters.recovery` defines more):
+
+- A *canary* is a letter that a run sends as a trial, before the others.
+- A *policy's run* is a run that recovers letters automatically, because a policy matches them.
+- A policy's run has a *gate*, which keeps its letters waiting until their error has cleared. While the gate is closed,
+  the run sends only canaries. A success opens the gate.
 """
 
 from django.contrib.postgres.fields import ArrayField
@@ -53,18 +56,20 @@ class RecoveryPolicy(models.Model):
 
     Policies form an ordered list, and the first policy that matches a letter applies. See `policies.sql`.
 
-    The fields in `SELECTORS` choose the letters, and an empty selector matches every letter. The exception is an empty
-    `cause` in a policy that is not manual, which matches only *ordinary* failures: messages that have used all their
-    attempts, and imported failures that are neither terminal nor expired.
+    The fields in `SELECTORS` choose the letters, and an empty selector matches every letter. There is one exception: if
+    an automatic policy has an empty `cause`, it matches only *ordinary* failures. These are:
+
+    - messages that have used all their attempts, and
+    - imported failures, apart from terminal and expired ones.
 
     Attributes:
         position: The place in the list. The default policies come after all other policies.
         is_default: The policy was created with the database. Its mode, limit and delay may have been edited since.
         max_recoveries: The maximum number of times that the policy sends one letter.
         first_delay_seconds: The time from a failure or its import to the first send. Later delays double.
-        retries_after_deploy: Also send a letter once on each deployed build on which it has not failed. This works in
-            every mode, and does not count towards `max_recoveries`. It covers Celery tasks only if `source` names their
-            source, and only ordinary failures unless `cause` is set.
+        retries_after_deploy: Also send a letter once after each deploy of a build on which it has not failed yet. This
+            works in every mode, and does not count towards `max_recoveries`. With an empty `source`, the option covers
+            only the built-in queues. With an empty `cause`, it covers only ordinary failures.
     """
 
     SELECTORS = ("source", "message_type", "error_class", "error_code", "cause", "failure_reason")
@@ -77,7 +82,7 @@ class RecoveryPolicy(models.Model):
     source = models.CharField(max_length=200, blank=True, default="", db_default="")
     # A pattern in which `*` is the only wildcard.
     message_type = models.CharField(max_length=500, blank=True, default="", db_default="")
-    # Unless they are empty, these two must equal the letter's fields of the same names.
+    # These two are compared exactly with the letter's fields of the same names. An empty value matches any error.
     error_class = models.CharField(max_length=200, blank=True, default="", db_default="")
     error_code = models.CharField(max_length=200, blank=True, default="", db_default="")
     cause = models.CharField(max_length=20, blank=True, choices=[(c, c.replace("_", " ")) for c in POLICY_CAUSES])
@@ -213,13 +218,13 @@ class RecoveryRun(models.Model):
         waiting_since: When the gate closed. None while it is open, or if there is no gate. See `is_gate_closed`.
         next_canary_at: When the run may send its next canary while the gate is closed.
         canary_count: The total number of canaries that the run has sent through its closed gate.
-        opened_at: When a success last opened the gate. Only later items count when the run decides how fast to send,
-            and whether too many letters have failed.
+        opened_at: When a success last opened the gate. The run's speed and its failure limit are based only on the
+            items after this time.
         interrupted_at: When the run was last paused, or the recovery schedule was disabled. The time limit for its
             waiting letters (`lifecycle.rules.MAX_WAIT`) restarts then.
         fingerprints: The most frequent fingerprints, if the run is not limited to one group.
         sources: The sources whose letters the run can send, or NULL for every source. At first these are the sources
-            that the run's user may recover. Taking the snapshot narrows them to the sources of the selected letters.
+            that the run's user may recover. The snapshot then narrows them to the sources of the selected letters.
         warnings: The distinct warnings of the letters in the snapshot, most frequent first. They are only for display.
             A letter that gains a warning later gets a new `row_version`, which keeps the run from sending it.
         warned_count: The number of letters in the snapshot with a warning that an operator must acknowledge.
@@ -357,7 +362,7 @@ class RecoveryRun(models.Model):
 
     @property
     def is_gate_closed(self) -> bool:
-        """True if this is a policy's run that may send only trial letters (canaries), until one of them succeeds."""
+        """True while a policy's run holds back its letters, and sends only trials (canaries) until a trial succeeds."""
         return self.waiting_since is not None
 
     @property
@@ -366,7 +371,7 @@ class RecoveryRun(models.Model):
 
     @property
     def has_opened(self) -> bool:
-        """True if a successful recovery in this run has opened its gate, so that the waiting letters could be sent.
+        """True if a successful recovery in this run has opened the gate that keeps the run's other letters waiting.
 
         A policy's run inherits `opened_at` from the previous run, so a time before `started_at` does not count.
         """
@@ -404,7 +409,10 @@ class RecoveryRun(models.Model):
         return self.get_canaries().order_by("-sent_at").first() if self.is_gate_closed else None
 
     def get_canaries(self) -> "models.QuerySet[RecoveryItem]":
-        """Return the trial items (canaries) that the run has sent since its gate closed. The gate must be closed."""
+        """Return the items that the run has sent as trials (canaries) since it began to hold back its other letters.
+
+        Call this only while `is_gate_closed` is True.
+        """
         return self.items.filter(NOT_RETURNED_TO_SCHEDULER, sent_at__gte=self.waiting_since)
 
     @property
@@ -451,8 +459,8 @@ class RecoveryItem(models.Model):
     There is no foreign key to the letter, so the run's report survives when the letter is deleted.
 
     Attributes:
-        cycle, row_version: The letter's values when it was selected. The letter is sent only if they are unchanged,
-            unless the scheduler selected it.
+        cycle, row_version: The letter's values when it was selected. If they have changed since, the run skips the
+            letter. This check does not apply to letters that the scheduler selected.
         position: The order in which the items are sent, after the canaries.
         call_id: A hash that is equal for identical calls (the same task and arguments), in any run. It depends on
             secrets, so it is never shown.
@@ -556,12 +564,12 @@ class Generation(models.Model):
     """A build of a service, with the message types and perspectives that it handles.
 
     Attributes:
-        source: "" for a build of this project's own queue workers. Otherwise, the source whose workers or failures have
-            reported the build. In that case `service` has the same value.
+        source: The source that has reported the build, or "" for a build of this project's own queue workers.
+        service: The name of the service. It equals `source` if that is set.
         deployed_at: When all live workers first reported this build or a later one. For a source without workers, it is
             when a failure first named the build. Until this time is set, the build does not count as deployed.
-        next_scan_at: The earliest time for the next search for letters to retry on this build. It is set after a slow
-            search.
+        next_scan_at: After a deploy, a periodic job searches for letters to retry on this build. If a search was slow,
+            the job postpones the next search until this time.
     """
 
     id = models.BigAutoField(primary_key=True)

@@ -24,12 +24,13 @@ class LetterSearchEntry(models.Model):
     The triggers in `search.sql` create, reset and delete entries, and `triage.letters.search` fills them in.
 
     Attributes:
-        reset_at: When the letter's content last changed. An entry that was built from earlier content is not saved.
+        reset_at: When the letter's content last changed. If it changes while the entry is being filled in, the outdated
+            result is discarded.
         error_line: The one-line summary of the error that lists show.
-        has_secrets: False if the message has no masked value that an error text could quote.
-        errors: If `has_secrets`, maps a hash of each of the letter's error texts to that text with the secrets hidden,
-            or to None if the text quotes no secret. The whole field is None if masking has failed. See
-            `contents.payloads.page_errors`.
+        has_secrets: The message may contain secrets, which the letter's error texts could quote.
+        errors: The letter's error texts with those secrets hidden, keyed by a hash of the original text. A value is
+            None if that text quotes no secret. Used only if `has_secrets` is True. The whole field is None if masking
+            has failed. See `contents.payloads.page_errors`.
         text: The error lines and the message type, normalised for searching, and a word for each identifier in the
             headers.
         payload: The payload as JSON text, normalised for searching.
@@ -76,8 +77,8 @@ class LetterSearchEntry(models.Model):
 class IndexVersion(models.Model):
     """A version of the masking rules that a worker has used to rebuild the search index.
 
-    Workers with different rules would keep overwriting each other's entries, so the version that appeared last takes
-    precedence.
+    Two workers can have different masking rules, for example during a deploy. They would keep overwriting each other's
+    entries. To prevent that, these rows record when each version first appeared, and the newest version wins.
     """
 
     rules_version = models.TextField(primary_key=True)

@@ -8,11 +8,11 @@ from django.db import models
 class SourceLimit(models.Model):
     """Limits the permissions of a Django auth group to the letters of the listed sources.
 
-    Neither field is a foreign key: a database router may keep the auth groups in another database, and a source can be
-    removed.
+    `auth_group_id` is not a foreign key, because a database router may keep the auth groups in another database.
 
     Attributes:
         sources: Values of `DeadLetter.source_table`. If the list is empty, the permissions apply to no source.
+            It may name sources that have since been removed.
     """
 
     id = models.BigAutoField(primary_key=True)

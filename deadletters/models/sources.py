@@ -26,7 +26,10 @@ IS_LIVE_SQL = f"""(
     last_seen_at + heartbeat_delay > {HEARD_UNTIL_SQL.format(source="source")} - interval '{WORKER_TIMEOUT.seconds} s'
 )"""
 MAX_VARIANTS = 20
-"""The most distinct values of `routes`, or of `logged_errors`, to read from a source's workers, newest first."""
+"""Limits how many different values of `SourceWorker.routes` or `logged_errors` a query reads for one source.
+
+The values of the newest workers are read first.
+"""
 USE_PRECISION = timedelta(minutes=1)
 """The minimum time between two updates of `SourceToken.last_used_at`."""
 
@@ -60,7 +63,8 @@ class SourceTokenQuerySet(models.QuerySet["SourceToken"]):
     def refused(self) -> Self:
         """Return the expired or revoked tokens that workers are still trying to use.
 
-        Tokens that expired more than 7 days ago are left out, so that a stolen token cannot cause alerts indefinitely.
+        The use of such a token causes an alert. Tokens that expired more than 7 days ago are left out, so that someone
+        with a stolen token cannot cause alerts indefinitely.
         """
         return self.in_use().filter(last_used_at__gte=F("expires_at"), expires_at__gt=Now() - timedelta(days=7))
 
@@ -103,11 +107,10 @@ class TaskCount(models.Model):
         task: The `message_type` of those letters, or the name of a destination or a perspective. Not masked.
         failed: The number of messages that became letters.
         failed_attempts: The number of failed attempts, whether or not they were retried. Only for the built-in queues.
-        logged_error: The number of executions that logged an error, but returned normally. If the option
-            `logged_errors` makes such an execution a failure, it counts as `failed` instead.
-        succeeded_since_failure: The number of successes in the batches that began after `failure_reported_at`. Other
-            successes may have preceded the failure, because the order within a batch, or in overlapping batches, is
-            unknown.
+        logged_error: The number of executions that logged an error, but returned normally. A worker can be configured
+            to treat these as failures (its option `logged_errors`), and they then count as `failed` instead.
+        succeeded_since_failure: The number of successes that certainly came after the last failure. Only batches that
+            began after `failure_reported_at` count, because the order of events in earlier batches is unknown.
         started_at: When the row's earliest batch began. None means `hour`.
         failure_reported_at: When a heartbeat last reported a `failed` message.
         last_logged_at: When a heartbeat last reported a `logged_error`.
@@ -144,10 +147,10 @@ class SourceWorkerQuerySet(models.QuerySet["SourceWorker"]):
 
 
 class SourceWorker(models.Model):
-    """A worker that reports failures, for a remote source or for the Celery connector, as of its last heartbeat.
+    """The state of a worker that reports failures to the dashboard, as of the worker's last heartbeat.
 
-    A worker gets a new row each time that it starts. Its *spool* is the directory in which its reports (*records*) wait
-    until the dashboard has stored them.
+    The worker belongs to a remote source or to the Celery connector, and gets a new row each time that it starts. Its
+    *spool* is the directory in which its reports (*records*) wait until the dashboard has stored them.
 
     Attributes:
         worker_id: Chosen by the worker each time that it starts.
@@ -236,12 +239,12 @@ class SourceWorker(models.Model):
 class Poller(models.Model):
     """Records that a worker is one of the few that poll the dashboard for recoveries to send.
 
-    Workers that can replace each other form a *pool*, and only the oldest and newest workers of each pool poll. See
-    `pollers.sql`.
+    Workers that can send the same recoveries form a *pool*. Only the oldest and the newest workers of each pool poll.
+    See `pollers.sql`.
 
     Attributes:
         pool: The ID of the pool. It is a hash of the source and, for most pools, a queue, a broker and a build.
-        worker: The polling worker. The row is ignored unless this worker exists and is live.
+        worker: The polling worker. If that worker has been deleted or is no longer live, the row is ignored.
         polls_until: When the worker stops counting as a poller. Its requests for recoveries extend this time.
     """
 

@@ -30,7 +30,7 @@ RULE_POSITION = 1_000_000
 Subjects that the failure itself named have lower positions, and subjects that a `SubjectRule` found have higher ones.
 """
 IS_AMONG_FIRST = Q(position__lte=20) | Q(position__range=(RULE_POSITION, RULE_POSITION + 20))
-"""Limits a summary of many letters to each letter's first subjects from its failure, and its first from rules."""
+"""Matches about the first 20 subjects in each of those two ranges, which limits the rows that are read per letter."""
 MAX_TYPE_LENGTH = 50
 MAX_EXPRESSION_LENGTH = 200
 MAX_PATTERN_LENGTH = 200
@@ -93,7 +93,7 @@ class SubjectCount(models.Model):
 
 
 class SubjectDelta(models.Model):
-    """A pending change (`n`) to a `SubjectCount`. Appended by triggers and consumed by the roll-up task."""
+    """A pending change (`n`) to a `SubjectCount`. Triggers add these rows, and the periodic roll-up applies them."""
 
     id = models.BigAutoField(primary_key=True)
     subject_key = models.UUIDField()
@@ -187,7 +187,7 @@ class SubjectRule(models.Model):
 
     @property
     def sources(self) -> list[str] | None:
-        """The sources for which a user needs permission to change the rule. None stands for every source."""
+        """The sources that the rule covers, or None for all. To change the rule, a user needs permission for them."""
         return [self.source] if self.source else None
 
     def matches(self, source: str, message_type: str) -> bool:
@@ -196,7 +196,7 @@ class SubjectRule(models.Model):
 
 
 class SubjectSettings(models.Model):
-    """A single row through which SQL functions learn about the Django settings that affect subject rules.
+    """A single row that summarises the Django settings which affect subject rules. SQL cannot read the settings itself.
 
     Attributes:
         digest: The hash of the SUBJECT_RULES setting, the masking rules and the payload decoders.

@@ -7,5 +7,6 @@ policies of a new database.
 Terms:
 
 - A policy's *selectors* are the fields by which it matches letters, such as the source and the message type.
-- A policy's *scope* (`queries.PolicyScope`) is the subset of its selectors that a scan uses to find candidate letters.
+- A policy's *scope* (`queries.PolicyScope`) is the subset of its selectors that is used to search for the letters which
+  the policy may match.
 """

@@ -1,9 +1,12 @@
 """Apply a changed policy, or a changed hold of a group, to existing letters.
 
 Each letter stores its own status and the time of its next recovery, so a change can affect too many rows for one
-transaction. The transaction that makes the change therefore calls an `enqueue_*` function, which creates a
-`PolicyUpdateJob` and cancels the queued recoveries that the change forbids. The scheduler later calls
-`process_updates`, which works through the jobs in batches. A job stores a cursor, so any worker can continue it.
+transaction. The work therefore has two stages:
+
+1. The transaction that makes the change calls an `enqueue_*` function. That function creates a `PolicyUpdateJob`, and
+   cancels the queued recoveries that the change forbids.
+2. The scheduler later calls `process_updates`, which works through the jobs in batches. A job stores a cursor, so any
+   worker can continue it.
 """
 
 import time
@@ -31,7 +34,7 @@ NEW_LETTER_WINDOW = timedelta(minutes=15)
 A letter misses the hold if the letter and the hold are saved by concurrent transactions.
 """
 MAX_HELD_GROUPS = 1_000
-"""The most groups that this search covers."""
+"""The most held groups in which to search for such letters. The groups that failed most recently come first."""
 
 
 def lock_policies() -> None:
@@ -88,8 +91,8 @@ def cancel_unwanted_recoveries(*, is_schedule_enabled: bool = True) -> Cancellat
         is_schedule_enabled: False if automatic recovery has been switched off, which cancels all automatic recoveries.
     """
     cancellation = Cancellation()
-    # After the first pass, later recoveries in the same stream would overtake the cancelled letters. The second pass
-    # cancels those recoveries too.
+    # The first pass may cancel a letter whose stream has later recoveries queued. Those recoveries would now overtake
+    # that letter, so the second pass cancels them too.
     for _ in range(2):
         letter_ids = fetch_value("SELECT deadletters_find_unwanted(%s)", [is_schedule_enabled])
         if not letter_ids:
@@ -109,6 +112,7 @@ def process_updates(*, seconds: float) -> bool:
     """
     deadline = time.monotonic() + seconds
     cancel_unwanted_recoveries()
+    # Hold the new letters of held groups, batch by batch, until a batch has no unlocked letter.
     while _apply_to_unlocked(
         queries.find_new_in_held_groups(within=NEW_LETTER_WINDOW, max_groups=MAX_HELD_GROUPS, limit=BATCH_ROWS)
     ):
@@ -140,7 +144,11 @@ def _cancel_held_recoveries(group_id: UUID) -> Cancellation:
 
 
 def _process_batch(job: PolicyUpdateJob) -> bool:
-    """Update a job's next batch of letters, or delete the job if it is done. Return False if a letter was locked."""
+    """Update a job's next batch of letters, or delete the job if no letters remain.
+
+    Returns:
+        False if another transaction had locked one of the letters, so that the batch must be repeated later.
+    """
     if job.group_id:
         # If the group has been released, first release the letters that still carry its hold.
         still_held_ids = queries.find_stale_group_holds(job.group_id, BATCH_ROWS)
@@ -164,7 +172,7 @@ def _process_batch(job: PolicyUpdateJob) -> bool:
 
 @transaction.atomic
 def _apply_to_unlocked(ids: Sequence[UUID]) -> int:
-    """Apply the policies to the letters that no other transaction has locked, and return how many those were."""
+    """Apply the policies to the given letters, skipping locked ones. Return the number of letters processed."""
     unlocked = DeadLetter.objects.filter(pk__in=ids).select_for_update(skip_locked=True)
     unlocked_ids = list(unlocked.values_list("pk", flat=True))
     apply_policies(unlocked_ids)

@@ -25,7 +25,7 @@ from queues.db import fetch_all, uuid_array
 from queues.store.controls import database_now
 
 _SENT_BY_GATE = (Decision.SCHEDULED, Decision.STREAM_BLOCKED, Decision.DUPLICATE, Decision.RUN_PAUSED)
-"""The decisions with which a due letter joins its policy's run. See `recovery.gate`.
+"""A due letter is added to its policy's run if it has one of these decisions. See `recovery.gate`.
 
 `deadletters_depends_on_gate` in `decide.sql` lists the same decisions.
 """
@@ -51,11 +51,11 @@ class LetterDecision(NamedTuple):
         run_id: The run that will send the letter, if there is one yet.
         next_recovery_at: When the scheduler checks the letter next, or None if it does not.
         policy_id: The policy that applies, even if it is manual, or None.
-        max_recoveries: How often automation may send the letter, or None if only an operator or a deploy sends it.
+        max_recoveries: The most times that the letter may be sent automatically. None if only an operator or a deploy
+            can send it.
         sends_left: How many of `max_recoveries` remain.
-        is_near_max_wait: The letter has been due for so long that it has reached `MAX_WAIT`, or will within
-            `MAX_DELAY`. This is used only in explanations. `is_out_of_time` in `decide.sql` is the rule that holds the
-            letter.
+        is_near_max_wait: The letter has less than `MAX_DELAY` left of its time limit (`MAX_WAIT`), or has passed that
+            limit. This only selects the explanation that users see. The hold itself is decided in `decide.sql`.
         deploy_retry: Whether the deploy of another build sends the letter, even if it has no sends left.
     """
 
@@ -89,7 +89,7 @@ class LetterDecision(NamedTuple):
 
     @property
     def is_recovery_scheduled(self) -> bool:
-        """True if a recovery is under way, or if the letter's policy will send it, possibly after a pause has ended."""
+        """True if a recovery is under way, or if the letter's policy will send it. A pause does not change this."""
         if self.decision in (Decision.QUEUED, Decision.SENT, Decision.RETRYING):
             return True
         return bool(self.sends_left) and self.next_recovery_at is not None
@@ -126,8 +126,8 @@ def decide(
         ids: The IDs of the letters.
         now: The time at which mutes and delays are checked.
         reschedule: Compute the end of each delay again, instead of trusting `next_recovery_at`.
-        policies: Policies, which need not be saved, to use instead of the stored ones. The schedule then counts as
-            enabled.
+        policies: Policies to use instead of the stored ones, for a preview. They need not be saved. With this argument,
+            automatic recovery is assumed to be switched on.
     """
     if not ids:
         return {}
@@ -149,8 +149,8 @@ def decide(
         "policies": None if policies is None else serialize_policies(policies),
         "max_age_days": conf().deploy_retry_days,
     }
-    # The schedule is rarely disabled, and most decisions do not depend on it. So assume that it is enabled, and read it
-    # only if that matters.
+    # Save a query by assuming that automatic recovery is switched on, as it usually is. Check that assumption only
+    # if one of the resulting decisions depends on it.
     rows = fetch_all(sql, {**params, "is_enabled": True})
     depends_on_schedule = policies is None and any(row.decision in _AFFECTED_BY_SCHEDULE for row in rows)
     if depends_on_schedule and not is_recovery_enabled():

@@ -47,7 +47,8 @@ class PolicyScope(NamedTuple):
     def of(cls, row: RecoveryPolicy | PolicyUpdateJob) -> "PolicyScope":
         """Return the scope of a policy, or the scope that is stored in an update job."""
         if isinstance(row, RecoveryPolicy) and row.mode == PolicyMode.REPEAT:
-            # Such a policy also matches tasks whose worker was lost, whichever error it selects. So widen the scope.
+            # A `REPEAT` policy also matches tasks whose worker crashed, although these have no error that the policy
+            # could select. So search by source and message type alone.
             return cls(row.source, row.message_type)
         return cls(row.source, row.message_type, row.cause or "", row.failure_reason)
 
@@ -142,7 +143,8 @@ def _scan(sql: str, params: dict[str, Any], after: ScanCursor | None, limit: int
 def select_held_recoveries(group_id: UUID) -> DeadLetterQuerySet:
     """Return the recovering letters of a held group whose recoveries the hold should cancel.
 
-    These are the recoveries that started before the hold. A later recovery is an operator's deliberate choice.
+    These are the recoveries that started before the hold. A recovery that started later is left to run, because an
+    operator must have started it deliberately, despite the hold.
     """
     group = FailureGroup.objects.filter(pk=group_id, held_at__isnull=False).first()
     if group is None:
@@ -164,6 +166,9 @@ def find_stale_group_holds(group_id: UUID, limit: int) -> Sequence[UUID]:
 
 
 def find_new_in_held_groups(*, within: timedelta, max_groups: int, limit: int) -> Sequence[UUID]:
-    """Return recent letters that have not yet inherited the hold of their group."""
+    """Return up to `limit` IDs of recent letters that have not yet inherited the hold of their group.
+
+    Only the letters that arrived during the last `within` are searched, in at most `max_groups` held groups.
+    """
     params = {"within": within, "max_groups": max_groups, "limit": limit}
     return [letter_id for (letter_id,) in fetch_all(_NEW_IN_HELD_GROUPS_SQL, params)]

@@ -26,12 +26,12 @@ from queues.store.controls import database_now
 SIMULATE_SECONDS = 2.0
 """The time limit of a simulation."""
 BATCH_ROWS = 500
-"""Letters per batch. A batch must finish in `SIMULATE_SECONDS` even with hundreds of policies, to be counted."""
+"""Letters per batch. A batch that times out is not counted, so it must be fast even with hundreds of policies."""
 MAX_COUNTED = 10_000
 """A simulation stops after finding this many affected letters."""
 SAMPLE_SIZE = 3
 SENDING = (Decision.SCHEDULED, Decision.STREAM_BLOCKED, Decision.DUPLICATE)
-"""The decisions which mean that a policy will send the letter, or another letter with an identical call."""
+"""The decisions which mean that a policy will send the letter. For `DUPLICATE`, it sends an identical call instead."""
 
 
 class Effect(StrEnum):
@@ -82,9 +82,9 @@ class PolicyChange:
         return policies_before, policies_after
 
     def get_scopes(self) -> Sequence[PolicyScope]:
-        """Return the scopes in which to look for affected letters: those of the old and of the new policy.
+        """Return the filters (scopes) that find the letters which the old or the new policy may match.
 
-        The two scopes may overlap. The result is empty if nothing but the policy's name or position has changed.
+        The scopes may overlap. If only the policy's name or position has changed, the result is empty.
         """
         ignored_fields = ["name", "position"]
         fields_before = model_to_dict(self.before, exclude=ignored_fields) if self.before else None
@@ -157,8 +157,8 @@ def simulate(change: PolicyChange, policies: Sequence[RecoveryPolicy] | None = N
             renumbered list, because the stored positions may have no gap for the new policy.
 
     Returns:
-        The counts. They are incomplete if the simulation has reached `SIMULATE_SECONDS` or `MAX_COUNTED`, or if a query
-            has failed.
+        The number of letters for each effect. The simulation stops early, and sets `is_complete` to False, when it
+        reaches `SIMULATE_SECONDS` or `MAX_COUNTED`, or when a query fails.
     """
     deadline = time.monotonic() + SIMULATE_SECONDS
     policies_before, policies_after = change.get_policy_sets(policies or list(RecoveryPolicy.objects.all()))
@@ -179,6 +179,7 @@ def simulate(change: PolicyChange, policies: Sequence[RecoveryPolicy] | None = N
             remaining = deadline - time.monotonic()
             if remaining <= 0 or sum(simulation.counts.values()) >= MAX_COUNTED:
                 return simulation
+            # `load_section` runs the queries with a time limit, and catches their errors.
             batch = load_section("policy simulation", partial(load_batch, scope, cursor), seconds=remaining)
             if batch.value is None:  # A query has timed out or failed.
                 return simulation
@@ -195,18 +196,20 @@ def simulate(change: PolicyChange, policies: Sequence[RecoveryPolicy] | None = N
 def _choose_letters(ids: Sequence[UUID], scope: PolicyScope, seen: set[UUID]) -> list[UUID]:
     """Return the letters of a batch that the simulation should count.
 
-    Letters in `seen` have been counted already, because two scopes can overlap. If the scope selects a message type,
-    letters whose type is masked are left out too; see `exclude_masked_types`.
+    Two kinds of letter are left out:
+
+    - The letters in `seen`, which were already counted for an overlapping scope.
+    - If `scope` filters by message type, the letters whose type contains a secret. Their count could reveal the secret.
     """
     unseen = [letter_id for letter_id in ids if letter_id not in seen]
     return exclude_masked_types(unseen) if scope.message_type else unseen
 
 
 def exclude_masked_types(ids: Sequence[UUID]) -> list[UUID]:
-    """Return the IDs of the letters whose message type and linked task names contain no masked secret.
+    """Return `ids` without the letters whose message type contains a secret.
 
-    If the other letters were counted in a preview, a user could guess a secret by trying patterns and watching the
-    count.
+    A preview must not count those letters. Otherwise a user could try out patterns for the message type, and guess the
+    secret from the counts. The names of linked tasks, such as the next steps of a Celery chain, are checked too.
     """
     rows = DeadLetter.objects.filter(pk__in=ids).values_list("pk", "message_type", "origin__linked_tasks")
     unmasked_ids: list[UUID] = []
@@ -233,10 +236,10 @@ def _get_effect(row: LetterDecision) -> Effect:
 
 
 def get_preview_decision(row: LetterDecision) -> Decision:
-    """Return a letter's decision for the purposes of a preview.
+    """Return the `Decision` under which the preview of a policy change counts a letter.
 
-    `IN_FLIGHT` means that the task may still be running elsewhere. If a policy will send the letter once that wait has
-    ended, the letter counts as `SCHEDULED` instead. Every other decision is returned unchanged.
+    This is the letter's own decision, with one exception. An `IN_FLIGHT` letter waits because its task may still be
+    running elsewhere. If a policy will send that letter after the wait, the preview counts it as `SCHEDULED`.
     """
     if row.decision is Decision.IN_FLIGHT and row.next_recovery_at:
         return Decision.SCHEDULED
