@@ -257,7 +257,7 @@ class Store:
         letters = DeadLetter.objects.unrecovered().filter(source_table=source)
         current_ids = letters.filter(source_id__in=source_ids).values_list("source_id", flat=True)
         original_ids = letters.filter(original_id__in=source_ids).values_list("original_id", flat=True)
-        return {*current_ids, *filter(None, original_ids)}
+        return {*current_ids, *(original_id for original_id in original_ids if original_id)}
 
 
 def _mark_recovered(attempts: Sequence[RecoveryAttempt]) -> int:

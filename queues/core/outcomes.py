@@ -175,15 +175,15 @@ def _may_have_taken_effect(chain: Sequence[BaseException], classifiers: Sequence
     For example, a handler's request times out, and its connection to a fallback server is then refused. The last error
     proves only that the second request had no effect.
     """
-    # The `id()` of each low-level error that is wrapped by an exception already classified. These are the same failure.
-    explained: set[int] = set()
+    # A wrapped error is the same failure as its wrapper. Once the wrapper is classified, skip the errors that it wraps.
+    wrapped_ids: set[int] = set()
     for exception in chain:
-        if id(exception) in explained:
+        if id(exception) in wrapped_ids:
             continue
         if classification := _classify(exception, classifiers):
             if classification.reason is FailureReason.TRANSPORT_EXCEPTION:
                 return True
-            explained.update(map(id, unwrap(exception)))
+            wrapped_ids.update(map(id, unwrap(exception)))
     return False
 
 

@@ -228,7 +228,8 @@ class Registry:
         newest = [name for name in names if name in self.renames.values() and name not in self.renames]
         if newest:
             return newest[0]
-        return next(filter(self._is_registered, names), message_type)
+        registered_names = (name for name in names if self._is_registered(name))
+        return next(registered_names, message_type)
 
     def _is_registered(self, name: str) -> bool:
         if name in self._handlers:
@@ -316,12 +317,14 @@ def _follow_renames(types: Iterable[str], renames: Iterable[tuple[str, str]]) ->
         links += [(former_name, new_name), (new_name, former_name)]
     # Renaming a type also renames its hook messages, such as "dead_letter:A" to "dead_letter:B".
     links += [(get_hook_type(first), get_hook_type(second)) for first, second in links]
-    names = {name: name for name in types}
-    while True:
-        reached = {second: names[first] for first, second in links if first in names and second not in names}
-        if not reached:
-            return names
-        names |= reached
+    type_by_name = {name: name for name in types}
+    while True:  # Each round adds the names that are one rename away from a name that is already known.
+        new_names = {
+            linked: type_by_name[name] for name, linked in links if name in type_by_name and linked not in type_by_name
+        }
+        if not new_names:
+            return type_by_name
+        type_by_name |= new_names
 
 
 registry = Registry()

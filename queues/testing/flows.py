@@ -119,10 +119,10 @@ def drain(source: str | None = None, *, skip_delays: bool = False, max_deliverie
             results = drain_inline(*sources, limit=max_deliveries - report.messages)
             if results.timeouts:
                 raise AssertionError("\n".join(results.timeouts))
-            for name, counts in results.by_source.items():
-                report.by_source[name].update(counts)
+            for source_name, counts in results.by_source.items():
+                report.by_source[source_name].update(counts)
 
-            backlogs = [backlog for name in sources for backlog in _list_backlogs(name)]
+            backlogs = [backlog for source_name in sources for backlog in _list_backlogs(source_name)]
             if report.messages > max_deliveries:
                 types = ", ".join(sorted({backlog.type for backlog in backlogs})) or "nothing"
                 raise AssertionError(
@@ -209,14 +209,14 @@ def _list_event_backlogs() -> list[_Backlog]:
     running = set(Perspective.objects.filter(stage=Stage.RUNNING).values_list("key", flat=True))
     subscribed = load_subscribed_types()
     backlogs = []
-    for perspective, name in rows.values_list("perspective_name", "type").distinct():
+    for perspective, event_type in rows.values_list("perspective_name", "type").distinct():
         projection = registry.projection(perspective)
         is_handled = False
         if projection and perspective in running:
-            # The drainer removes an event to whose type the perspective no longer subscribes, which counts as handled.
-            is_discarded = name not in subscribed[perspective]
-            is_handled = is_discarded or name in registry.with_other_names(projection.event_types)
-        backlogs.append(_Backlog(name, rows.filter(perspective_name=perspective, type=name), is_handled))
+            # If the perspective no longer subscribes to this type, the drainer discards the events, so none is stuck.
+            is_discarded = event_type not in subscribed[perspective]
+            is_handled = is_discarded or event_type in registry.with_other_names(projection.event_types)
+        backlogs.append(_Backlog(event_type, rows.filter(perspective_name=perspective, type=event_type), is_handled))
     return backlogs
 
 

@@ -48,7 +48,7 @@ def _prepare_handler(export: Export) -> Replay:
     body = export.body
     perspective = letter.get("perspective")
     source = PERSPECTIVES if perspective else INBOX
-    handler, name = _find_handler(letter["type"], perspective)
+    handler, registered_type = _find_handler(letter["type"], perspective)
     try:
         if body is None:  # No unmasked payload was downloaded, so take the JSON bytes of the masked one.
             _, body = parse_members(export.text, limits=PayloadLimits(max_depth=MAX_DEPTH))["payload"]
@@ -72,7 +72,7 @@ def _prepare_handler(export: Export) -> Replay:
         version=(letter.get("event_version") or 1) if perspective else None,
     )
     message_id = as_uuid(letter.get("event_id")) or letter["message_id"]
-    message = Message(id=message_id, type=name, payload=payload, headers=export.headers, meta=meta, raw=body)
+    message = Message(id=message_id, type=registered_type, payload=payload, headers=export.headers, meta=meta, raw=body)
 
     def call_handler(deadline: float | None) -> object:
         calling.deadline_getter.set(lambda: deadline)
@@ -80,7 +80,7 @@ def _prepare_handler(export: Export) -> Replay:
         return calling.call_with_message(handler.function, argument)
 
     return Replay(
-        name=name,
+        name=registered_type,
         export=export,
         function=call_handler,
         is_atomic=handler.atomic,
