@@ -47,8 +47,8 @@ class FailuresMixin(_Admin):
     the dashboard do not see them. If the query takes longer than SECTION_TIMEOUT_SECONDS, the page says that the counts
     are unknown.
 
-    List the mixin before `ModelAdmin` in the base classes. Its attributes must match the type and ID that your handlers
-    pass to `Subject`, as in `Subject("order", order.pk)`.
+    List the mixin before `ModelAdmin` in the base classes. The two attributes below must match the type and ID that
+    your handlers pass to `Subject`, as in `Subject("order", order.pk)`.
 
     Attributes:
         subject_type: The subject type, such as "order". Defaults to the model's name in lower case.
@@ -93,7 +93,7 @@ class FailuresMixin(_Admin):
             field = _build_column(self, lambda: [obj], is_list=False)
             # Add the field to the first fieldset, because some admin themes would turn a new fieldset into its own tab.
             # If the first fieldset has CSS classes, it may be collapsed, so insert a new fieldset in that case.
-            fieldsets = list(form.fieldsets)
+            fieldsets = list(form.fieldsets)  # Each fieldset is a pair of (heading, options).
             if not fieldsets or fieldsets[0][1].get("classes"):
                 fieldsets.insert(0, (None, {"fields": []}))
             heading, options = fieldsets[0]
@@ -106,7 +106,8 @@ class FailuresMixin(_Admin):
 def get_admin_url(request: HttpRequest, subject_type: str, subject_id: str) -> str:
     """Return the admin URL of the host project's object that a subject refers to, such as order 42.
 
-    Returns "" if no admin with `FailuresMixin` shows that object to the user, or if the ID is masked as a secret.
+    The model's admin must use `FailuresMixin`, and the user must be allowed to view it. Otherwise the result is "".
+    The result is also "" if the ID looks like a secret.
     """
     if mask_subject(subject_type, subject_id) != subject_id:
         return ""

@@ -42,8 +42,8 @@ class DeadLettersConfig(AppConfig):
 def _open_celery_connector(app: Celery) -> Any:
     """Return the two objects with which a Celery worker of this Django project reports its failed tasks.
 
-    The first captures the failures, and the second writes them to the dashboard's database. Returns None if no
-    `CeleryConnector` is configured, in which case the worker captures nothing.
+    The result is `(capture, dashboard)`. `capture` records the failures, and `dashboard` writes them to the database.
+    The result is None if no `CeleryConnector` is configured. The worker then captures nothing.
     """
     from deadletters.connectors.celery.connector import CeleryConnector, LocalDashboard
     from deadletters.connectors.registry import get_connectors

@@ -23,9 +23,9 @@ APP_LABELS = ("deadletters", "queues")
 def before_migrate(app_config: AppConfig, using: str, **_: Any) -> None:
     """Grant the permissions that an upgrade introduces to the existing default groups. Receives `pre_migrate`.
 
-    A permission counts as new if it has no `Permission` row yet. That test only works before the migration, because
-    Django creates the missing rows in `post_migrate`. After that, a new permission would look like one that an
-    administrator has revoked from the group.
+    A permission counts as new if it has no `Permission` row yet. This must be checked before migrating, because Django
+    creates the missing rows in `post_migrate`. From then on, a group might lack a permission either because it is new
+    or because an administrator has revoked it.
     """
     from django.contrib.auth.models import Group
 
@@ -36,7 +36,8 @@ def before_migrate(app_config: AppConfig, using: str, **_: Any) -> None:
     with transaction.atomic(using):
         groups = list(Group.objects.using(using).filter(name__in=GROUPS))
         old_permissions = _get_permissions(using) if groups else {}
-        # If VIEW does not exist, this is a first installation. Any groups with our names belong to the host project.
+        # The permission VIEW exists only if this is an upgrade. On a first installation, any groups that happen to have
+        # the default names belong to the host project, so they get no permissions.
         if VIEW in old_permissions:
             all_permissions = _create_permissions(app_config, using)
             new_permissions = {name: pk for name, pk in all_permissions.items() if name not in old_permissions}
@@ -49,7 +50,7 @@ def before_migrate(app_config: AppConfig, using: str, **_: Any) -> None:
 def after_migrate(app_config: AppConfig, using: str, apps: Apps = global_apps, **arguments: Any) -> None:
     """Create the default recovery policies, alert rules and auth groups. Receives `post_migrate`.
 
-    The `flush` command sends that signal too. Its `arguments` then include the command's options, but no `plan`.
+    The `flush` command sends that signal too. After a flush, the alert rules are left to a periodic job.
     """
     from django.contrib.auth.models import Group
 
@@ -57,9 +58,10 @@ def after_migrate(app_config: AppConfig, using: str, apps: Apps = global_apps, *
     if has_dashboard_tables:
         create_default_policies(using, apps)
         record_settings()  # SQL functions need a stored copy of the settings for subject rules.
-        # Creating alert rules writes audit entries. After a flush, their IDs could collide with those of a dump that is
-        # loaded next. So leave the rules to the next periodic check of the alerts.
+        # Only `migrate` passes a `plan` with the signal. `flush` passes just its options, such as `interactive`.
         is_flush = "interactive" in arguments and "plan" not in arguments
+        # A flush is often followed by `loaddata`. Creating the alert rules now would write audit entries, whose IDs
+        # could collide with those in the dump. The next periodic check of the alerts creates the rules instead.
         if not is_flush:
             create_default_alert_rules()
     # A router may keep the groups in another database. They are then created when that database is migrated.

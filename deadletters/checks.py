@@ -162,7 +162,7 @@ def _check_url_order() -> list[CheckMessage]:
                     shadowed_urls.append((url, match.route))
     if not shadowed_urls:
         return []
-    url, route = min(shadowed_urls)
+    url, route = min(shadowed_urls)  # One example is enough for the warning.
     message = f"Requests for {url} never reach Deadletters, because the earlier URL pattern {route!r} matches them."
     hint = "Move Deadletters' URLs to the start of urlpatterns, or include them under another prefix."
     return [checks.Warning(message, hint=hint, id="deadletters.W003")]
@@ -224,7 +224,7 @@ def _check_admin() -> list[CheckMessage]:
 def _iter_admin_url_names(resolver: URLResolver, *, is_in_admin: bool = False) -> Iterator[str | None]:
     """Yield the URL names of every admin site under `resolver`.
 
-    `reverse("admin:...")` is no substitute, because it looks at only one site if the project has several.
+    A project can have several admin sites, and `reverse("admin:...")` would look at only one of them.
     """
     for pattern in resolver.url_patterns:
         if isinstance(pattern, URLResolver):

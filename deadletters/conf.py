@@ -70,19 +70,22 @@ class Conf:
     """
 
     links: Sequence[Mapping[str, str]] = ()
-    """URL templates that link a source's letters to code, issues, logs and traces. `checks.check_links` checks them."""
+    """URL templates for the links from a letter to its code, issues, logs and traces."""
 
     subject_links: Mapping[str, str] = field(default_factory=dict)
     """URL templates of the application's own pages, by subject type."""
 
     observation_seconds: float = 120
-    """How long a recovery run waits to see whether its canaries, the letters that it sends as a trial, fail again.
+    """How long a recovery run waits to see whether its trial letters (canaries) fail again before it sends the rest.
 
-    This applies only if the consumer of those letters does not report its results.
+    This applies to consumers that do not report their results.
     """
 
     deploy_retry_days: int | None = 7
-    """Deploys retry a message for this many days after it first became a dead letter. None removes the limit."""
+    """A deploy can retry dead letters, because the new code may have fixed their error.
+
+    This stops when the message first became a dead letter more than this many days ago. None removes the limit.
+    """
 
     retention_days: Mapping[str, int] = field(default_factory=dict)
     """The number of days to keep closed letters, by status. Letters with a status that is not listed never expire."""
@@ -91,7 +94,7 @@ class Conf:
     """The alias in Django's STORAGES setting where expired letters are archived. With None, they are only deleted."""
 
     erasure_keys: Sequence[str] = field(default=(), repr=False)
-    """Secret keys for hashing the IDs of erased subjects. New erasures use the first key, or else SECRET_KEY."""
+    """Secret keys for hashing the IDs of erased subjects. New erasures use the first. The default is SECRET_KEY."""
 
     metrics_token: str = field(default="", repr=False)
     """The bearer token for the metrics endpoint. Without a token, only signed-in users can read the metrics."""
@@ -106,7 +109,7 @@ class Conf:
     """The scheme and host of the dashboard, such as "https://shop.example", for the links in notifications."""
 
     web_threads: int = 4
-    """The number of threads in each web process. The uploads of one source may occupy half of them."""
+    """The number of threads in each web process. A service that uploads failures may occupy up to half of them."""
 
     proxy_count: int = 0
     """The number of trusted proxies that append to X-Forwarded-For. With 0, that header is ignored."""
@@ -159,7 +162,7 @@ def _check_environment(name: object) -> None:
 
 
 def _check_alert_channels(channels: object, base_url: object) -> None:
-    """Validate ALERT_CHANNELS and BASE_URL. BASE_URL is required if there are channels, for links in notifications."""
+    """Validate ALERT_CHANNELS and BASE_URL. Channels require BASE_URL, because notifications contain links."""
     if not isinstance(channels, Mapping) or not all(
         re.fullmatch(r"[\w.-]{1,100}", str(name)) and isinstance(url, str) and "://" in url
         for name, url in channels.items()

@@ -37,9 +37,9 @@ _UNIQUE_FIELDS = {
     "auth.Permission": ["content_type_id", "codename"],
     "django_celery_beat.PeriodicTask": ["name"],
 }
-"""The unique fields of other apps' models in which `migrate` and `flush` create rows for Deadletters.
+"""Models of other apps, each with the fields that identify a row apart from its ID.
 
-Those rows may get other IDs than they have in a fixture.
+`migrate` and `flush` create rows for Deadletters in these models. A fixture may have the same rows under other IDs.
 """
 
 _RECOUNTED_MODELS = (
@@ -63,13 +63,13 @@ def connect_receivers() -> None:
         if model._meta.label in _UNIQUE_FIELDS:
             pre_save.connect(_refuse_renumbered_row, sender=model)
     pre_save.connect(_make_way_for_group, sender=Group)
-    fixtures.replace_defaults(models.RecoveryPolicy)
+    fixtures.replace_defaults(models.RecoveryPolicy)  # A fixture's policy replaces a stored copy with another ID.
     # A dump already contains the counts, so the triggers must not count its letters and subjects again.
     fixtures.suspend_triggers("deadletters.counted", models.DeadLetter, models.DeadLetterSubject)
 
 
 def _keep_history(*, sender: type[Model], instance: Model, raw: bool, using: str, **_: Any) -> None:
-    """Raise `CommandError` if a fixture would change any of the `_HISTORY_FIELDS` of an existing row."""
+    """Raise `CommandError` if a fixture would rewrite history, such as an audit entry or a letter's status."""
     if not raw:
         return
     stored_rows = sender._base_manager.using(using).filter(pk=instance.pk)

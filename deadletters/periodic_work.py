@@ -50,7 +50,7 @@ from queues.maintenance import periodic, polling
 from queues.models import ServiceInstance
 
 INDEX_SECONDS = 3
-"""The time limit of `update_index`. It is below the default poll interval, so a rebuild leaves time for other jobs."""
+"""The time limit of `update_index`. It is below the default poll interval, so other jobs run in between."""
 SCAN_SECONDS = 3
 """The time limit of `apply_subject_rules`."""
 SCAN_STEP_SECONDS = 0.25
@@ -132,9 +132,10 @@ def _has_ungrouped() -> Q:
 
 
 def _has_new_workers() -> Q:
-    """Return a condition that is true if a new worker has appeared since the job "check builds" last started.
+    """Return a query condition: has a new worker appeared since the job "check builds" last started?
 
-    The condition is evaluated on the job's `DueWork` row, so `OuterRef("started_at")` is the job's last start.
+    A new worker may mean that a new build was deployed. The condition is evaluated on the job's own `DueWork` row, so
+    `OuterRef("started_at")` is the job's last start.
     """
     new_queue_workers = ServiceInstance.objects.filter(started_at__gt=OuterRef("started_at"))
     new_source_workers = SourceWorker.objects.filter(first_seen_at__gt=OuterRef("started_at"))
@@ -150,8 +151,8 @@ def import_letters(connector: Connector) -> bool:
     try:
         return importer.run_import(connector, seconds=IMPORT_INTERVAL_SECONDS).has_more
     except importer.ImportRunning:
-        # Another process holds the lease on this import, but that process may have been killed. So this job counts as
-        # successful only if the connector has imported recently. `NothingDone` is neither a success nor a failure.
+        # Another process holds the lease on this import. If it has imported recently, this job counts as successful.
+        # Otherwise that process may have been killed, so raise `NothingDone`, which is neither a success nor a failure.
         if ConnectorState.objects.filter(name=connector.name, last_import_at__gt=Now() - importer.LEASE).exists():
             return False
         raise periodic.NothingDone from None
@@ -163,15 +164,17 @@ def roll_up_counts() -> None:
 
 
 def update_index() -> None:
-    """Update the search index for a few seconds, with the masked text of new and stale letters, groups and subjects.
+    """Add new and changed letters, failure groups and subjects to the search index.
 
-    The next call continues with any rows that remain.
+    Stops after a few seconds. The next call continues with any rows that remain.
     """
     search.update_index(INDEX_SECONDS)
 
 
 def apply_subject_rules() -> bool:
-    """Find the subjects of letters to which the current subject rules have not been applied yet.
+    """Apply the current subject rules to the letters that still need them.
+
+    A subject rule says where to find a subject's ID in a message, such as the order ID in `body.order_id`.
 
     Stops after a few seconds, or as soon as queued messages are due. Returns True if more letters remain.
     """
@@ -187,6 +190,7 @@ def apply_changes() -> bool:
 
     Returns True if work remains.
     """
+    # A periodic job should return within DRAIN_SECONDS, so each of the two steps gets half of that time.
     has_more_updates = apply.process_updates(seconds=conf().drain_seconds / 2)
     result = scheduler.scan_due_letters(seconds=conf().drain_seconds / 2, requested_only=True)
     return result.has_more or has_more_updates
@@ -197,6 +201,7 @@ def recover_due_letters() -> bool:
 
     Pending changes to policies and holds are applied first, because they affect which letters are due.
     """
+    # A periodic job should return within DRAIN_SECONDS, so each of the two steps gets half of that time.
     apply.process_updates(seconds=conf().drain_seconds / 2)
     return scheduler.scan_due_letters(seconds=conf().drain_seconds / 2).has_more
 

@@ -6,7 +6,7 @@ setting. `queues.core.dead_letters.DeadLetterStore` defines the methods. Each me
 Terms:
 
 - To *settle* a letter is to update it with the result of its recovery.
-- A *cycle* numbers the stays of a message in its queue. Each recovery starts a new cycle.
+- A message's *cycle* is 1 for its first delivery, and increases with each recovery.
 - A *run item* (`RecoveryItem`) tracks one letter in a recovery run.
 - A letter is *unresolved* while it is open, held or being recovered.
 - A *dead event* (`DeadEvent`) records that a perspective has dead-lettered an event and has not applied it since.
@@ -52,10 +52,10 @@ from queues.models import Perspective
 from queues.store.controls import database_now
 
 COUNTS_TIMEOUT_SECONDS = 0.5
-"""The statement timeout of `add_counts`. It is short because the calling drain loop cannot renew leases meanwhile."""
+"""The statement timeout of `add_counts`. It is short because the drainer cannot renew its leases while it waits."""
 
 _MAY_BE_DELIVERED = (OutcomeKind.SUCCESS, OutcomeKind.UNCONFIRMED)
-_RESCHEDULED = (OutcomeKind.DELAYED, OutcomeKind.FAILURE)
+_RESCHEDULED = (OutcomeKind.DELAYED, OutcomeKind.FAILURE)  # The message waits in its queue for another attempt.
 
 _UNRESOLVED_RANGE = (int(min(UNRESOLVED)), int(max(UNRESOLVED)))
 """The first and last unresolved status. The unresolved statuses have consecutive numbers.
@@ -113,15 +113,17 @@ class Store:
         - If the message has succeeded, its letter becomes recovered.
         - If the outbox has only forwarded the message to another system, the result is not known yet. See
           `_find_forwarded`.
-        - If the message is back in its queue, for example to be retried, its letter stays in recovery. But if the
-          recovery was cancelled or paused during the attempt, it is now withdrawn from the queue.
+        - If the message is back in its queue, for example to be retried, its letter stays in recovery. If the recovery
+          was cancelled or paused during the attempt, the message is now removed from the queue.
         """
+        # The letters whose messages have returned to their queue undelivered.
         returned_ids = [attempt.dead_letter_id for attempt in attempts if attempt.outcome not in _MAY_BE_DELIVERED]
         if returned_ids:
             withdraw_cancelled(returned_ids)
-            recoveries_returned.send(type(self), letter_ids=returned_ids)
+            recoveries_returned.send(type(self), letter_ids=returned_ids)  # The receiver withdraws paused recoveries.
             if attempts[0].source == OUTBOX:
-                # A report that the task has succeeded elsewhere may have been waiting for this attempt to end.
+                # A worker may have reported during this attempt that the original task has succeeded. The letter could
+                # not be closed while its recovery was being sent, so apply that report now.
                 settle_awaited(returned_ids)
 
         forwarded = _find_forwarded(attempts)
@@ -133,7 +135,7 @@ class Store:
             updated_run_items += _mark_recovered(succeeded)
         if forwarded:
             updated_run_items += _mark_redelivered(forwarded)
-        if delayed_ids:
+        if delayed_ids:  # Restart the timeouts of their run items from when the messages are due again.
             updated_run_items += fetch_value("SELECT deadletters_settle_delayed(%s)", [delayed_ids])
         if updated_run_items:
             wakeups.wake_dispatcher()
@@ -146,7 +148,8 @@ class Store:
     def settle_late_publish(self, message: MessageIdentity) -> None:
         """Record that a destination has accepted an outbox message that was dead-lettered while being published.
 
-        The letter normally becomes redelivered. The SQL function `deadletters_settle_late_publish` has the exceptions.
+        The letter normally becomes redelivered. It is held for an operator instead if it has been edited, or if a
+        consumer has failed on the message.
         """
         execute("SELECT deadletters_settle_late_publish(%s, %s, %s, %s)", list(message))
 
@@ -191,8 +194,8 @@ class Store:
         """Count the dead-lettered events of each perspective whose letters have since been closed or deleted.
 
         Returns:
-            The count by perspective key, capped at `limit`. A perspective is left out if it has no dead events, or
-            more than `limit` unresolved letters.
+            The count by perspective key, capped at `limit`. Perspectives that have applied all their dead-lettered
+            events are omitted. To keep the query cheap, so are perspectives with more than `limit` unresolved letters.
         """
         first_status, last_status = _UNRESOLVED_RANGE
         rows = fetch_all(_GIVEN_UP_SQL, {"limit": limit, "first": first_status, "last": last_status})
@@ -261,7 +264,7 @@ class Store:
 
 
 def _mark_recovered(attempts: Sequence[RecoveryAttempt]) -> int:
-    """Mark the letters of successful attempts as recovered. Return the number of recovery run items that this ends."""
+    """Mark the letters of successful attempts as recovered. Return how many items of recovery runs were updated."""
     letter_ids = [attempt.dead_letter_id for attempt in attempts]
     skip_reasons = {str(attempt.dead_letter_id): attempt.skip_reason for attempt in attempts if attempt.skip_reason}
     return int(fetch_value("SELECT deadletters_settle_recovered(%s, %s)", [letter_ids, json.dumps(skip_reasons)]))
@@ -270,7 +273,8 @@ def _mark_recovered(attempts: Sequence[RecoveryAttempt]) -> int:
 def _mark_redelivered(forwarded: Mapping[RecoveryAttempt, str]) -> int:
     """Record that the outbox has forwarded recovered messages to another system.
 
-    `forwarded` is the result of `_find_forwarded`. Returns the number of recovery run items that this ends.
+    `forwarded` maps each attempt to its state, as `_find_forwarded` describes. Returns how many items of recovery runs
+    were updated.
     """
     messages = [
         {"dead_letter_id": str(attempt.dead_letter_id), "cycle": attempt.cycle, "state": state}
@@ -280,7 +284,7 @@ def _mark_redelivered(forwarded: Mapping[RecoveryAttempt, str]) -> int:
 
 
 def _find_forwarded(attempts: Sequence[RecoveryAttempt]) -> dict[RecoveryAttempt, str]:
-    """Return the attempts in which the outbox has, or may have, handed a message to another system.
+    """Return the attempts in which the outbox published a message to another system, even without a confirmation.
 
     Each attempt maps to one of the states that the SQL function `deadletters_settle_redelivered` accepts:
 

@@ -21,10 +21,9 @@ from queues.workers.connections import NoFreeConnection, connect_for_periodic_wo
 def recover_due(task: Task) -> None:
     """Run the periodic jobs that are due, including the job that starts automatic recoveries.
 
-    This task does not call that job (`periodic_work.recover_due_letters`) directly, because receiving the task does not
-    mean that the job is due. The task can arrive late or pile up in the broker, and it is also sent to wake a worker
-    while the recovery schedule is disabled. Instead, the job's due time is computed from its last run and the beat
-    entry `RECOVERY_SCHEDULE`.
+    Receiving this task does not mean that an automatic recovery is due. The task can arrive late or pile up in the
+    broker. It is also sent just to wake a worker, even while the recovery schedule is disabled. So the task only
+    checks which jobs are due, according to their schedules and their last runs.
     """
     poller.poll_or_merge(task)
 
@@ -37,9 +36,10 @@ def dispatch_runs(task: Task) -> None:
         if periodic_work.advance_runs():
             wakeups.send(DISPATCHER)
     if not task.request.called_directly:
-        # Beat's tasks may be waiting in the broker behind many copies of this task, so poll on their behalf.
+        # Many copies of this task can hold up Celery beat's tasks in the broker. So do their work here as well: check
+        # for due messages and periodic jobs.
         poller.poll_if_due(task)
 
 
 schedule.ENTRIES.append(RECOVERY_SCHEDULE)
-periodic.PROVIDERS.insert(0, periodic_work.list_jobs)
+periodic.PROVIDERS.insert(0, periodic_work.list_jobs)  # List these jobs before the maintenance jobs of `queues`.

@@ -120,12 +120,12 @@ class QueueSettings:
     time_limit_seconds: float = 300
     """The time limit of handlers that do not set their own."""
     shutdown_grace_seconds: float = 30
-    """How long other handlers get to finish before a process with an overdue handler exits."""
+    """A process exits when a sync handler exceeds its time limit. Its other handlers get this long to finish."""
     unhandled_grace_seconds: float = 3600
     """How long a message waits for a worker that handles its type before it is dead-lettered."""
 
     max_connections: int = 15
-    """Connections to the default database per worker process. The default allows an atomic `concurrency` of 10."""
+    """Connections to the default database per worker process. The default lets 10 atomic handlers run at once."""
     journal_dir: Path = field(default_factory=_default_journal_dir)
     """A local directory for the files that record which messages a worker was running. It should survive a crash."""
     lease_seconds: float = 30
@@ -267,7 +267,7 @@ class QueueSettings:
         return limits.clamped(max_attempts, max_delays, floor, ceiling, delay_ceiling)
 
     def get_celery_queue(self, role: str) -> str:
-        """Return the name of the Celery queue for a key of `DEFAULT_CELERY_QUEUES`."""
+        """Return the name of the Celery queue for a role: "inbox", "outbox", "perspectives" or "recovery"."""
         return self.celery_queues.get(role, DEFAULT_CELERY_QUEUES[role])
 
     def get_celery_queues(self) -> list[str]:
@@ -279,7 +279,7 @@ class QueueSettings:
         return any(fnmatchcase(message_type, pattern) for pattern in self.hold_outbox_types)
 
     def log_mode(self, source: str) -> str:
-        """Return the DELIVERY_LOG mode of a source."""
+        """Return which attempts of a source go to the delivery log: "off" (none), "failures" or "all"."""
         return str(self._get_for_source("delivery_log", source))
 
     def payload_limits(self) -> PayloadLimits:
@@ -362,7 +362,7 @@ def _check_masking(keys: Any, exempt_keys: Any, patterns: object) -> None:
     exempt_names = {tuple(split_name(key)) for key in exempt_keys}
     if masked_names & exempt_names:
         raise InvalidSetting("MASK_EXEMPT_KEYS", exempt_keys, "a list of field names that are not in MASK_KEYS")
-    try:
+    try:  # Searching the empty string compiles each pattern, and also reveals a pattern that would match any text.
         is_valid = isinstance(patterns, list | tuple) and not any(re.search(pattern, "") for pattern in patterns)
     except (re.error, TypeError):
         is_valid = False
@@ -394,7 +394,8 @@ def conf() -> QueueSettings:
 def dead_letter_store() -> DeadLetterStore | None:
     """Return an instance of the class that the DEAD_LETTER_STORE setting names.
 
-    Return None if the setting is empty, or if it names the dashboard's store but `deadletters` is not installed.
+    Return None if the project has no store. That is the case if the setting is empty. It is also the case if the
+    setting has its default, the dashboard's store, while the app `deadletters` is not installed.
     """
     path = conf().dead_letter_store
     if not path or (path == DASHBOARD_STORE and not apps.is_installed("deadletters")):
@@ -405,7 +406,7 @@ def dead_letter_store() -> DeadLetterStore | None:
 
 @cache
 def classifiers() -> tuple[Classifier, ...]:
-    """Return the configured classifiers, followed by the built-in ones."""
+    """Return the functions that classify handlers' errors: first the CLASSIFIERS setting, then the built-in ones."""
     return (*(import_string(path) for path in conf().classifiers), *DEFAULT_CLASSIFIERS)
 
 

@@ -1,7 +1,7 @@
 """Helpers for raw SQL on the default database, and for setting up connections to it.
 
-`execute` and the `fetch_*` functions run SQL that the ORM cannot express. The functions from `create_connection` on
-give connections a connect timeout and TCP keepalives, so that each side notices when the other has vanished.
+`execute` and the `fetch_*` functions run SQL that the ORM cannot express. The other main subject is connections. They
+get a connect timeout and TCP keepalives, so that the client and the server each notice when the other has vanished.
 """
 
 from collections import namedtuple
@@ -78,7 +78,7 @@ def _get_row_class(columns: tuple[str, ...]) -> Any:
 
 
 def as_dict(row: Row, *, without: str) -> dict[str, Any]:
-    """Return a row's values by column name, except for one column."""
+    """Return a row's values by column name, leaving out the column that `without` names."""
     values: dict[str, Any] = row._asdict()
     del values[without]
     return values
@@ -135,19 +135,19 @@ def create_connection() -> Any:
 
 
 def get_missing_options(database: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the default connection options, such as timeouts and TCP keepalives, that a database does not set itself.
+    """Return the default connection options, such as timeouts and TCP keepalives, that are missing from `database`.
 
-    `database` is an entry of Django's DATABASES setting.
+    `database` is an entry of Django's DATABASES setting. Options that its OPTIONS already set are left out.
     """
     defaults = get_database_options(str(database["HOST"] or database["OPTIONS"].get("host", "")))
     return {name: value for name, value in defaults.items() if name not in database["OPTIONS"]}
 
 
 def use_unpooled_connection() -> Any:
-    """Replace the current thread's default connection with a new, unopened one that bypasses the pool, and return it.
+    """Give the current thread a new default connection that bypasses Django's connection pool, and return it.
 
-    The thread then never waits for a free connection in the pool. Closing the connection really closes its socket, so
-    a process that is forked later inherits no open connection.
+    The connection is not open yet. Without the pool, the thread never has to wait for a free connection. Also, closing
+    it really closes the socket, so a process that is forked afterwards does not inherit an open connection.
     """
     unpooled = create_connection()
     connections[DEFAULT_DB_ALIAS] = unpooled

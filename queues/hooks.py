@@ -21,8 +21,8 @@ from queues.workers import wakeups
 def parse_dead_letter(message: Message) -> DeadLetter:
     """Build the `DeadLetter` that a hook receives, from the inbox message that triggers the hook.
 
-    The dead-letter store adds the letter's current payload, its subjects and whether a recovery is scheduled. Secrets
-    from the payload are masked in the error text.
+    The dead-letter store adds the letter's current payload, its subjects (such as the affected order) and whether a
+    recovery is scheduled. Secrets from the payload are masked in the error text.
 
     Raises:
         PayloadUnreadable: The message does not describe a dead letter.
@@ -40,7 +40,7 @@ def parse_dead_letter(message: Message) -> DeadLetter:
     if store:
         letter = replace(letter, is_recovery_scheduled=store.is_recovery_scheduled(letter.id))
     if body and letter.failure:
-        subjects = tuple(dict.fromkeys(letter.failure.subjects + body.subjects))
+        subjects = tuple(dict.fromkeys(letter.failure.subjects + body.subjects))  # Without duplicates.
         error = body.hide_secrets(letter.failure.message)
         trace = body.hide_secrets(letter.failure.trace)
         return replace(letter, failure=replace(letter.failure, message=error, trace=trace, subjects=subjects))
@@ -50,16 +50,18 @@ def parse_dead_letter(message: Message) -> DeadLetter:
 def wake() -> None:
     """Wake an inbox drainer after dead-lettering, so that it handles any new hook messages.
 
-    Nothing is sent if this process has no hooks. A hook that only another process has then runs after the next poll.
+    A process that has no hooks sends no wake-up. If another process has a hook, the next periodic poll finds the hook
+    message instead.
     """
     if registry.hooked_types():
         wakeups.wake(INBOX)
 
 
 def subscribe() -> None:
-    """Store a `DeadLetterSubscription` for each message type that has a hook in this process, if it is missing.
+    """Record in the database which message types have a dead-letter hook in this process.
 
-    Dead-lettering creates hook messages only for subscribed types. This function never deletes a subscription.
+    Each type gets a `DeadLetterSubscription` row. A dead letter triggers a hook only if its type has such a row.
+    Existing rows are kept, even if their hook has been removed.
     """
     message_types = set(registry.hooked_types())
     existing = DeadLetterSubscription.objects.filter(message_type__in=message_types)

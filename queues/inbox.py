@@ -147,7 +147,10 @@ def send_many(messages: Sequence[NewMessage]) -> list[Receipt]:
 
 
 def _warn_about_missing_handlers(message_types: set[str]) -> None:
-    """Log a warning for each message type without a handler here or on a live worker. Suggest a similar type."""
+    """Log a warning for each message type that neither this process nor a live worker handles.
+
+    If a handled type has a similar name, the warning suggests that name.
+    """
     handled_types = set(registry.types())
     if message_types <= handled_types:
         return
@@ -173,8 +176,11 @@ def cancel(message_id: UUID | str | Receipt) -> bool:
         message_id: The ID as a UUID or a hyphenated string, or the `Receipt` that `send` has returned.
 
     Returns:
-        True if the message was removed. False, without any change, if a worker has claimed or attempted it, if an
-        operator has stopped it, if it is a recovery or the call of a dead-letter hook, or if it is not in the inbox.
+        True if the message was removed. False if nothing was changed, for one of these reasons:
+
+        - The message is not in the inbox.
+        - A worker has claimed or attempted the message, or an operator has stopped it.
+        - The message is a recovery, or the call of a dead-letter hook.
 
     Raises:
         InvalidMessage: The argument is not a message ID.
@@ -230,11 +236,12 @@ def build_row(message: NewMessage, *, keep_bytes: bool = False) -> MessageRow:
 
 
 def _add_request_ids(own_headers: dict[str, str]) -> dict[str, str]:
-    """Return a new message's headers, plus the request IDs of the message that is being handled, if there is one.
+    """Return a new message's headers, plus the request IDs that it inherits when it is sent from inside a handler.
 
-    Request IDs are headers such as "correlation-id". Passing them on lets one search find all the dead letters of a
-    request. An ID is skipped if the new message already has that header, if the value would be masked as a secret, or
-    if it exceeds a size limit.
+    Request IDs are headers such as "correlation-id". They are copied from the message that the handler is processing,
+    so that an operator can find all the dead letters of one request by its ID.
+
+    The new message's own headers take precedence. An ID that looks like a secret or is too large is not copied.
     """
     headers = own_headers
     parent_headers = calling.current_headers.get() or {}

@@ -1,7 +1,8 @@
 """Loggers that mask secrets, and that cannot make their caller fail.
 
 Masking is needed because errors, including PostgreSQL's, often quote the payload that caused them. `get_logger` returns
-a logger that passes each event through `mask_event` and then to `_Output`, which writes it inside `own_logging`.
+a logger that masks each event with `mask_event`. `_Output` then writes the event, inside the context manager
+`own_logging`, which suppresses the errors of log handlers.
 """
 
 import logging
@@ -35,8 +36,10 @@ def get_logger(name: str) -> Any:
 def own_logging() -> Iterator[None]:
     """Wrap a block in which Deadletters itself logs, so that the logging cannot affect the message being handled.
 
-    Exceptions from the block, such as those of a broken log handler or error monitor, are suppressed. Records logged in
-    the block do not count as errors of the running handler or task, so they cannot create a dead letter.
+    Exceptions from the block, such as those of a broken log handler or error monitor, are suppressed.
+
+    Deadletters can treat an error that a handler or task logs as a failure, and create a dead letter for it. Records
+    that are logged in this block are exempt from that.
     """
     token = is_own_logging.set(True)
     try:

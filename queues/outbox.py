@@ -103,7 +103,7 @@ async def apublish(message_type: str, payload: Any, *, destination: str, **optio
 def is_atomic(destination: str | None) -> bool:
     """Return True if the destination's transport must run in the transaction that deletes the outbox row.
 
-    For example, the inbox transport writes to the same database. A destination without a route gives False.
+    For example, the inbox transport writes to the same database. If the destination has no route, the result is False.
     """
     try:
         return get_transport(destination).atomic
@@ -112,10 +112,12 @@ def is_atomic(destination: str | None) -> bool:
 
 
 def deliver(message: OutgoingMessage) -> None:
-    """Publish a claimed message and report the result to the destination's circuit breaker. Thread-safe.
+    """Publish an outbox message through the transport of its destination. Thread-safe.
+
+    The result is reported to the destination's circuit breaker, which suspends publishing after repeated failures.
 
     Raises:
-        NotReady: The destination is unreachable or has no route. This is the only exception that uses no attempt.
+        NotReady: The destination is unreachable or has no route. The attempt does not count towards `max_attempts`.
         DestinationTimeout: The destination has been unavailable for longer than TRANSPORT_MAX_WAIT_SECONDS.
         PublishUnconfirmed: The message may have been delivered.
         NoRoute: The message has no destination.

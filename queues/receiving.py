@@ -1,7 +1,8 @@
 """Move messages from a broker queue to the inbox.
 
-A message is acknowledged only after the transaction that stores it has committed. After a crash in between, the broker
-delivers it again: a message with an id is then skipped as a duplicate, and a message without one is stored twice.
+A message is acknowledged only after the transaction that stores it has committed. If the process crashes between the
+commit and the acknowledgement, the broker delivers the message again. A message with an ID is then skipped as a
+duplicate, but a message without an ID is stored twice.
 """
 
 import json
@@ -101,7 +102,10 @@ def _is_outage(exc: Exception) -> bool:
 
 
 def _get_backoff_seconds(failures: int) -> float:
-    """Return the wait before reconnecting. It starts at up to a second, and grows to a tenth of BACKOFF_MAX_SECONDS."""
+    """Return the seconds to wait before reconnecting, after `failures` consecutive failures.
+
+    The first wait is up to a second. The wait then grows exponentially, to at most a tenth of BACKOFF_MAX_SECONDS.
+    """
     return backoff(
         failures,
         base=timedelta(seconds=1),

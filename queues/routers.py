@@ -1,4 +1,4 @@
-"""A database router for projects whose own routers would send Deadletters' queries elsewhere."""
+"""A database router for projects whose own routers would send Deadletters' queries to another database."""
 
 from typing import Any
 

@@ -49,7 +49,7 @@ IMPORT_HINT = 'Move the task to the tasks.py of an app, or add its module to OPT
 class QueuesTask(Task):  # type: ignore[type-arg]
     """A Django task that also has some of the options of `queues.handles`.
 
-    Since Django 6.1, `@task` accepts these options. For an option that is `UNSET`, the backend's OPTIONS apply.
+    Since Django 6.1, `@task` accepts these options. An omitted option comes from the backend's OPTIONS in TASKS.
     """
 
     max_attempts: Limit = UNSET
@@ -94,7 +94,8 @@ class QueuesBackend(BaseTaskBackend):
         """Store a call of the task in the inbox. The result's `id` is the ID of the message."""
         self.validate_task(task)
         now = timezone.now()
-        result = _build_result(task, "", args, kwargs, enqueued_at=now)  # Applies Django's rules for arguments.
+        # Build the result first, because `TaskResult` normalizes the arguments to JSON values. The ID is set below.
+        result = _build_result(task, "", args, kwargs, enqueued_at=now)
         runner = register(task)
         message_type = task.module_path if self.alias == runner.alias else f"{task.module_path}@{self.alias}"
         message = NewMessage(
@@ -108,8 +109,8 @@ class QueuesBackend(BaseTaskBackend):
         if runner.is_late:
             log.warning("task_not_imported_by_workers", task=task.module_path, hint=IMPORT_HINT)
         _update(result, id=str(receipt.message_id))
-        # Not send_robust(): it would hide a receiver's database error, and the caller's transaction would then roll
-        # back silently.
+        # Use send() rather than send_robust(). If a receiver's query fails, the caller's transaction is aborted.
+        # send_robust() would hide that error, so the transaction would roll back without the caller noticing.
         signals.task_enqueued.send(type(self), task_result=result)
         return result
 
@@ -126,6 +127,7 @@ class QueuesBackend(BaseTaskBackend):
             import_module(urlconf)  # Finds the tasks that only views import.
         for name in registry.types():
             runner = _get_runner(name)
+            # A task can be registered under several types. Warn only once, for its main handler (see `register`).
             if runner and runner.is_late and name == runner.task.module_path and runner.alias == self.alias:
                 message = f"Workers may not find the task {name}, because it is not imported when Django starts."
                 messages.append(checks.Warning(message, hint=IMPORT_HINT, id="queues.W009"))
@@ -163,6 +165,7 @@ class TaskRunner:
         task = self.task
         now = timezone.now()
         queue_name = message.headers.get("task-queue", task.queue_name)
+        # Repeat the sender's `using()` call, so that signal receivers see the backend and queue that were chosen.
         if (self.alias, queue_name) != (task.backend, task.queue_name):
             with suppress(InvalidTask):  # The queue name may have been removed from the settings since.
                 task = task.using(backend=self.alias, queue_name=queue_name, priority=0)
@@ -175,6 +178,7 @@ class TaskRunner:
 
         args = [TaskContext(task_result=result), *result.args] if task.takes_context else result.args
         try:
+            # `call` awaits the result of an async task.
             value = call(lambda _: task.func(*args, **result.kwargs), None)
         except Delay:
             self.finish(result, TaskResultStatus.READY)
@@ -219,10 +223,12 @@ def discover() -> None:
 
 
 def register(task: Task[..., Any]) -> TaskRunner:
-    """Register the inbox handlers of a task, unless they are already registered.
+    """Register the inbox handlers that run a task. Calling this again for the same task is harmless.
 
-    The main handler is for the message type `task.module_path`. If the project has several `QueuesBackend` aliases,
-    `task.using(backend=...)` can select any of them, so each alias also gets a handler, for the type `<path>@<alias>`.
+    The main handler is for the message type `task.module_path`, such as "shop.tasks.ship".
+
+    The TASKS setting can have several `QueuesBackend` entries, and `task.using(backend=...)` can select any of them.
+    In that case, each entry's alias gets an additional handler, for a type such as "shop.tasks.ship@slow".
 
     Returns:
         The main handler.
@@ -231,7 +237,7 @@ def register(task: Task[..., Any]) -> TaskRunner:
         InvalidTask: An option is invalid, or the function is already a task with other options.
     """
     path = task.module_path
-    is_late = apps.ready
+    is_late = apps.ready  # Django has already started, so a worker may never import this task.
     existing = _get_runner(path)
     if existing and existing.task.func is task.func:
         if (task.takes_context, _get_options(task)) != (existing.task.takes_context, _get_options(existing.task)):

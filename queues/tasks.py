@@ -42,13 +42,14 @@ queues_task = partial(
 def drain(task: Task, source: str, is_from_poll: bool = False) -> None:
     """Run the due messages of one source for up to DRAIN_SECONDS, and request another drain if messages remain.
 
-    Slow handlers may occupy all of this worker's processes, so that other Celery tasks wait in the broker. This task
-    therefore also does their work: it drains the worker's other sources, and polls on a thread as `tick` would.
+    While slow handlers occupy all of this worker's processes, the worker cannot start other `drain` or `tick` tasks.
+    This task therefore does their work too. It drains the worker's other sources, and a background thread polls for
+    due messages and periodic jobs.
 
     Args:
         source: The table of the inbox, the outbox or the perspectives.
-        is_from_poll: True if `polling.wake` sent this task. That function holds back further drain requests for the
-            source until this task acknowledges that it has arrived.
+        is_from_poll: True if a poll for due messages sent this task, through `polling.wake`. To keep tasks from piling
+            up in the broker, polls hold back further drain tasks for the source until this task reports its arrival.
     """
     if is_from_poll:
         get_threads().call_on_drain_loop(partial(polling.acknowledge, source))
@@ -78,8 +79,10 @@ def drain(task: Task, source: str, is_from_poll: bool = False) -> None:
 def tick(task: Task, is_from_worker: bool = False) -> None:
     """Request a drain of each source that has due messages, and run the periodic jobs that are due.
 
-    Celery beat sends this task, and the time is recorded as evidence that beat is running. If beat stops, workers send
-    the task instead, with `is_from_worker=True`, so that messages are still retried and an alert can report the outage.
+    Normally Celery beat sends this task, and the task records the time as evidence that beat is running.
+
+    If beat stops, workers send the task instead, with `is_from_worker=True`. Messages are then still retried, and the
+    alert rules are still checked, so that an alert can report that beat has stopped.
     """
     if is_from_worker:
         with connect_for_short_queries():
@@ -110,7 +113,11 @@ def create_partitions(**_: Any) -> None:
 
 @worker_ready.connect
 def start_watching(sender: Any, **_: Any) -> None:
-    """Start the thread in the worker's main process that reads this host's crash journals and watches Celery beat."""
+    """Start a monitoring thread in the worker's main process.
+
+    The thread watches Celery beat. It also reads this host's crash journals, the files that show which messages a
+    process was running when it crashed.
+    """
     main_process.start_watching(set(sender.app.amqp.queues.consume_from))
 
 
@@ -123,8 +130,10 @@ def flush_wakeups(**_: Any) -> None:
 def cleanup() -> None:
     """Do the hourly maintenance of the queues' tables.
 
-    Create and drop partitions of the delivery log. Delete the queued events of retired perspectives, the rows of stale
-    workers and unused circuit breakers, and the expired message IDs that were kept to detect duplicates.
+    - Delete the queued events of perspectives that have been retired.
+    - Create the upcoming partitions of the delivery log, and drop the expired partitions.
+    - Delete the rows of stale workers and of unused circuit breakers.
+    - Delete the expired message IDs that were kept to detect duplicates.
     """
     subscriptions.delete_retired_events()
     partitions.create_upcoming(conf().delivery_log_months_ahead)

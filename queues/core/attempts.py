@@ -1,11 +1,12 @@
 """Count a message's attempts, and decide what happens to the message next.
 
-An attempt counts towards `max_attempts` only if the message was at fault. That is unknown when a process crashes while
-it runs several messages. Each of them then becomes a *suspect*: its attempt is provisional, and its next attempt runs
-in *isolation*, as the only handler in its process. A second crash, in isolation, confirms the provisional attempt. If
-the handler returns or raises an error instead, the provisional attempt is refunded.
+An attempt counts towards `max_attempts` if the message was at fault. Otherwise the attempt is *refunded*: it stays in
+the total, but does not count towards `max_attempts`.
 
-A *refunded* attempt stays in the total, but does not count towards `max_attempts`.
+When a process crashes while it runs several messages, nobody knows which message was at fault. Each of them becomes a
+*suspect*, and its attempt is *provisional*. A suspect's next attempt runs in *isolation*, as the only handler in its
+process. If the process crashes again, both attempts count. If the handler returns or raises an error instead, the
+provisional attempt is refunded.
 
 The entry point is `account`. It takes a message's `AttemptCounters` and the `Event` that ended its delivery (the
 processing of one claimed message), and returns the new counters and the next `Step`.
@@ -13,8 +14,8 @@ processing of one claimed message), and returns the new counters and the next `S
 
 - `drainer.dispatch.prepare` rejects a message that must not run at all, such as one without a handler.
 - `drainer.delivery` dead-letters a message that has attempts left if repeating it would be unsafe.
-- `sql/claim.sql` counts the attempts of a lost worker whose crash journal (its file of running messages) is also lost.
-- `sql/outcomes.sql` stores an attempt before it starts, if it must count even when the whole host is lost.
+- `sql/claim.sql` counts the attempts of a lost worker if no record remains of which messages that worker was running.
+- `sql/outcomes.sql` stores some attempts before they start, so that they count even if the whole host is lost.
 """
 
 from enum import Enum, auto
@@ -33,8 +34,8 @@ class AttemptCounters(NamedTuple):
         attempts: All attempts, whether or not they count towards `max_attempts`.
         delays: The attempts that raised `Delay`.
         releases: The attempts that were refunded, because the message was not at fault.
-        is_suspect: The message may have caused a crash or an interruption. That attempt is provisional: `attempts`
-            includes it, but it does not count towards `max_attempts` yet.
+        is_suspect: An attempt ended in a crash or an interruption, and the message may have caused that. `attempts`
+            includes this attempt, but it does not count towards `max_attempts` until the message is proved at fault.
         has_crashed: The last attempt crashed its process or was interrupted, and counted against the message.
     """
 
@@ -89,8 +90,8 @@ class Event(Enum):
 class Step(Enum):
     """The next step for a message, after its delivery has ended.
 
-    RETRY and RUN_IN_ISOLATION both leave the message in its queue. The step is not stored: the drainer that claims the
-    message next reads from its counters whether it must be the only handler in its process.
+    RUN_IN_ISOLATION is a retry in which the message must be the only handler in its process. The step itself is not
+    stored. The drainer that claims the message next finds this out from `AttemptCounters.needs_isolation`.
     """
 
     DELETE = auto()
@@ -115,7 +116,7 @@ def account(before: AttemptCounters, event: Event, limits: RetryLimits, *, may_r
         before: The counters at the time of the claim.
         event: The way in which the delivery has ended.
         limits: The caps that apply to the message.
-        may_repeat: False if an attempt whose outcome is unknown must not be made again.
+        may_repeat: False if the message is not safe to run twice. A crash or an interruption then dead-letters it.
     """
     if event is Event.SUCCEEDED:
         return Verdict(_add_attempt(_clear_suspicion(before)), Step.DELETE)
@@ -149,9 +150,13 @@ def _account_error(before: AttemptCounters, event: Event, limits: RetryLimits) -
 def _account_interruption(before: AttemptCounters, limits: RetryLimits, *, may_repeat: bool) -> Verdict:
     """Count an attempt that was cut short by a database outage or by the exit of the process.
 
-    The message is usually not at fault, so the attempt is refunded until the message has MAX_REFUNDS refunds. But a
-    message can also cause an outage. The next interruption therefore makes it a suspect, which runs alone in its
-    process. Interruptions that occur while it runs alone count towards `max_attempts`.
+    The message is usually not at fault, but it could be causing the outages. So the response escalates:
+
+    1. Until the message has MAX_REFUNDS refunds, the attempt is refunded: it does not count towards `max_attempts`.
+    2. The next interruption makes the message a suspect, which runs alone in its process.
+    3. Interruptions while it runs alone count towards `max_attempts`.
+
+    If `may_repeat` is False, the message is dead-lettered at once.
     """
     cleared = _clear_suspicion(before)
     counted = _add_attempt(cleared)._replace(has_crashed=True)
@@ -169,12 +174,14 @@ def _account_interruption(before: AttemptCounters, limits: RetryLimits, *, may_r
 def _account_crash(before: AttemptCounters, event: Event, limits: RetryLimits, *, may_repeat: bool) -> Verdict:
     """Count an attempt during which the process crashed.
 
-    If other messages were running too, the culprit is unknown, so the message only becomes a suspect. Otherwise, or
-    if the message must not be repeated, the crash counts against it.
+    If the message was running alone, the crash counts towards its `max_attempts`. If other messages were running too,
+    the culprit is unknown, so the message only becomes a suspect.
+
+    If `may_repeat` is False, the message is dead-lettered in both cases.
     """
     if event is Event.CRASHED_AMONG_OTHERS and may_repeat:
         return _retry(_add_attempt(_clear_suspicion(before))._replace(is_suspect=True))
-    if event is Event.CRASH_FOUND:
+    if event is Event.CRASH_FOUND:  # `before` already includes the attempt that crashed.
         after = _clear_suspicion(before)._replace(has_crashed=True)
     else:  # If the message was a suspect, this crash confirms its provisional attempt, so both attempts count.
         after = _add_attempt(before)._replace(is_suspect=False, has_crashed=True)
@@ -190,7 +197,10 @@ def _add_attempt(counters: AttemptCounters) -> AttemptCounters:
 
 
 def _clear_suspicion(counters: AttemptCounters) -> AttemptCounters:
-    """Return counters that no longer require isolation. If the message was a suspect, that attempt is refunded."""
+    """Return the counters with `is_suspect` and `has_crashed` reset, so that the message need not run alone any more.
+
+    If the message was a suspect, the attempt that made it a suspect is refunded.
+    """
     if not counters.needs_isolation:
         return counters
     refund = 1 if counters.is_suspect else 0

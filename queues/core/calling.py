@@ -18,9 +18,10 @@ from queues.core.hooks import DeadLetter
 from queues.core.messages import Message
 
 deadline_getter: ContextVar[Callable[[], float | None]] = ContextVar("deadline_getter", default=lambda: None)
-"""Holds a function that returns the `time.monotonic()` value at which `call` cancels a coroutine, or None for never.
+"""Holds a function that returns the deadline at which `call` cancels a coroutine.
 
-It is a function because the deadline can move while the coroutine runs: waiting for a database connection postpones it.
+The deadline is a `time.monotonic()` value, or None for no deadline. A function is needed because the deadline can move
+while the coroutine runs: waiting for a database connection postpones it.
 """
 DEADLINE_CHECK_SECONDS = 0.5
 
@@ -52,7 +53,7 @@ def get_headers(message: Message | DeadLetter) -> Mapping[str, object]:
 def call(function: Callable[..., object], *arguments: Any) -> object:
     """Call `function(*arguments)`, await the result if necessary, and return it.
 
-    The result is inspected rather than the function, because a synchronous decorator can hide a coroutine function.
+    An async function is recognised by its awaitable result, so it also works behind a synchronous decorator.
     A coroutine's ORM calls run on the calling thread, and therefore in the caller's transaction.
 
     Raises:

@@ -140,8 +140,11 @@ def is_unavailable(exc: BaseException) -> bool:
 def by_unsent_request(exc: BaseException) -> Classification | None:
     """Classify a network error as TRANSPORT_NOT_READY if it provably occurred before the request was sent.
 
-    Some classes, such as `requests.ConnectionError`, are raised both before and after sending. The request was not
-    sent if the error wraps a lower-level error such as a refused connection, or was raised while connecting.
+    Some classes, such as `requests.ConnectionError`, are raised both before and after sending. Either of these facts
+    proves that the request was not sent:
+
+    - The error wraps a lower-level error such as a refused connection.
+    - The traceback passes through a function that only opens a connection.
     """
     if by_class(exc) != _retryable(FailureReason.TRANSPORT_EXCEPTION):
         return None
@@ -153,7 +156,7 @@ def by_unsent_request(exc: BaseException) -> Classification | None:
         if was_connecting:
             return not_ready
         is_wrapper = any(_get_short_name(cls) in _WRAPPERS for cls in type(error).__mro__)
-        if not is_wrapper:
+        if not is_wrapper:  # For other classes, the next error in the chain is no evidence about this request.
             break
     return None
 
@@ -172,9 +175,11 @@ def by_smtp_reply(exc: BaseException) -> Classification | None:
 
 
 def by_connection(exc: BaseException) -> Classification | None:
-    """Classify unreachable networks by errno, and connection errors that Django raises itself.
+    """Classify two types of connection error.
 
-    A Django error that wraps a driver's error is skipped, because the driver's error is more specific.
+    - An `OSError` whose errno says that the network or host is unreachable is TRANSPORT_NOT_READY.
+    - An `OperationalError` or `InterfaceError` that Django has raised itself is TRANSPORT_EXCEPTION. If Django only
+      wraps a database driver's error, the result is None, because the driver's error is more specific.
     """
     if safe_isinstance(exc, OSError) and safe_getattr(exc, "errno") in _NETWORK_DOWN:
         return _retryable(FailureReason.TRANSPORT_NOT_READY)

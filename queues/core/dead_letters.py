@@ -39,13 +39,13 @@ class FailedMessage:
         last_reported: After a worker crash, the error text of the last attempt that reported one.
         instance_id: The worker that dead-letters the message.
         generation: That worker's build.
-        lease_token: The message is moved only if it still has this lease.
+        lease_token: Identifies the drainer's lease. If the message has lost that lease, it is not dead-lettered.
         blocks_stream: Block the message's stream until the dead letter is resolved.
         may_have_secrets: False if the payload and headers are known to have no secrets. The store then need not load
             them to mask the error.
         runs_once: The handler is not atomic and has one attempt, so it is not safe to repeat.
-        is_retry_forbidden: The error could have been retried, but was made terminal because the handler does not
-            allow automatic recovery.
+        is_retry_forbidden: The handler does not allow automatic recovery, so an ordinary error was treated as
+            `Terminal`.
     """
 
     source: str
@@ -165,15 +165,18 @@ class DeadLetterStore(Protocol):
         """
 
     def settle_late_publish(self, message: MessageIdentity) -> None:
-        """Record that an outbox message was published after all, although its drainer had lost the lease.
+        """Record that an outbox message was published after its drainer had lost the lease on it.
 
-        If the message was dead-lettered in the meantime, its dead letter is closed.
+        The message may have been dead-lettered while the slow publish was in progress. Its dead letter is then normally
+        closed, because the message has arrived after all.
         """
 
     def load_recoveries(
         self, cycles: Sequence[tuple[UUID, int]], max_bytes: int
     ) -> Mapping[tuple[UUID, int], LoadedRecovery]:
-        """Load the recovery tokens, and any other data, for publishing outbox messages that are recoveries.
+        """Load the data that the outbox needs to publish recovered messages.
+
+        Each message needs a *recovery token*, which links the published message to its dead letter.
 
         Args:
             cycles: The (dead letter ID, delivery cycle) of each message.
@@ -193,19 +196,20 @@ class DeadLetterStore(Protocol):
         ...
 
     def count_given_up_events(self, limit: int) -> dict[str, int]:
-        """Count the events that each perspective is missing for good, because their letters were closed or deleted.
+        """Count the dead-lettered events that each perspective lacks because their letters were closed or deleted.
 
         Returns:
-            The count, at most `limit`, by `Perspective.key`. A perspective is omitted if it has no dead-lettered events
-            that are still unapplied, or if it has more than `limit` unresolved letters.
+            The count by `Perspective.key`, capped at `limit`. Perspectives that have applied all their dead-lettered
+            events are omitted. To keep the query cheap, so are perspectives with more than `limit` unresolved letters.
         """
         ...
 
     def reorder_events(self, perspective: str, limit: int) -> bool:
-        """Give up to `limit` of a perspective's dead letters the stream and position that a catch-up would assign.
+        """Update the queue positions of a perspective's dead letters, so that they fit the order of a catch-up.
 
-        A catch-up queues earlier events for the perspective. Renumbering the letters keeps their events in order with
-        those events when they are recovered.
+        A catch-up queues earlier events for the perspective, and gives each event a stream and a position. This method
+        assigns those values to the dead letters by the same rule, so that a recovered event runs in the right order.
+        Each call updates at most `limit` letters.
 
         Returns:
             True if more letters may remain.

@@ -78,8 +78,8 @@ class _Converter:
 
     Attributes:
         path: The keys and indexes that lead to the value being converted, for error messages.
-        min_size: A lower bound on the size of the JSON so far. It stops the conversion early if a small structure
-            refers to the same objects so often that its JSON would be huge.
+        min_size: A lower bound on the size of the JSON so far. A small structure can refer to the same objects so
+            often that its JSON would be huge. Checking this bound stops such a conversion early.
     """
 
     def __init__(self, encoder: json.JSONEncoder, *, max_depth: int, max_bytes: int) -> None:

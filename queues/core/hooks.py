@@ -53,9 +53,9 @@ class DeadLetter:
         occurrence_count: How many times the message has been dead-lettered, including this time.
         generation: The build that dead-lettered the message.
         failure: The error, or None if none was recorded.
-        is_recovery_scheduled: A policy is going to send the message again, or a recovery is already under way. This
-            is read just before the hook is called, because calls can be late or out of order. It is False if only
-            a deploy or an operator would send the message, and also if the letter has been recovered meanwhile.
+        is_recovery_scheduled: True if a policy is going to send the message again, or a recovery is under way. False if
+            the letter waits for a deploy or an operator, or has already been recovered. Hooks can run late, so this
+            value is not part of the snapshot. It is read just before the hook is called.
         meta: Delivery information about the hook call itself, not the original message.
         read: Loads the body for `payload` and `headers`.
     """
@@ -83,7 +83,7 @@ class DeadLetter:
 
     @cached_property
     def payload(self) -> Any:
-        """The message's payload. It is loaded on first access, so it includes edits made since the snapshot.
+        """The message's payload. It is loaded on first access, so it includes earlier edits by operators.
 
         Raises:
             DeadLetterPurged: The letter no longer exists.

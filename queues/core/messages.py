@@ -47,9 +47,10 @@ class MessageMeta(NamedTuple):
         max_attempts: The limit on failed attempts, or None if unlimited.
         dead_letter_id: The dead letter that is being recovered, if any.
         version: For an event, its number within the stream, starting at 1.
-        is_replay: True if the event is not new: it is being applied to a new or rebuilt perspective, applied again
-            after a rewind, or returned by `read_stream`. Check this before side effects such as sending email. Retries
-            and recoveries keep the value, so a perspective commits each event at most once with `is_replay=False`.
+        is_replay: False for a new event. True for an old event, for example while a new or rebuilt perspective catches
+            up, after a rewind, or in the result of `read_stream`. Check this before side effects such as sending
+            email: a perspective commits each event at most once with `is_replay=False`. Retries and recoveries do not
+            change the value.
     """
 
     attempts: int
@@ -151,7 +152,7 @@ def _check_stream(stream: object) -> None:
 
 
 def _check_limit(name: str, value: object, *, minimum: int) -> None:
-    """Raise `InvalidMessage` unless the value is None, NO_LIMIT, or a PostgreSQL integer of at least `minimum`."""
+    """Validate `max_attempts` or `max_delays`. Allow None, NO_LIMIT, and 32-bit integers of at least `minimum`."""
     if value is None:
         return
     if isinstance(value, bool) or not isinstance(value, int) or not (minimum <= value < 2**31 or value == NO_LIMIT):

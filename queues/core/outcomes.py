@@ -123,14 +123,15 @@ class ErrorHandling:
 def classify_error(error: BaseException, classifiers: Sequence[Classifier]) -> ErrorHandling:
     """Choose the action for an exception and its chain of causes.
 
-    A `Delay` anywhere in the chain takes precedence, then a `Terminal`, then the first classification, starting from
-    the outermost exception. Anything else is retried.
+    The action is DELAY if the chain contains a `Delay`. Otherwise, it is TERMINAL if the chain contains a `Terminal` or
+    the error is classified as permanent. In all other cases, it is RETRY.
 
-    If the classification is an outage (one of OUTAGE_REASONS), two rules can change the reason:
+    The reason comes from the outermost exception that a classifier recognises. If that reason is an outage (one of
+    OUTAGE_REASONS), two rules can change it:
 
     - If the handler hit a bug, such as a KeyError, while it was handling the outage, the reason is UNKNOWN.
-    - If any request in the chain may have taken effect, the reason is TRANSPORT_EXCEPTION. For example, a request
-      timed out, and the connection to a fallback server was then refused.
+    - If an earlier request may have taken effect, the reason is TRANSPORT_EXCEPTION. For example, a request timed out,
+      and the connection to a fallback server was then refused.
     """
     chain = list(walk(error))
     for exception in chain:
@@ -191,15 +192,15 @@ def unwrap(exception: BaseException) -> Iterator[BaseException]:
     """Yield an exception, then the lower-level error that it wraps, and so on.
 
     For example, a `requests.ConnectionError` wraps a urllib3 error, which wraps a `ConnectionRefusedError`. The wrapped
-    error is looked up in `__cause__`, `reason`, `__context__` and `args`. An earlier, separate failure that merely
-    happened to be in `__context__` is not yielded.
+    error is looked up in `__cause__`, `reason`, `__context__` and `args`. `__context__` can also hold an earlier,
+    separate failure, which is not yielded.
     """
     error: Any = exception
     for _ in range(_MAX_WRAPPERS):
         yield error
         context = safe_getattr(error, "__context__")
-        # `error` wraps `context` only if one function both caught `context` and raised `error`. Even then, a built-in
-        # exception, such as the OSError of a system call in the `except` block, is a separate failure.
+        # A wrapper is raised by the same function that caught `context`. Built-in exceptions do not count as wrappers:
+        # an OSError from a system call in the `except` block, for example, is a separate failure.
         frames = [frame for frame, _ in walk_tb(safe_getattr(error, "__traceback__"))]
         caught_in = safe_getattr(safe_getattr(context, "__traceback__"), "tb_frame")
         is_raised_by_catcher = bool(frames) and frames[-1] is caught_in
@@ -236,7 +237,9 @@ class RetryLimits:
         ceiling: int | None,
         delay_ceiling: int | None = None,
     ) -> "RetryLimits":
-        """Return these limits, overridden by a message's own limits and then kept within the configured bounds.
+        """Return the limits that apply to one message.
+
+        The message's own limits replace the limits in `self`. The result is then kept between `floor` and the ceilings.
 
         Args:
             row_max_attempts: The limit stored on the message. None means not set, and NO_LIMIT means unlimited.
@@ -262,8 +265,8 @@ class RetryLimits:
 def get_stored_reason(classified: FailureReason, cause: Cause | None) -> FailureReason:
     """Return the `FailureReason` to store for a failed attempt.
 
-    This is the reason that the classifiers found. If they found none and the message has used all its attempts, it is
-    MAX_ATTEMPTS_EXCEEDED.
+    This is normally `classified`, the reason that the classifiers found. If that is UNKNOWN and the message has used
+    all its attempts, the result is MAX_ATTEMPTS_EXCEEDED.
     """
     if cause is Cause.ATTEMPTS_EXHAUSTED and classified is FailureReason.UNKNOWN:
         return FailureReason.MAX_ATTEMPTS_EXCEEDED

@@ -87,7 +87,8 @@ def encode_payload(
 def encode_bytes(raw: bytes, *, limits: PayloadLimits, keep_bytes: bool = False) -> EncodedPayload:
     """Validate JSON bytes and prepare them for storage.
 
-    The bytes are stored if `keep_bytes` is True or jsonb would change a value.
+    Usually only the jsonb text is stored. The original bytes are kept too if `keep_bytes` is True, if the payload is
+    large, or if jsonb would change or reject a value.
 
     Raises:
         InvalidMessage: The bytes are not UTF-8 JSON, or exceed the limits.
@@ -113,9 +114,9 @@ def encode_bytes(raw: bytes, *, limits: PayloadLimits, keep_bytes: bool = False)
 
 
 def decode_payload(json_text: str | None, raw: bytes | None, *, limits: PayloadLimits) -> Any:
-    """Parse a stored payload from its original bytes or, if there are none, from its jsonb text.
+    """Parse a stored payload. The original bytes in `raw` are preferred. If `raw` is None, `json_text` is parsed.
 
-    No number is rounded: one that a float cannot reproduce is returned as a `Decimal`.
+    A number that a float would round is returned as a `Decimal`.
 
     Raises:
         PayloadUnreadable: The payload is not UTF-8 JSON, is too deeply nested, or has a number with too many digits.
@@ -200,19 +201,19 @@ def fold_nested(text: str, *, depth: int, max_tokens: int = sys.maxsize) -> tupl
     """
     outline: list[str] = []
     parts: list[str] = []
-    level = start = 0
+    level = start = 0  # `start` is where the text begins that has not been copied to `outline` or `parts` yet.
     for count, match in enumerate(_STRING_OR_BRACKET.finditer(text)):
         if count >= max_tokens:
             raise OverflowError(f"the JSON has more than {max_tokens:,} strings and brackets")
         index = match.start()
         if text[index] in "[{":
-            if level == depth:
+            if level == depth:  # A part begins.
                 outline.append(text[start:index])
                 start = index
             level += 1
         elif text[index] != '"':
             level -= 1
-            if level == depth:
+            if level == depth:  # The part ends.
                 outline.append(f"[{len(parts)}]")
                 parts.append(text[start : index + 1])
                 start = index + 1
@@ -292,7 +293,7 @@ def _reject_constant(name: str) -> Any:
 def _parse_exact_number(text: str) -> float | Decimal:
     """Parse a JSON number that has a fraction or an exponent, without rounding it.
 
-    Return a float if that prints as the same value, as for "0.1", and otherwise a `Decimal`.
+    A number such as "0.1" becomes a float. A number that a float would round becomes a `Decimal`.
     """
     value = float(text)
     if repr(value) == text:

@@ -56,8 +56,8 @@ class Handler:
     Attributes:
         backoff: The delays after the first and later failed attempts. If empty, the settings apply.
         hook_for: For a dead-letter hook, the message type whose dead letters it receives. Otherwise None.
-        allows_automatic_recovery: If this is False and the message has only one attempt, any error is treated as
-            `Terminal`, so that no default recovery policy runs the handler again.
+        allows_automatic_recovery: False for a handler that may not be safe to repeat. If its message has only one
+            attempt, any error is then treated as `Terminal`, which the default recovery policies do not retry.
     """
 
     type: str
@@ -136,7 +136,10 @@ class Projection:
             raise InvalidDeclaration(f"The perspective {self.perspective} {contradiction}")
 
     def _find_contradiction(self) -> str | None:
-        """If the options contradict each other, return the end of the error message "The perspective <name> ..."."""
+        """Describe how the options contradict each other, or return None if they are consistent.
+
+        The text completes an error message that begins with "The perspective <name>".
+        """
         if self.is_sequential and self.rewind:
             return "has streams that share data, so one stream cannot be rewound. Replace rewind= with reset=."
         if self.is_sequential and self.handler.concurrency > 1:
@@ -187,7 +190,7 @@ class Registry:
         self._handlers[handler.type] = handler
 
     def _reject_conflict(self, handler: Handler, renames: Iterable[tuple[str, str]]) -> None:
-        """Raise `HandlerConflict` if another function handles `handler.type`, or a name that `renames` links to it."""
+        """Raise `HandlerConflict` if another function handles the same type, even under an older or newer name."""
         for name in _follow_renames([handler.type], renames):
             existing = self._handlers.get(name)
             if existing is not None and existing.location != handler.location:
@@ -212,8 +215,8 @@ class Registry:
 
         For example, after `rename_type("Old", "New")`, passing `["New"]` gives `{"New": "New", "Old": "New"}`.
 
-        Renames that other builds have stored in the database count too, unless this build registers both names and so
-        treats them as two separate types.
+        Renames that other builds have stored in the database count too. There is one exception: if this build
+        registers both names of a stored rename, they remain two separate types.
         """
         stored_renames = [pair for pair in self.stored_renames if not all(map(self._is_registered, pair))]
         return _follow_renames(types, [*self.renames.items(), *stored_renames])
@@ -221,8 +224,11 @@ class Registry:
     def get_current_name(self, message_type: str) -> str:
         """Return the name that this build uses for a message type that may have been renamed.
 
-        That is the newest name in this build's `rename_type` calls. Without such a call, it is a name of the type that
-        a handler or projection is registered for, or else `message_type` itself.
+        The first of these that exists is returned:
+
+        1. The newest name in this build's `rename_type` calls.
+        2. Any name of the type for which a handler or projection is registered.
+        3. `message_type` itself.
         """
         names = self.with_other_names([message_type])
         newest = [name for name in names if name in self.renames.values() and name not in self.renames]
@@ -271,7 +277,10 @@ class Registry:
         self._projections[name] = projection
 
     def projection(self, perspective: str) -> Projection | None:
-        """Return the projection of the perspective that has this database key, name or former name, or None."""
+        """Return the projection of a perspective, or None if this process has not registered one.
+
+        `perspective` can be the current name, a former name, or the key under which the database knows the perspective.
+        """
         for name, key in self.perspective_keys.items():
             if key == perspective:
                 return self._projections.get(name)
@@ -307,7 +316,7 @@ class Registry:
 
 
 def _follow_renames(types: Iterable[str], renames: Iterable[tuple[str, str]]) -> dict[str, str]:
-    """Return a mapping from each of `types`, and from all its earlier and later names, to that type.
+    """Find all the earlier and later names of some message types. Return `{name: the type that was passed in}`.
 
     `renames` has (former name, new name) pairs, which are followed in both directions. With the renames A to B and
     B to C, the type B gives `{"B": "B", "A": "B", "C": "B"}`.
@@ -480,7 +489,7 @@ def projects(
         event_types: The types of event to apply. At least one is required.
         independent_streams: True if an event reads and writes only the data of its own stream, so that streams can run
             in parallel. False if streams share data, such as a daily total. The perspective then applies one event at
-            a time, and an event that had committed before another was appended is applied first. If the argument is
+            a time. If event A was committed before event B was appended, A is applied first. If the argument is
             omitted, streams run in parallel and a system check warns.
         start: With "beginning", workers apply the existing events to a new perspective. With "now", the perspective
             only ever receives the events that are appended after its first deploy, even in a rebuild.

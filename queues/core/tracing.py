@@ -1,7 +1,7 @@
 """Carry OpenTelemetry trace context from the sender of a message to its handler.
 
-The context travels in the message's headers, which retries, the outbox and recovery all preserve. Nothing is traced
-unless `opentelemetry-api` is installed and the project has set a tracer provider.
+The context travels in the message's headers, which retries, the outbox and recovery all preserve. Tracing is active
+when `opentelemetry-api` is installed and the project has set a tracer provider.
 """
 
 from collections.abc import Callable, Mapping

@@ -209,7 +209,7 @@ def replay(
 
     Raises:
         CannotReplay: A file is invalid, or the call needs `allow_pickle` or `by_position`. Also raised if the code
-            succeeds although its input has masked values, because that does not prove that the bug is fixed.
+            succeeds with a payload that has masked values. The real values could still make it fail.
         NoHandler: The project does not have the letter's handler, projection or task.
 
     Example:

@@ -70,9 +70,12 @@ class FlowReport(DrainReport):
     Attributes:
         failures: The failed attempts, in order.
         published: The messages that would have been published, in the order of delivery.
-        unhandled: The types that are still queued because nothing can process them. These are inbox messages without
-            a handler, outbox messages without a route, and events whose perspective has no projection for them or is
-            still waiting to apply older events.
+        unhandled: The types that are still queued because nothing can process them:
+
+            - inbox messages without a handler
+            - outbox messages without a route
+            - events without a projection
+            - events whose perspective is still waiting to apply older events
     """
 
     failures: list[Failed] = field(default_factory=list)
@@ -86,8 +89,8 @@ def drain(source: str | None = None, *, skip_delays: bool = False, max_deliverie
     Handlers run on the test's thread and inside its transaction, if it has one. Their errors are recorded as in
     production, not raised. The errors are also written to standard error, so that pytest shows them if the test fails.
 
-    Outbox messages are collected in the report instead of being published, unless they are routed to the inbox. No
-    Celery tasks are sent to wake workers.
+    Outbox messages that are routed to the inbox are delivered as usual. All other outbox messages are collected in the
+    report instead of being published. No Celery tasks are sent to wake workers.
 
     Args:
         source: "wh_inbox", "wh_outbox" or "wh_perspective_events". By default, all three.
@@ -113,7 +116,8 @@ def drain(source: str | None = None, *, skip_delays: bool = False, max_deliverie
     sources = SOURCES if source is None else (source,)
     report = FlowReport()
     with wakeups.suppressed(), routes.diverted_to(_CollectingTransport(report.published)), _collect_failures(report):
-        # The loop ends: each round skips one delay, only a delivery can add a delay, and deliveries are limited.
+        # Each round delivers the due messages, and then skips the next delay. This cannot go on for ever, because new
+        # delays come only from deliveries, and `max_deliveries` limits those.
         while True:
             started_at = database_now()
             results = drain_inline(*sources, limit=max_deliveries - report.messages)
@@ -223,10 +227,10 @@ def _list_event_backlogs() -> list[_Backlog]:
 def _skip_next_delay(backlogs: Sequence[_Backlog], *, after: datetime) -> bool:
     """Simulate the passing of time until the next delayed message is due. Return False if no message is delayed.
 
-    A message is delayed if it is due later than `after`. All such messages move forward by the same amount, so they
-    keep their order relative to each other and to the delays that handlers request later.
+    A message is delayed if it is due later than `after`. The due times of all delayed messages are made earlier by the
+    same amount, so the messages keep their order.
 
-    Types that nothing handles are left out, because the drainer would only postpone such an event again each time.
+    Backlogs that nothing handles are left out. The drainer would postpone their events again after every skip.
     """
     delayed = [
         backlog.rows.filter(scheduled_for__gt=after, scheduled_for__lt=STOPPED_UNTIL)

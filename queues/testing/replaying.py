@@ -56,7 +56,8 @@ def _prepare_handler(export: Export) -> Replay:
     except PayloadUnreadable as error:
         raise CannotReplay(f"The payload cannot be read: {error}.") from error
 
-    # The first delivery is cycle 1, and each recovery starts the next. Only a recovery has a `dead_letter_id`.
+    # The first delivery is cycle 1, and each recovery starts the next cycle. So a letter that has been dead-lettered N
+    # times last failed in cycle N. Only the messages of recoveries have a `dead_letter_id`.
     cycle = letter.get("times_dead_lettered") or 1
     meta = MessageMeta(
         attempts=max(letter["attempts"], 1),

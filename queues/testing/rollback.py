@@ -57,7 +57,7 @@ def roll_back_writes(*, is_atomic: bool) -> Iterator[None]:
         """Start a transaction on a connection that is opened during the block, for example by another thread."""
         if connections[connection.alias] is connection:
             begin(connection)
-            # Only the connection's own thread could leave the atomic block, so roll back by closing the connection.
+            # The block may end on another thread, which cannot exit this `atomic`. Closing the connection rolls back.
             stack.callback(connection.connection.close)
 
     thread_connections = connections.all()
@@ -65,6 +65,7 @@ def roll_back_writes(*, is_atomic: bool) -> Iterator[None]:
         for connection in thread_connections:
             # Skip a database that is unavailable. If the block connects to it later, `on_connect` covers it.
             with suppress(OperationalError, ImproperlyConfigured):
+                # The stack unwinds in reverse: it first marks the transaction for rollback, then exits the `atomic`.
                 stack.push(begin(connection))
                 stack.callback(transaction.set_rollback, True, connection.alias)
         connection_created.connect(on_connect)
@@ -88,9 +89,11 @@ def _refuse_commit(execute: Callable[..., Any], sql: Any, params: Any, many: boo
 class _AutocommitEmulation:
     """A Django execute wrapper that imitates autocommit mode: a failed query does not abort the open transaction.
 
-    It wraps each query in a savepoint, except inside the replayed code's own `atomic()` blocks, where a failure must
-    abort the block as usual. Those blocks are savepoints too, because a transaction is already open. Django has no
-    public list of open savepoints, so this class tracks them by reading the SQL statements.
+    Each query gets its own savepoint, so a failure rolls back only that query.
+
+    Queries inside the replayed code's own `atomic()` blocks are left alone, because there a failure must abort the
+    block as usual. Django implements those blocks as savepoints, but has no public list of the open ones. This class
+    therefore tracks them by reading the SQL statements.
     """
 
     def __init__(self) -> None:
@@ -106,6 +109,7 @@ class _AutocommitEmulation:
 
         connection = context["connection"]
         if connection.in_atomic_block:
+            # After a failed query, the ORM may have marked the transaction for rollback, which blocks further queries.
             transaction.set_rollback(False, connection.alias)
         if connection.vendor != "postgresql":  # Other databases do not abort a transaction after an error.
             return execute(sql, params, many, context)
