@@ -22,10 +22,11 @@ def cursor_table(rows: QuerySet[PerspectiveCursor]) -> str:
     """Render cursors as an HTML table. A cursor is the last event of a stream that a perspective has applied."""
     columns = ("perspective_name", "version", "last_event_id", "processed_at", "error")
     cursors = rows.order_by("stream_id", "perspective_name").values_list(*columns)[:MAX_CURSORS]
-    return table(
-        ("perspective", "version", "last event", "applied at", "error"),
-        [(*rest, mask_and_truncate(error or "", MAX_LINE)) for *rest, error in cursors],
-    )
+    cells = [
+        (perspective, version, event_id, applied_at, mask_and_truncate(error or "", MAX_LINE))
+        for perspective, version, event_id, applied_at, error in cursors
+    ]
+    return table(("perspective", "version", "last event", "applied at", "error"), cells)
 
 
 @admin.register(StoredEvent)

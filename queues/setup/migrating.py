@@ -59,7 +59,9 @@ def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], **_: Any)
         return
     applied = _list_applied(using)
     labels = [label for label in definitions.get_app_labels() if router.allow_migrate(using, label)]
-    if any(map(_is_disabled, labels)) and not any(app_label in labels for app_label, _name in applied):
+    has_disabled_migrations = any(_is_disabled(label) for label in labels)
+    is_first_install = not any(app_label in labels for app_label, _name in applied)
+    if has_disabled_migrations and is_first_install:
         _create_tables(connection, labels, [migration for migration, _is_backwards in plan])
     else:
         _extend_plan(connection, labels, applied, plan)

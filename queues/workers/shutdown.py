@@ -63,8 +63,10 @@ def defer_sigterm() -> Iterator[None]:
     def handle_sigterm(number: int, frame: FrameType | None) -> None:
         _is_signalled.set()
         received_at = time.monotonic()
-        while _sigterm_at.value < received_at - SIGNAL_GAP_SECONDS:
-            if time.monotonic() > received_at + SIGNAL_GAP_SECONDS:
+        earliest_shutdown = received_at - SIGNAL_GAP_SECONDS
+        deadline = received_at + SIGNAL_GAP_SECONDS
+        while _sigterm_at.value < earliest_shutdown:  # The main process has not reported a recent SIGTERM.
+            if time.monotonic() > deadline:
                 previous(number, frame)
                 return
             time.sleep(0.02)  # This blocks only the main thread. Messages keep running on other threads.
