@@ -48,8 +48,8 @@ else:
 class ReadOnlyAdmin(_Admin):
     """A read-only admin whose queries stay fast on large tables.
 
-    URL lookups outside `list_filter` are rejected. They could scan the table, or reveal a masked value one
-    character at a time.
+    Filters in the URL must belong to `list_filter`. Other filters could scan the table, or reveal a masked value: a
+    user could guess it one character at a time with `?error__startswith=`.
 
     Attributes:
         deferred_fields: Large or sensitive fields that are neither loaded nor displayed.
@@ -83,9 +83,11 @@ class ReadOnlyAdmin(_Admin):
         return super().get_form(request, obj, change, **options)
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
-        """Return the rows without `deferred_fields`, or raise `PermissionDenied` if the user may not view them.
+        """Return all rows, with the large or sensitive columns (`deferred_fields`) deferred.
 
-        Without this check, Django would tell that user whether a row exists, or offer to delete it.
+        Raises:
+            PermissionDenied: The user lacks the view permission. Django loads a row before it checks permissions, so
+                its response would otherwise reveal whether the row exists.
         """
         if not self.has_view_permission(request):
             raise PermissionDenied
@@ -105,11 +107,11 @@ class ReadOnlyAdmin(_Admin):
     def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
         """Render the detail page, with secrets masked in the read-only text fields.
 
-        Django displays a read-only field straight from the form's instance, so the form gets a masked copy of the row.
-        That still takes effect after `super()` has returned, because the response is rendered lazily. The copy is never
-        saved.
+        Django displays a read-only field straight from the form's instance. This method therefore replaces that
+        instance with a masked copy, which is never saved.
         """
         response = super().render_change_form(request, context, *args, **kwargs)
+        # The response is rendered lazily, so it is not too late to change its form.
         admin_form = context["adminform"]
         row = copy(admin_form.form.instance)
         admin_form.form.instance = row
@@ -167,10 +169,10 @@ class ReadOnlyAdmin(_Admin):
         return self.build_columns(self.list_display, MAX_LINE)
 
     def build_columns(self, names: Iterable[Any], limit: int = MAX_TEXT) -> list[Any]:
-        """Return the field names, with a display function in place of each text field or field in `labels`.
+        """Return the admin columns for the fields in `names`.
 
-        The function applies the field's label. It also masks text and truncates it to `limit` characters, because the
-        sender of a message may control that text.
+        Text fields, and fields that have a label in `self.labels`, become display functions. These functions show the
+        label, mask secrets, and truncate text to `limit` characters. All other names are returned unchanged.
         """
         columns = {
             field.name: _build_column(field, self.labels.get(field.name, field.verbose_name), limit)
@@ -222,7 +224,10 @@ def _build_column(field: Any, label: Any, limit: int) -> Any:
 
 
 def hide_secrets(source: str, rows: Sequence[Any], id_field: str, error_field: str) -> None:
-    """Mask the secrets that each row's error text quotes from its message. Only the rows in memory are changed.
+    """Mask secrets in the error texts of `rows`, in memory only.
+
+    An error text can quote a secret, such as a password, from the payload of the message that failed. The dead letter
+    store reads the payloads to find those secrets.
 
     Args:
         source: The table of the messages, such as "wh_inbox".
@@ -238,7 +243,7 @@ def hide_secrets(source: str, rows: Sequence[Any], id_field: str, error_field: s
 
 
 def table(headings: Sequence[str], rows: Sequence[Sequence[object]]) -> SafeString | str:
-    """Render related rows as an HTML table, or return EMPTY if there are none."""
+    """Render rows as an HTML table for a detail page. Without rows, return a dash (`EMPTY`)."""
     if not rows:
         return EMPTY
     cells = [[_format_cell(value) for value in row] for row in rows]

@@ -30,7 +30,7 @@ class QueueTableAdmin(ReadOnlyAdmin):
 
     @admin.display(description="stream state")
     def stream(self, row: Any) -> str:
-        """Display the lease and the blocking letter of the message's stream."""
+        """Display the state of the message's stream: which worker has claimed it, and which dead letter blocks it."""
         columns = ("due_at", "instance_id", "lease_expiry", "held_by", "version")
         queryset = Stream.objects.filter(queue=self.get_queue_name(row), stream_id=row.stream_id)
         return table(
@@ -38,7 +38,7 @@ class QueueTableAdmin(ReadOnlyAdmin):
         )
 
     def get_queue_name(self, row: Any) -> str:
-        """Return the queue name that `wh_streams` uses for this message."""
+        """Return the name of the message's queue, as `Stream.queue` stores it."""
         return str(row._meta.db_table)
 
 
@@ -91,8 +91,9 @@ class PerspectiveEventAdmin(QueueTableAdmin):
 
     @admin.display(description="progress")
     def cursor(self, row: PerspectiveEvent) -> str:
-        """Display the last event of this event's stream that the perspective has applied."""
-        # A sequential perspective queues all events under one shared stream ID, so look up the event's own stream.
+        """Display how far the perspective (read model) has got in the stream of this event."""
+        # A sequential perspective queues all events under one shared stream ID. Its cursors use the real stream IDs, so
+        # take the ID from the stored event.
         event = StoredEvent.objects.only("stream_id").filter(pk=row.event_id).first()
         stream_id = event.stream_id if event else row.stream_id
         queryset = PerspectiveCursor.objects.filter(stream_id=stream_id, perspective_name=row.perspective_name)

@@ -19,7 +19,7 @@ MAX_CURSORS = 100
 
 
 def cursor_table(rows: QuerySet[PerspectiveCursor]) -> str:
-    """Render cursors as an HTML table. A cursor is the last event of a stream that a perspective has applied."""
+    """Render cursors as an HTML table. A cursor records how far a perspective (read model) has got in one stream."""
     columns = ("perspective_name", "version", "last_event_id", "processed_at", "error")
     cursors = rows.order_by("stream_id", "perspective_name").values_list(*columns)[:MAX_CURSORS]
     cells = [
@@ -42,7 +42,7 @@ class StoredEventAdmin(ReadOnlyAdmin):
 
     @admin.display(description="progress of perspectives")
     def cursors(self, event: StoredEvent) -> str:
-        """Display the last event of this event's stream that each perspective has applied."""
+        """Display how far each perspective (read model) has got in the stream of this event."""
         return cursor_table(PerspectiveCursor.objects.filter(stream_id=event.stream_id))
 
 

@@ -16,7 +16,7 @@ No queue has this name, so these rows do not affect claims.
 
 
 class PauseKind(models.TextChoices):
-    """The scope of a pause. Perspectives are paused with `TYPE`."""
+    """The part of a queue table that a pause applies to. `TYPE` is used for both message types and perspectives."""
 
     SOURCE = "source", "A whole source"
     TYPE = "type", "A message type or a perspective"
@@ -24,17 +24,18 @@ class PauseKind(models.TextChoices):
 
 
 class QueuePauseManager(models.Manager["SourcePause"]):
-    """Returns only the pauses of queues, and leaves out those that pause the recovery of dead letters."""
+    """A manager for the pauses of queues. It excludes the rows that pause the recovery of dead letters."""
 
     def get_queryset(self) -> models.QuerySet["SourcePause"]:
         return super().get_queryset().exclude(source=RECOVERY)
 
 
 class SourcePause(models.Model):
-    """An operator's pause of a whole queue table (a *source*), or of one message type, perspective or destination.
+    """An operator's request that workers stop claiming certain messages.
 
-    Each user who pauses a target has their own row, and the target is paused while any of those rows is active.
-    Resuming deletes the row. An expired pause has no effect, and is replaced if the same target is paused again.
+    The target of a pause is a whole queue table (a *source*), a message type, a perspective or a destination.
+    Each user who pauses a target gets their own row, and the target is paused while any of those rows is active.
+    Resuming deletes the row. An expired row has no effect, and is replaced if the same target is paused again.
 
     The dashboard also uses this table to pause the recovery of dead letters. `objects` leaves those rows out, and
     `with_recovery` includes them.

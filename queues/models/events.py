@@ -24,8 +24,8 @@ class StoredEvent(models.Model):
 
     Attributes:
         version: The event's number within its stream, starting at 1.
-        position: The event's place among the events of all streams. It is higher than the position of every event that
-            was already committed. Positions have gaps, and concurrent transactions can commit them out of order.
+        position: The event's number across all streams, from a database sequence. A new event gets a higher position
+            than every committed event. Positions have gaps, and concurrent transactions can commit them out of order.
     """
 
     event_id = models.UUIDField(primary_key=True)
@@ -86,10 +86,10 @@ class Stage(models.TextChoices):
     """The lifecycle stage of a perspective. Workers claim its events only while it is RUNNING.
 
     Attributes:
-        PREPARING: The older events that it lacks are being queued. See `queues.perspectives.catch_up`.
-        POSSIBLE_RENAME: It is new, but another perspective has disappeared from the code. It waits, because it may be
-            that perspective under a new name.
-        RETIRED: It is no longer used, and no events are queued for it.
+        PREPARING: The older events that the perspective lacks are being queued. See `queues.perspectives.catch_up`.
+        POSSIBLE_RENAME: The perspective is new, and another one has disappeared from the code. The new one waits,
+            because it may be the old one under a new name.
+        RETIRED: The perspective is no longer used, and no events are queued for it.
     """
 
     PREPARING = "preparing"
@@ -113,18 +113,21 @@ class RebuildReason(models.TextChoices):
 class Perspective(models.Model):
     """The stored state of a perspective (a read model), which all workers and builds share.
 
-    Lock order: lock this row before the perspective's letters, streams and queued events.
+    A *catch-up* queues the older events that the perspective lacks, during the stage `PREPARING`. A *rebuild* empties
+    the read model, and then catches up on all events.
+
+    Lock order: lock this row before the perspective's dead letters, streams and queued events.
 
     Attributes:
         key: The perspective's first name, which does not change when the perspective is renamed. Other tables store the
             key as `perspective_name`, so that old and new builds share one queue.
-        names: Every name that the perspective has had, newest first. Empty if this row was merged into another.
+        names: Every name that the perspective has had, newest first. Empty after a merge into another perspective.
         is_sequential: All events are applied one at a time. They are queued in one stream, whose ID is `ALL_STREAMS`.
         start_position: The perspective starts after this position of the event store. 0 includes all events.
-        end_position: While preparing, the position at which the catch-up ends. Later events are queued as they are
-            appended. None until the position is known.
-        awaited_transactions: While preparing, the virtual IDs of the PostgreSQL transactions that must end before the
-            catch-up continues. None if they have not been listed yet.
+        end_position: The last position that the catch-up covers, or None until that is known. Later events are queued
+            as they are appended.
+        awaited_transactions: The virtual IDs of the open PostgreSQL transactions that the catch-up waits for, because
+            they may still commit events. None if they have not been listed yet.
         is_new: The perspective has not run since it was created or returned from retirement.
         catch_up_total: The number of events in the current catch-up, or None if no catch-up is in progress.
         reset_build: During a rebuild, the build that emptied the read model. Otherwise an empty string.
@@ -169,20 +172,21 @@ class Perspective(models.Model):
 
     @property
     def catch_up_events(self) -> models.QuerySet[PerspectiveEvent]:
-        """The queued events that belong to a catch-up. Their negative positions put them ahead of newer events."""
+        """The older events that a catch-up has queued. They have negative positions, so they run before new events."""
         return self.queued_events.filter(position__lt=0)
 
     @property
     def catch_up_blocks(self) -> models.QuerySet[StreamBlock]:
-        """The stream blocks of the catch-up's events that have become dead letters."""
+        """The `StreamBlock` rows of older events that were queued by a catch-up and then became dead letters."""
         return StreamBlock.objects.filter(queue=self.queue.name, position__lt=0)
 
 
 class DeadEvent(models.Model):
-    """An event that a perspective has dead-lettered and has not applied since. Catch-ups and rebuilds leave it out.
+    """Marks an event that a perspective has dead-lettered, and has not applied since.
 
-    The row is added together with the dead letter, but is not deleted with it. An event that an operator has given up
-    is therefore still skipped after its letter has been deleted.
+    When older events are queued for the perspective again, as in a rebuild, the marked events are skipped. The row is
+    created with the dead letter, but outlives it. So an event that an operator has given up is still skipped after its
+    letter has been deleted.
     """
 
     pk = models.CompositePrimaryKey("perspective_name", "event_id")
@@ -196,7 +200,7 @@ class DeadEvent(models.Model):
 
 
 class PerspectiveCursor(models.Model):
-    """The last event of one stream that a perspective has applied. The transaction that applies an event updates it."""
+    """How far a perspective has got in one stream. The row is updated in the transaction that applies an event."""
 
     pk = models.CompositePrimaryKey("stream_id", "perspective_name")
     stream_id = models.UUIDField()
@@ -225,10 +229,11 @@ class PerspectiveSubscription(models.Model):
     new perspective.
 
     Attributes:
-        catch_up_after: A catch-up must still queue the events of this type after this position. None if it is done.
-        check_after: Set instead of `catch_up_after` if the type was added after the perspective had applied events.
-            Older events would then be applied out of order, so the catch-up only checks for them. If the perspective
-            has missed an event after this position, it needs a rebuild.
+        catch_up_after: The events of this type after this event store position still have to be queued for the
+            perspective. None once they have been queued.
+        check_after: Used instead of `catch_up_after` for a type that is added to a perspective which has already
+            applied events. The type's older events are not queued, because they would be applied out of order. Instead,
+            the perspective is marked for a rebuild if it has missed one of them after this position.
     """
 
     id = models.BigAutoField(primary_key=True)

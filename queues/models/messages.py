@@ -1,8 +1,8 @@
 """The three *work tables*, which hold the queued messages: inbox, outbox and perspective events.
 
 A *lane* is the message type in the inbox, the destination in the outbox, and the perspective of a perspective event.
-A *claim* is a worker's lease on a message. A message in a stream is leased through its `Stream` row, and any other
-message on its own row. `sql/claim.sql` and `sql/outcomes.sql` make these changes.
+A worker *claims* a message by taking a lease on it. For a message in a stream, the lease is stored on the `Stream` row.
+For any other message, it is stored on the message's own row. See `sql/claim.sql` and `sql/outcomes.sql`.
 """
 
 from collections.abc import Mapping
@@ -21,8 +21,8 @@ from queues.models.fields import JSONTextField, timestamps_in_range
 class Source(models.TextChoices):
     """The table that a message is queued in, or that a dead letter came from.
 
-    `BROKER` is not a table. It marks the letters of messages that were rejected on receipt from a broker, before they
-    reached the inbox.
+    `BROKER` is not a table. It is the source of a dead letter whose message was rejected on receipt from a broker, and
+    so never reached the inbox.
     """
 
     INBOX = "wh_inbox", "Inbox"
@@ -36,26 +36,27 @@ class WorkRow(models.Model):
 
     Attributes:
         attempts: The number of all attempts so far. Only `attempts - delays - releases` count towards `max_attempts`.
-        instance_id: The process that has claimed the message. Releasing the message or recording a result clears the
-            field, but revoking the lease does not. For a message in a stream, the field is reliable only in the inbox.
+        instance_id: The process that has claimed the message. It is cleared when that process releases the message or
+            records a result. It is kept when an operator revokes the lease, because the handler may still be running.
+            For an outbox message or perspective event in a stream, use `Stream.instance_id` instead.
         scheduled_for: The earliest time of the next attempt.
         processed_at: Normally None, because finished messages are deleted. Drainers ignore a row that has this time.
-        started_at: When the current attempt started, if it was counted in advance. That happens only after a crash,
-            and for a non-atomic handler that has one attempt.
+        started_at: When the current attempt started. Normally None, because attempts are recorded when they end. A
+            start is recorded for a retry after a crash, and for a non-atomic handler that is allowed only one attempt.
         position: Insertion order, which is also the delivery order within a stream. Older events that a perspective
             must catch up on have negative positions, so that they precede newly appended events.
-        delays: The number of attempts that ended with `Delay`.
-        releases: The number of attempts that were refunded (not counted) because the message was not at fault. An inbox
-            message also gets one if its first claim is revoked or expires, to record that its handler may have run.
+        delays: The number of attempts in which the handler raised `Delay` to run again later.
+        releases: The number of attempts that do not count towards `max_attempts`, because the message was not at fault.
         suspect: The message was claimed by a worker that crashed, and may have caused the crash.
         cycle: The number of the message's stay in its queue. It starts at 1, and each recovery adds 1.
         lease_token: Identifies the claim that currently owns the row.
         max_attempts, max_delays: If set, these override the handler's limits. -1 means unlimited.
         failing_since: When an attempt first failed. While this field is set, the message is *retrying*. The field is
             cleared when the handler raises `Delay`, and when an operator stops the message.
-        backoff_since: When a retrying message last failed. Set only if its handler has its own `backoff`. With the
-            default backoff, `scheduled_for` is within minutes of the last failure, so alerts use that time instead.
-        failure_detail: The detail of the latest failure, and the subjects that any attempt has named.
+        backoff_since: When a retrying message last failed, for alerts. Set only if its handler has its own `backoff`.
+            The default backoff is short, so for other messages `scheduled_for` is a good enough estimate.
+        failure_detail: A JSON object that describes the latest failure. Its "subjects" are the affected entities, such
+            as an order, collected over all attempts.
         failure_reason: The `FailureReason` of the latest failure. The subclasses define this field. While the message
             is queued, `LEASE_EXPIRED` means that its last attempt crashed, so the next attempt runs in isolation. See
             `queues.core.attempts`.
@@ -133,8 +134,9 @@ def work_constraints(table: str, *timestamps: str) -> list[models.BaseConstraint
 
 def work_indexes(table: str, lane_column: str) -> list[models.Index]:
     """Return the indexes that every work table has. `lane_column` is the column that names the lane."""
-    # These indexes are for monitoring, and the planner must not choose them for claims. `cycle > 0` ensures that. It is
-    # always true, but PostgreSQL uses a partial index only if the query repeats its condition, which claims do not.
+    # These indexes are for monitoring, and the planner must not choose them for claims. PostgreSQL uses a partial index
+    # only if the query repeats the index's condition. So they require `cycle > 0`, which is always true, but which the
+    # queries of claims leave out.
     is_queued = Q(processed_at=None, cycle__gt=0)
     return [
         # For lists ordered by due time.
@@ -170,9 +172,11 @@ def work_indexes(table: str, lane_column: str) -> list[models.Index]:
 
 
 def message_indexes(table: str, lane: str | Coalesce) -> list[models.Index]:
-    """Return the indexes for claims from the inbox or outbox. `lane` is the message type or destination expression.
+    """Return the indexes with which workers find messages to claim in the inbox or outbox.
 
-    No index includes a column that claiming changes, so claims can be heap-only (HOT) updates.
+    `lane` is the column or expression for the message type (inbox) or the destination (outbox).
+
+    The lease columns are not indexed, so PostgreSQL can write a lease without updating any index (a HOT update).
     """
     return [
         # For claiming messages without a stream, oldest first within each lane.

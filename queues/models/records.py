@@ -70,12 +70,12 @@ class ServiceInstanceQuerySet(models.QuerySet["ServiceInstance"]):
     def workers(self) -> Self:
         """Return one row for each Celery worker or `queues drain` process.
 
-        The child processes in a Celery worker's pool are left out. Their metadata names their parent as "worker".
+        The child processes in a Celery worker's pool are left out. They are the rows with a "worker" key in `metadata`.
         """
         return self.filter(Q(metadata__isnull=True) | ~Q(metadata__has_key="worker"))
 
     def live(self) -> Self:
-        """Return the rows with a heartbeat within INSTANCE_TIMEOUT_SECONDS, unless they are known to have exited."""
+        """Return the rows that have a heartbeat within INSTANCE_TIMEOUT_SECONDS and are not marked as stopped."""
         recent = self.filter(last_heartbeat_at__gt=Now() - timedelta(seconds=conf().instance_timeout_seconds))
         return recent.filter(Q(metadata__isnull=True) | ~Q(metadata__contains={"is_stopped": True}))
 
@@ -122,6 +122,6 @@ class ServiceInstance(models.Model):
 
     @property
     def running_since(self) -> datetime | None:
-        """The start time of the message that was running at the last heartbeat, or None if it reported no message."""
+        """When the message that the last heartbeat reported as running was started. None if no message was reported."""
         message = (self.metadata or {}).get("message")
         return datetime.fromisoformat(message["started_at"]) if message else None

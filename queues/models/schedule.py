@@ -10,8 +10,8 @@ class DueWork(models.Model):
     The row named "tick" is not a job. `queues.maintenance.ticks` uses its columns to track whether Celery beat runs.
 
     Attributes:
-        due_at: When the job runs next. None if that time is calculated from `started_at`, as for a job that follows a
-            Celery beat schedule.
+        due_at: When the job runs next. None means that the next time is calculated from `started_at`. That is the case
+            for a job that follows a Celery beat schedule, for example.
         started_at: The start of the latest run. It also identifies the run that holds the lease.
         lease_expiry: Set during a run, and renewed by its process. A time in the past means that the process is gone.
         interruptions: The number of consecutive runs that started but never finished, not counting the latest run.
@@ -34,10 +34,11 @@ class DueWork(models.Model):
 
 
 class PendingWakeup(models.Model):
-    """A request to drain a queue, which was sent as a Celery task (a *wake-up*) that no worker has received yet.
+    """Records that a *wake-up* has been sent, and that no worker has received it yet.
 
-    The row keeps the periodic poll from filling the broker with copies of the request. The worker that receives the
-    wake-up deletes the row. See `queues.maintenance.polling`.
+    A wake-up is a Celery task that tells a worker to run the due messages of a table. This row keeps the periodic poll
+    from filling the broker with copies of the task. The worker that receives the wake-up deletes the row. See
+    `queues.maintenance.polling`.
 
     Attributes:
         name: The service, the Celery queue and the table to drain, separated by spaces.

@@ -13,15 +13,15 @@ from queues.models.fields import timestamps_in_range
 class Stream(models.Model):
     """A stream that has messages in a queue. Drainers lease the whole stream rather than its messages.
 
-    Drainers create these rows from `Arrival` rows and delete them when the stream is empty.
+    A drainer creates the row when an `Arrival` announces a new message, and deletes it when the stream is empty.
 
     Attributes:
         queue: "wh_inbox", "wh_outbox", or "wh_perspective_events:" followed by a perspective's key.
         due_at: When the first message may run.
         lane: The message type, destination or perspective of the first message. None until a drainer has looked it up.
         held_by: The ID of the earliest dead letter that blocks the stream, or None. See `StreamBlock`.
-        version: Incremented when messages arrive or a block is removed. A trigger then clears `lane`, unless the stream
-            is leased.
+        version: Incremented when messages arrive or a block is removed. The first message may then be a different one,
+            so a trigger clears `lane`. A leased stream keeps its `lane` until the lease ends.
     """
 
     pk = models.CompositePrimaryKey("queue", "stream_id")
@@ -58,7 +58,7 @@ class Stream(models.Model):
 
 
 class StreamBlock(models.Model):
-    """A dead letter that blocks its stream. Messages after `position` wait until it is recovered or given up."""
+    """Makes a stream's messages after `position` wait until a dead letter is recovered or given up."""
 
     dead_letter_id = models.UUIDField(primary_key=True)
     queue = models.TextField()

@@ -27,6 +27,6 @@ def after_migrate(using: str, **_: Any) -> None:
     )
     if has_table("queues.DueWork"):
         periodic.create_rows()
-    subscriptions.adopt_subscriptions()  # Perspectives that a SQL client has subscribed, rather than the code.
+    subscriptions.adopt_subscriptions()  # Create `Perspective` rows for subscriptions that were inserted with SQL.
     subscriptions.subscribe()
     hooks.subscribe()

@@ -238,7 +238,7 @@ def check_perspective_declarations(**_: Any) -> list[CheckMessage]:
 
 @register(checks.Tags.database)
 def check_subscriptions(*, databases: Sequence[str] | None = None, **_: Any) -> list[CheckMessage]:
-    """Check that the perspectives and hooks stored in the database match the code, and that none needs a rebuild."""
+    """Check that the stored perspectives and dead-letter hooks match the code. Also report any needed rebuilds."""
     if DEFAULT_DB_ALIAS not in (databases or ()) or not is_migrated("queues", DEFAULT_DB_ALIAS):
         return []
     stored = list(Perspective.objects.order_by("key"))
@@ -282,9 +282,10 @@ def _join_names(names: Sequence[str]) -> str:
 
 @register()
 def check_celery(**_: Any) -> list[CheckMessage]:
-    """Check that Celery can deliver the tasks that wake workers, and those of beat.
+    """Check that Celery can deliver our tasks, which wake workers and run periodic jobs.
 
-    Celery needs a broker URL, a serializer that workers accept, and every queue that those tasks are sent to.
+    Celery must have a broker URL, and its workers must accept the task serializer. If Celery does not create missing
+    queues, the queues of these tasks must be declared.
     """
     celery = current_app.conf
     messages: list[CheckMessage] = []

@@ -10,7 +10,8 @@ To detect changes, `install` gives each object a PostgreSQL comment like this on
 - The first digest reveals a change to the `.sql` file.
 - The second is a digest of the object as PostgreSQL prints it, for example with `pg_get_functiondef`. It reveals a
   manual `CREATE OR REPLACE`, which keeps the comment.
-- The prefix marks the object as ours. Our obsolete objects are dropped, but those of the host project never are.
+- The prefix marks the object as ours. `install` drops an object that has the prefix but no longer has a definition. It
+  never drops the objects of the host project.
 """
 
 import hashlib
@@ -54,8 +55,8 @@ SELECT kind, name, identity, coalesce(comment, '') AS comment, body, is_enabled,
        ) installed(kind, oid, name, identity, comment, body, is_enabled)
  WHERE %(name)s IN (name, '')
 """
-# Describes the objects outside `names` that depend on the tables and views in `names`. The three parts find views,
-# foreign keys, and finally row security policies, functions and triggers.
+# Describes the host project's objects that depend on our tables and views. `names` has the names of our objects.
+# The three SELECTs find: (1) views, (2) foreign keys, (3) row security policies, functions and triggers.
 _DEPENDENTS_SQL = """
 WITH ours AS (SELECT oid FROM pg_class WHERE relnamespace = %(schema)s::regnamespace AND relname = ANY (%(names)s))
 SELECT pg_describe_object('pg_class'::regclass, r.ev_class, 0)
@@ -83,7 +84,8 @@ class Installed(NamedTuple):
         comment: The object's PostgreSQL comment, or an empty string.
         body: The body of a function, or None for a view or trigger.
         is_enabled: False for a disabled trigger.
-        printed: The server's major version, a colon, and a digest of the object as the server prints it.
+        printed: A fingerprint of the object's current SQL, as "<major version of the server>:<digest>". The digest is
+            of the text from `pg_get_functiondef`, or from its equivalent for a view or trigger.
     """
 
     kind: str
@@ -116,16 +118,17 @@ class Definition(NamedTuple):
 
     @property
     def comment(self) -> str:
-        """The start of the installed object's comment: the app, and a digest of this definition."""
+        """The start of the PostgreSQL comment for the installed object. It has the app and a digest of `sql`."""
         return f"{_COMMENT_PREFIX} {self.app_label}: {hashlib.sha256(self.sql.encode()).hexdigest()[:16]}"
 
     def is_up_to_date(self, objects: Iterable[Installed]) -> bool:
-        """Return True if one of `objects` was created from this definition, is enabled, and has not changed since."""
+        """Return True if this definition is installed as one of `objects`, and that object is enabled and unedited."""
         expected = (self.comment, self.body, True)
         for installed in objects:
             comment, _, printed = installed.comment.rpartition(" ")
             if (comment, installed.body, installed.is_enabled) == expected:
-                # Another major version, after pg_upgrade, may print the same object differently.
+                # A different digest means a manual edit. But after pg_upgrade, the new major version may print the same
+                # object differently, so the digests cannot be compared.
                 is_same_major_version = printed.split(":")[0] == installed.printed.split(":")[0]
                 return printed == installed.printed or not is_same_major_version
         return False
@@ -160,7 +163,7 @@ def find_drift(connection: BaseDatabaseWrapper, app_labels: Sequence[str]) -> li
 def install(connection: BaseDatabaseWrapper, app_labels: Sequence[str]) -> None:
     """Create, replace and drop objects until the database matches the apps' definitions, in one transaction.
 
-    Unchanged objects are left alone, and changed ones keep their privileges if PostgreSQL can replace them in place.
+    Unchanged objects are left alone. A changed object is replaced in place where possible, which keeps its privileges.
     Replacing a function blocks no query. Replacing a view or a trigger locks the view or the trigger's table.
 
     Raises:
@@ -218,7 +221,8 @@ def _replace(
         # PostgreSQL cannot change a function's result or argument names in place, or remove a column from a view.
         if not isinstance(error.__cause__, errors.InvalidFunctionDefinition | errors.InvalidTableDefinition):
             raise
-        # Drop the object and those of ours whose header mentions it. `install` creates them again later in its loop.
+        # So drop the object first. Our objects that use it must be dropped too, and `install` recreates them later in
+        # its loop. They are found by its name in their header, which for a view or trigger is the whole statement.
         dependents = [candidate for candidate in definitions if re.search(rf"\b{definition.name}\b", candidate.header)]
         names = {definition.name, *(dependent.name for dependent in dependents)}
         dropped = [installed for installed in owned if installed.name in names]
@@ -231,6 +235,7 @@ def _replace(
     variants = [installed for installed in same_name if installed.kind == definition.kind]
     new = max(variants, key=lambda variant: (variant.identity not in old_identities, variant.body == definition.body))
     cursor.execute(f"COMMENT ON {new.kind} {new.identity} IS '{definition.comment} {new.printed}'")
+    # Drop the old object if it still exists beside the new one.
     outdated_identities = {variant.identity for variant in variants} - {new.identity}
     replaced = [installed for installed in owned if installed.identity in outdated_identities]
     _drop(cursor, replaced, definitions)
@@ -259,12 +264,13 @@ def _find_obsolete(owned: list[Installed], definitions: list[Definition]) -> lis
 
 
 def _list_owned(cursor: CursorWrapper, schema: str, app_labels: Sequence[str]) -> list[Installed]:
-    """Return the database objects that belong to the apps, according to their comment or else their name."""
+    """Return the functions, views and triggers in the database that belong to the apps in `app_labels`."""
     objects = _list_installed(cursor, schema)
     owned: list[Installed] = []
     for label in app_labels:
         commented = [installed for installed in objects if installed.comment.startswith(f"{_COMMENT_PREFIX} {label}")]
-        # An object loses its comment if it is recreated by hand, or restored without comments. Match it by name then.
+        # Our objects are normally recognized by their comment. An object loses it if it is recreated by hand, or
+        # restored without comments. Such an object is recognized by its name.
         defined_names = {definition.name for definition in _load(schema, [label])}
         uncommented_names = defined_names - {installed.name for installed in commented}
         owned += commented + [installed for installed in objects if installed.name in uncommented_names]
@@ -272,7 +278,7 @@ def _list_owned(cursor: CursorWrapper, schema: str, app_labels: Sequence[str]) -
 
 
 def _list_installed(cursor: CursorWrapper, schema: str, name: str = "") -> list[Installed]:
-    """Return the schema's functions, views and triggers, whoever owns them. A `name` selects those with that name."""
+    """Return the schema's functions, views and triggers, including the host project's. Pass `name` to filter them."""
     cursor.execute(_INSTALLED_SQL, {"schema": schema, "name": name, "prefix": _COMMENT_PREFIX})
     major_version = cursor.db.get_database_version()[0]
     return [
@@ -328,10 +334,10 @@ def parse(app_label: str, sql: str) -> list[Definition]:
 
 
 def _bind_to_schema(definition: Definition, schema: str, names: Collection[str]) -> Definition:
-    """Return a definition whose function finds our objects in `schema`, whatever its caller's search_path is.
+    """Return `definition`, changed so that the function finds our objects in `schema` under any search_path.
 
-    `names` are the names of our tables, views and functions. A view or trigger is returned unchanged, because
-    PostgreSQL resolves its names when it is created.
+    `names` are the names of our tables, views and functions. The definition of a view or trigger is returned unchanged,
+    because PostgreSQL resolves the names in it once, at creation.
     """
     if definition.body is None:
         return definition

@@ -34,10 +34,12 @@ def connect_receivers() -> None:
 
 
 def replace_defaults(*models: type[Model]) -> None:
-    """Make `loaddata` delete an existing row that has the same unique key as a fixture row, but another ID.
+    """Make `loaddata` replace the default rows of `models` with their copies from the dump.
 
-    `migrate` and `flush` create default rows, which would otherwise conflict with their copies in a dump. Each of the
-    `models` must have exactly one `UniqueConstraint`, which defines the key.
+    `migrate` and `flush` create default rows. A dump contains the same rows under other IDs, so loading it would
+    violate a unique constraint. The existing row is therefore deleted first.
+
+    Each of the `models` must have exactly one `UniqueConstraint`, whose fields identify the matching row.
     """
 
     def delete_equivalent(*, sender: type[Model], instance: Model, raw: bool, using: str, **_: Any) -> None:
@@ -52,9 +54,9 @@ def replace_defaults(*models: type[Model]) -> None:
 
 
 def suspend_triggers(parameter: str, *models: type[Model]) -> None:
-    """Make `loaddata` set the PostgreSQL setting `parameter` to 'on' while it saves a row of one of the `models`.
+    """Keep the triggers of `models` from repeating, during `loaddata`, work whose results are already in the dump.
 
-    The triggers of those tables read the setting, and skip the work whose results the dump already contains.
+    While a fixture row is saved, the PostgreSQL setting named `parameter` is 'on'. The triggers must check it.
     """
 
     def toggle(*, signal: object, raw: bool, using: str, **_: Any) -> None:

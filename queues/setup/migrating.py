@@ -7,8 +7,8 @@
   transaction as the last migration, and drop them when an app is migrated to zero;
 - wait only briefly for locks, and explain a failure (`GuardedOperations`).
 
-The functions from `update_definitions` onwards compare the database with the installed code. A migration is identified
-by an `(app_label, name)` pair, as in Django's `MigrationRecorder`.
+`describe_drift` and `is_migrated` compare the database with the installed code. A migration is identified by an
+`(app_label, name)` pair, as in Django's `MigrationRecorder`.
 """
 
 import pkgutil
@@ -46,9 +46,10 @@ Receivers run in the migration's transaction, before the app's permissions are d
 
 
 def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], **_: Any) -> None:
-    """Handle `pre_migrate`, which is sent before any app's migrations change the database.
+    """Handle `pre_migrate`: check the database, and extend our planned migrations before any of them runs.
 
-    Operations are added to the plan, as django.contrib.contenttypes does, so generated migrations need no edits.
+    The added operations install the SQL functions and limit lock waits. They are added in memory, as
+    django.contrib.contenttypes does with its own, so the migration files need no edits.
 
     Raises:
         CommandError: The database is older than version 0.5.0, or has conflicting tables.
@@ -133,10 +134,10 @@ def _create_tables(connection: BaseDatabaseWrapper, app_labels: Sequence[str], p
 
 
 def reject_old_database(using: str = DEFAULT_DB_ALIAS) -> None:
-    """Raise `CommandError` if one of our apps has been migrated, but not as far as version 0.5.0.
+    """Raise `CommandError` if the database was created by a version before 0.5.0, and has not been upgraded to 0.5.0.
 
-    Django would silently skip the app's squashed migration, and apply the later ones to the old tables. An app without
-    any applied migration is accepted, because it is being installed.
+    The migrations up to 0.5.0 have been squashed. If only some of them are applied, Django silently skips the squashed
+    migration, and applies the later ones to the old tables. A new database, with none of them applied, is accepted.
     """
     recorded = set(MigrationRecorder(connections[using]).applied_migrations())
     started = {app_label for app_label, _name in recorded}
@@ -178,8 +179,9 @@ def _reject_conflicting_tables(connection: BaseDatabaseWrapper, app_label: str, 
 def _plan_removal(connection: BaseDatabaseWrapper, migrations: Sequence[Migration]) -> None:
     """Add clean-up operations to the migrations that take an app back to zero.
 
-    `migrations` is in the order in which they will be unapplied. The first one also drops the app's SQL functions,
-    views and triggers. The last one also deletes the app's rows in other apps' tables, such as its permissions.
+    `migrations` is in the order in which they will be unapplied, so the newest is first. That first migration is
+    extended to drop the app's SQL functions, views and triggers. The last migration is extended to delete the app's
+    rows in other apps' tables, such as its permissions.
     """
     first, last = migrations[0], migrations[-1]
 
@@ -225,9 +227,10 @@ class GuardedOperations(SeparateDatabaseAndState):
         self.action = f"The migration {migration}"
 
     def database_forwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
-        # If Django's editor has deferred statements, such as the indexes of a new table, Django records the migration
-        # only after the commit. An interruption could then leave tables without a migration record.
-        # A nested editor runs those statements as it exits, so the record is written in the migration's transaction.
+        # A schema editor defers some statements, such as the indexes of a new table, until it exits. If there are any,
+        # Django commits the migration first, and records it as applied afterwards. An interruption in between would
+        # leave tables without a record. A nested editor runs those statements early, so Django's own editor has none,
+        # and the record is written in the migration's transaction.
         connection = schema_editor.connection
         with self._run_guarded(connection, from_state), connection.schema_editor() as nested_editor:
             super().database_forwards(app_label, nested_editor, from_state, to_state)
@@ -247,7 +250,7 @@ class GuardedOperations(SeparateDatabaseAndState):
         with _with_lock_timeout_and_advice(connection, self.action):
             dependents = definitions.find_host_dependents(connection, tables)
             yield
-            if dependents:
+            if dependents:  # Any that are missing now were dropped by the block.
                 _refuse_to_drop(dependents - definitions.find_host_dependents(connection, tables))
 
 
@@ -344,9 +347,9 @@ def _join(names: Iterable[str], limit: int = 5) -> str:
 
 
 def is_migrated(app_label: str, using: str) -> bool:
-    """Return True if `using` is the default database and has exactly the migrations of this version of the app.
+    """Return True if the app is fully migrated in the database `using`, with no pending or unknown migrations.
 
-    `post_migrate` is also sent for other databases, and after migrating backwards.
+    Only the default database can count as migrated, and only if it is PostgreSQL.
     """
     connection = connections[using]
     return (
@@ -381,7 +384,7 @@ def _get_migrated_apps(using: str, applied: Collection[tuple[str, str]]) -> list
 
 
 def _list_applied(using: str) -> set[tuple[str, str]]:
-    """Return the applied migrations, with each squashed one in place of those that it replaces."""
+    """Return the applied migrations. A complete set of replaced migrations is reported as their squashed migration."""
     applied = set(MigrationRecorder(connections[using]).applied_migrations())
     for squashed, replaced in _load_squashed_migrations().items():
         if replaced <= applied:

@@ -27,8 +27,8 @@ BEGIN
        AND w.instance_id IS NULL AND w.attempts = 0
        AND w.dead_letter_id IS NULL AND NOT starts_with(w.message_type, {{hook_prefix}})
     RETURNING w.stream_id INTO STRICT v_stream;
-    -- Delete the ID last. While the statements above waited for a lock, another transaction may have cancelled the
-    -- message and sent it again, which creates a new row for the ID.
+    -- Delete the ID only now, after the message. While this function waited for a lock above, another transaction may
+    -- have cancelled the message and sent it again. That creates a new row for the ID, which must be deleted too.
     DELETE FROM wh_message_deduplication d WHERE d.message_id = p_message;
 
     -- Until this transaction commits, drainers still see the message, and may give its due time to the stream. A row in
@@ -38,7 +38,8 @@ BEGIN
     END IF;
     RETURN true;
 EXCEPTION WHEN no_data_found THEN
-    -- INTO STRICT raises this if no message was deleted. Unlike a plain RETURN, an exception releases the locks. That
-    -- matters because a DELETE that has waited for a claim locks the row, even if it then does not delete the row.
+    -- INTO STRICT raises this if no message was deleted. The DELETE may still have locked the message: it waits for a
+    -- concurrent claim, locks the row, and then finds that the row no longer matches. An exception releases that lock,
+    -- which a plain RETURN would keep.
     RETURN false;
 END $$;

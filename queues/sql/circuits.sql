@@ -47,8 +47,9 @@ BEGIN
     -- Failures are counted, and open their circuits at the threshold.
     RETURN QUERY
     WITH counted AS (
-        -- A closed circuit counts up to the threshold. Each failed trial then adds 1, and this excess is the exponent
-        -- of the backoff. Capping the excess at 60 prevents an overflow.
+        -- While a circuit is closed, failures counts up to p_threshold. After that, each failed trial adds 1. So
+        -- failures - p_threshold is the number of failed trials, and the exponent of the backoff. It is capped at 60
+        -- to prevent an overflow.
         SELECT d.id, n.error, n.wait_ms, d.state AS old_state,
                CASE d.state WHEN 'closed' THEN least(d.failures + n.failures, p_threshold)
                             ELSE least(d.failures + 1, p_threshold + 60) END AS failures

@@ -36,8 +36,9 @@ SELECT w.{{id}} AS message_id, w.position, w.stream_id, {{type}} AS message_type
   FROM {{work}} w;
 
 -- Ends the lease on streams that the caller has locked, and gives each stream the lane and due time of its next
--- message. An empty stream is deleted, unless a dead letter blocks it (held_by). A later message creates the row again.
--- A blocked stream with nothing to run gets the due time queues_never().
+-- message. There are two cases for a stream with nothing to run:
+-- - If a dead letter blocks it (held_by), it gets the due time queues_never().
+-- - Otherwise it is empty, and its row is deleted. A later message creates the row again.
 --
 -- p_generation: if given, a stream whose next message is reserved for another build is postponed, so that it does not
 -- stay ahead of the streams that this build can run.
@@ -74,8 +75,9 @@ END $$;
 
 -- Makes the streams that have new messages claimable. Returns true if more may remain.
 --
--- First consumes up to p_limit arrivals, the rows of wh_arrivals that announce new messages, and creates or wakes their
--- streams. Then gives up to p_limit due streams that have no lane the lane of their next message.
+-- It has two steps, each of which handles up to p_limit rows:
+-- 1. Consume arrivals, the rows of wh_arrivals that announce new messages, and create or wake their streams.
+-- 2. Find the due streams whose lane is not known yet, and set it to the lane of their next message.
 -- Locks: arrivals, then streams.
 CREATE FUNCTION queues_admit_streams_{{work}}(p_queue text, p_limit integer) RETURNS boolean
 LANGUAGE plpgsql{{planned}} AS $$
@@ -198,8 +200,8 @@ END $$;
 -- A drainer normally notes the start of a handler only in its crash journal, a file on its own host. The database then
 -- cannot tell whether the handler ran, so the log entry says that the attempt may not have started.
 --
--- A message that has already been through a crash is different, because each of its starts sets started_at. Without
--- started_at, that message was only claimed, and gets no entry.
+-- After a message has been through a crash, each of its starts is recorded in started_at. If such a message has no
+-- started_at, its handler certainly did not run, so it gets no entry.
 --
 -- p_log_mode: the DELIVERY_LOG setting. With 'off', only recovered messages are logged. With NULL, the function does
 -- nothing, because it is STRICT. That suits a worker of version 0.5.0, which passes no mode and writes its own entries.
@@ -242,11 +244,12 @@ CREATE FUNCTION queues_count_expired_{{work}}(p_messages uuid[]) RETURNS void LA
      WHERE w.{{id}} = ANY (p_messages)
 $$;
 
--- Records that inbox messages may have run, when their previous claim was revoked or has expired. Each message without
--- attempts gets one attempt. The attempt is refunded (releases + 1), so it does not count towards the cap.
+-- Marks inbox messages as possibly run, so that queues_cancel refuses them. Their previous claim was revoked or has
+-- expired.
 --
--- queues_cancel must refuse a message that may have run. So far, the only evidence is the message's instance_id, which
--- the new claim overwrites and a release then clears. The attempt keeps that evidence.
+-- Until now, queues_cancel has refused them because of their instance_id. But the new claim may end with a release,
+-- which clears instance_id. So each message without attempts gets one attempt as a lasting mark. The attempt is
+-- refunded (releases + 1), so it does not count towards the cap.
 -- The caller has locked the messages.
 CREATE FUNCTION queues_count_lost_claims_{{work}}(p_messages uuid[]) RETURNS void LANGUAGE sql STRICT{{planned}} AS $$
     UPDATE {{work}} w SET attempts = w.attempts + 1, releases = w.releases + 1
@@ -316,9 +319,10 @@ END $$;
 -- stream contributes up to p_per_stream consecutive messages of the lane. For the other arguments, see
 -- queues_claim_unordered_{{work}}.
 --
--- One statement locks the streams, and the next reads their messages with a new snapshot. A single statement would miss
--- a message that commits between its snapshot and its lock, such as a recovered message with its old position. Later
--- messages could then overtake that message.
+-- One statement locks the streams, and the next reads their messages with a new snapshot. With a single statement:
+-- 1. The statement takes its snapshot.
+-- 2. A recovery commits a message at its old position, at the front of the stream.
+-- 3. The statement locks the stream, but cannot see that message. It claims the later messages out of order.
 --
 -- Inbox messages can be cancelled, so they are also locked, and marked with p_instance. See queues_cancel.
 -- Locks: the circuit, then streams, then messages. Locked rows are skipped.
@@ -339,9 +343,9 @@ DECLARE
     v_expired uuid[];
     v_claimed_before uuid[];
 BEGIN
-    -- A due stream may have no message that can run, for example because its first message has been delayed since. Each
-    -- round therefore takes some due streams, and reschedules those that have nothing to run. The loop ends as soon as
-    -- a round has found a message.
+    -- A due stream may have no message that can run, for example because its first message was delayed after the stream
+    -- became due. Each round therefore takes some due streams, and reschedules those that have nothing to run. The loop
+    -- ends as soon as a round has found a message.
     -- After 1,000 streams the claim returns nothing, and the next claim continues with the streams behind them.
     WHILE v_messages IS NULL LOOP
         IF v_examined >= 1000 THEN

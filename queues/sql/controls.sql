@@ -49,8 +49,10 @@ END $$;
 -- Stops a message by setting its due time to p_until. Later messages in its stream wait for it.
 --
 -- An active lease on the message or its stream is revoked. A running handler continues, but its transaction is rolled
--- back when it finishes, and the attempt is not counted. The exception is the only attempt of a non-atomic handler,
--- whose effects cannot be rolled back. An expired lease is left for the next claim, which counts the lost attempt.
+-- back when it finishes, and the attempt is not counted. A non-atomic handler cannot be rolled back, so if it is
+-- allowed only one attempt, that attempt does count.
+--
+-- An expired lease is left in place, so that the next claim counts the lost attempt.
 --
 -- Returns:
 --   'stopped'  The message was stopped, and had no active lease.
@@ -91,8 +93,8 @@ BEGIN
              ORDER BY w.position LIMIT 1000) f
          WHERE f.started_at IS NOT NULL);
     -- A recorded start has already counted an attempt (see outcomes.sql). Starts are recorded in two cases:
-    -- - The message runs alone after a crash, so it is a suspect or has the reason LEASE_EXPIRED. Refund the attempt by
-    --   adding 1 to releases.
+    -- - The message runs alone because a worker has crashed with it before. It then has suspect = true or the reason
+    --   LEASE_EXPIRED. Add 1 to releases, so that the attempt does not count.
     -- - A non-atomic handler makes its only attempt. That attempt cannot be rolled back, so it stays counted, and
     --   LEASE_EXPIRED marks it as interrupted.
     UPDATE {{work}} w
@@ -129,7 +131,7 @@ BEGIN
              AND w.position < v_row.position) THEN
         RETURN 'in_flight';
     END IF;
-    -- The message is not running: neither is it leased itself, nor is it the first message of a leased stream.
+    -- The message is not running. A running message has its own lease, or is the first message of a leased stream.
     UPDATE wh_streams s SET due_at = v_now
      WHERE s.queue = v_stream.queue AND s.stream_id = v_stream.stream_id AND s.due_at > v_now;
     UPDATE {{work}} w SET scheduled_for = v_now WHERE w.{{id}} = p_message AND w.scheduled_for > v_now;

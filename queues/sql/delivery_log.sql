@@ -46,8 +46,8 @@ END $$;
 
 -- Lists the partitions whose month ended more than p_days days ago.
 --
--- attached: the table is still a partition of delivery_log. A detached table is listed only if
---     queues_mark_log_partition has marked it, because an administrator may be keeping it as an archive.
+-- attached: the table is still a partition of delivery_log. A detached table is listed if queues_mark_log_partition
+--     has marked it for dropping. Other detached tables are left out, because they may be an administrator's archive.
 -- pending: a DETACH PARTITION CONCURRENTLY was interrupted.
 CREATE FUNCTION queues_expired_log_partitions(p_days integer, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS TABLE (relname name, attached boolean, pending boolean) LANGUAGE sql STABLE AS $$
@@ -94,7 +94,7 @@ EXCEPTION WHEN OTHERS THEN
     RETURN -1;
 END $$;
 
--- Returns when a message began to fail: the time of its first logged failure since it last raised Delay or succeeded.
+-- Returns when a message's current series of failures began, according to the log. A Delay or a success ends a series.
 -- Returns NULL if the log has no such failure, which may also mean that logging is off.
 --
 -- p_cycle: the number of the message's stay in its queue. It starts at 1, and each recovery adds 1.

@@ -11,9 +11,9 @@ $$;
 
 -- Queues each inserted event for the perspectives that subscribe to its type, in the order of their positions.
 --
--- An event's version is its number in its stream, and its position orders it among the events of all streams. The
--- trigger rejects an event unless the previous version is committed or belongs to the same transaction. Otherwise a
--- perspective could apply version 2 first, and then never apply version 1.
+-- An event's version is its number in its stream, and its position orders it among the events of all streams.
+-- The previous version must already exist: committed, or inserted by the same transaction. If it does not, the trigger
+-- rejects the event, because a perspective could apply version 2 first, and then never apply version 1.
 --
 -- Sequential scans are off because the session caches the plan, which may have been made for an empty event store.
 CREATE FUNCTION queues_enqueue_perspective_events() RETURNS trigger LANGUAGE plpgsql SET enable_seqscan = off AS $$
@@ -22,7 +22,8 @@ DECLARE
     v_event_id uuid;
     v_was_reordered boolean := false;
 BEGIN
-    -- Find an event whose previous version is missing, or else one whose previous version has a later position.
+    -- Find an event that is out of order: its previous version is missing, or has a later position. A missing version
+    -- is an error, so that case sorts first.
     -- OFFSET 0 keeps the subquery separate, so that previous_position is looked up only once for each event.
     SELECT e.stream_id, e.version, e.previous_position INTO v_early
       FROM (SELECT a.stream_id, a.version, a.position, (

@@ -70,7 +70,8 @@ BEGIN
            backoff_since = CASE WHEN r.failed AND r.has_own_backoff THEN clock_timestamp()
                                 WHEN r.failed OR r.delays > w.delays THEN NULL
                                 ELSE w.backoff_since END,
-           -- LEASE_EXPIRED marks a crash in the last attempt, so it is set or replaced even if `failed` is false.
+           -- A failure sets the reason. So does a crash (LEASE_EXPIRED), even if `failed` is false. LEASE_EXPIRED
+           -- describes only the last attempt, so the next result always replaces it.
            failure_reason = CASE WHEN r.failed OR {{FailureReason.LEASE_EXPIRED}} IN (r.failure_reason, w.failure_reason)
                                  THEN r.failure_reason ELSE w.failure_reason END,
            lease_token = NULL, lease_expiry = NULL, instance_id = NULL, started_at = NULL
@@ -86,9 +87,9 @@ END $$;
 -- Counts an attempt before its handler is called, so that the attempt counts even if the worker's host is lost. Only
 -- two cases need this: a message that runs alone after a crash, and a non-atomic handler that has one attempt.
 --
--- p_runs_once: true in the second case. If the message is a suspect (it may have caused a crash), its provisional
---     attempt is refunded now, and it stops being a suspect. Otherwise the start that is recorded here could be
---     refunded later, and the handler could run twice.
+-- p_runs_once: true in the second case. A suspect (a message that may have caused a crash) has one provisional attempt,
+--     which is normally refunded after the next run. With p_runs_once, it is refunded now, and the message stops being
+--     a suspect. Otherwise the start that is recorded here could be refunded later, and the handler could run twice.
 -- Returns false if the lease was lost.
 -- Locks: the stream (shared), then the message. An operator who revokes the stream's lease waits for the stream's lock,
 -- and therefore sees the attempt and can refund it.

@@ -12,8 +12,9 @@ $$;
 
 -- Returns the key of the advisory lock that keeps a perspective from being stopped in the middle of a claim.
 --
--- Claims take the lock in shared mode, and stopping the perspective takes it exclusively. With a row lock, a steady
--- flow of claims could starve the exclusive request. An advisory lock refuses new claims while that request waits.
+-- Claims take the lock in shared mode, and stopping the perspective takes it exclusively. A row lock would not do,
+-- because overlapping claims could keep it shared forever. While a stop waits for an advisory lock, new claims are
+-- refused, so the stop gets its turn.
 CREATE FUNCTION queues_claim_lock(p_key text) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
     SELECT hashtextextended('queues.claim:' || p_key, 0)
 $$;
@@ -98,8 +99,8 @@ DECLARE
     v_ids uuid[];
 BEGIN
     SELECT * INTO v_perspective FROM queues_perspectives p WHERE p.key = p_key;
-    -- An event must move if its position is not negative yet, or if it is in the wrong stream. The two conditions on
-    -- the stream agree, but the first one needs no lookup in the event store.
+    -- An event must move if its position is not negative yet, or if it is in the wrong stream. The stream is tested
+    -- twice. The first test rules out events without a lookup in the event store, and the second test is exact.
     v_ids := ARRAY(
         SELECT w.event_work_id FROM wh_perspective_events w
          CROSS JOIN LATERAL (SELECT * FROM wh_event_store e WHERE e.event_id = w.event_id LIMIT 1) e

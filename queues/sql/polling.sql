@@ -6,13 +6,14 @@
 -- is_overdue: the lane has work that has been due for at least p_grace.
 -- A row whose lane is NULL means that streams have new messages, and that no drainer has looked up their lane yet.
 --
--- Paused lanes and destinations with an open circuit breaker are left out. Leave out only lanes that
--- queues_claim_limit_{{work}} refuses too, or the poll would never wake a worker for messages that can run.
+-- Paused lanes and destinations with an open circuit breaker are left out. These filters must never be stricter than
+-- those of queues_claim_limit_{{work}}, or the poll would not wake a worker for messages that can run.
 -- Locks nothing.
 CREATE FUNCTION queues_waiting_lanes_{{work}}(p_queue text, p_grace interval)
 RETURNS TABLE (lane text, is_overdue boolean) LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
     v_now timestamptz := clock_timestamp();
+    -- '' starts at the first lane. 100000 is only a bound on the work: any further lanes are not polled.
     v_lanes text[] := ARRAY(
         SELECT l.name FROM queues_list_lanes_{{work}}(p_queue, '', 100000) AS l(name)
          WHERE NOT EXISTS (SELECT FROM queues_list_pauses('{{work}}', l.name, v_now))

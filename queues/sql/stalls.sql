@@ -7,9 +7,8 @@
 -- Returns a sample of the messages that could run next: messages without a stream, and the first runnable message of
 -- each stream. Locks nothing.
 --
--- The sample comes from both ends of each lane: the p_limit messages that have been due longest, and the last p_limit
--- that are due by p_until. The far end matters because a retry goes to the back of its lane. In a backlog, only that
--- end shows failures.
+-- Each lane is ordered by due time, up to p_until. The sample has its first p_limit messages and its last p_limit.
+-- The last ones matter because a retry goes to the back of its lane. In a backlog, only that end shows failures.
 --
 -- p_until: the latest time at which a retry with the default backoff can be due.
 CREATE FUNCTION queues_list_next_{{work}}(p_queue text, p_lanes text[], p_now timestamptz, p_until timestamptz, p_limit integer)
@@ -54,8 +53,8 @@ BEGIN
      WHERE head.scheduled_for <= p_until;
 
     -- Part 3: retries that are due after p_until, because their handler sets its own backoff. Only inbox handlers can.
-    -- By due time, these retries are mixed with any number of scheduled messages. So this sample is taken by
-    -- failing_since: the p_limit of each lane that began to fail first, and the p_limit that began last.
+    -- A sample by due time could miss them among the many messages that are merely scheduled for later. So this sample
+    -- is by failing_since: in each lane, the p_limit that began to fail first, and the p_limit that began last.
     IF '{{work}}' = 'wh_inbox' THEN
         RETURN QUERY
         SELECT ends.id, false FROM unnest(p_lanes) AS l(name) CROSS JOIN LATERAL (
@@ -73,8 +72,8 @@ END $$;
 -- Summarizes the sample of queues_list_next_{{work}}. Returns one row for each lane and state. Failing messages are
 -- further grouped by their failure reason and error class. Locks nothing.
 --
--- Messages that are merely scheduled for later are left out. So are recovered messages that are not running, because
--- their dead letters already track them.
+-- Messages that are merely scheduled for later are left out. A message that was recovered from a dead letter is
+-- included only while it runs, because its letter already tracks it.
 --
 -- Arguments:
 --   p_skipped         Lanes to leave out.
@@ -86,8 +85,8 @@ END $$;
 --   state        'unreachable' (the destination's circuit breaker has recorded failures), 'failing', 'running' or
 --                'waiting' (due, but not claimed).
 --   message_id   The oldest message.
---   since        When the oldest message began to fail, according to the delivery log, or when the first message became
---                due, whichever is earlier. It is never after p_now.
+--   since        The earliest of three times: the oldest message's first failure in the delivery log, the first due
+--                time in the group, and p_now.
 --   due_at       When the first message can run, or NULL if one is running.
 --   last_due_at  For failing messages, an estimate of the latest attempt: the latest due time, or the time of the last
 --                failure if the handler sets its own backoff. In other states, the earliest due time.
@@ -114,6 +113,8 @@ BEGIN
                split_part(substr(w.error, 1, 200), ':', 1) AS error_class,  -- A stored error begins with its class.
                greatest(w.scheduled_for, CASE WHEN c.state <> 'closed' THEN c.retry_at END) AS due_at,
                CASE WHEN w.dead_letter_id IS NOT NULL THEN CASE WHEN n.is_running THEN 'running' END
+                    -- The destination is failing, and this message is affected: it has had an attempt refunded
+                    -- (releases), or it is due and waits for the circuit to close.
                     WHEN c.failures > 0 AND (w.releases > 0 OR c.state <> 'closed' AND w.scheduled_for <= p_now)
                         THEN 'unreachable'
                     -- The subtraction gives the attempts that count. A running message needs two of them to be

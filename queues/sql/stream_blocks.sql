@@ -7,11 +7,13 @@
 -- Returns the highest position in a stream of {{work}} that may be claimed. Takes no locks.
 --
 -- - If the stream is not blocked, there is no limit, and the result is the largest bigint.
--- - Otherwise the stream runs until just before its first blocking letter that has not been requeued.
--- - If all blocking letters have been requeued, the stream runs up to and including the last of them.
+-- - If some blocking letters are not requeued yet, the stream stops just before the first of these.
+-- - If all blocking letters are requeued, the stream runs up to and including the last of them.
 --
 -- For example, with letters at positions 5 and 9, the result is 4. It is 8 once the first letter is requeued, and 9
--- once both are. Only the first 100 blocks are examined.
+-- once both are.
+--
+-- Only the first 100 blocks are read, which bounds the work. Later blocks are reached as the earlier ones are removed.
 --
 -- p_held_by: the stream's held_by, which is its earliest blocking letter, or NULL if the stream is not blocked.
 CREATE FUNCTION queues_last_runnable_{{work}}(p_queue text, p_stream_id uuid, p_held_by uuid) RETURNS bigint
@@ -22,6 +24,7 @@ BEGIN
     END IF;
     RETURN (
         SELECT coalesce(
+               -- Just before the first letter that is not requeued. If there is none, the last requeued letter.
                min(b.position - 1) FILTER (WHERE requeued.position IS NULL),
                max(requeued.position),
                -- Another SQL client may have set held_by without adding a row to queues_stream_blocks.

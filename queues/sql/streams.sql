@@ -18,8 +18,9 @@ $$;
 
 -- Consumes the oldest p_limit arrivals of a queue, and creates their streams or makes them due.
 --
--- A blocked stream with nothing to run is made due only by a recovered message, whose arrival has a dead_letter_id.
--- A new message would have to wait behind the letter anyway.
+-- A blocked stream with nothing to run has the due time queues_never(). A new message leaves that time unchanged,
+-- because it must wait behind the dead letter anyway. A recovered message, whose arrival has a dead_letter_id, does
+-- make the stream due.
 --
 -- Returns the number of arrivals consumed.
 -- Locks: arrivals (skipping locked ones), then streams in id order.
@@ -79,7 +80,7 @@ $$;
 -- Returns the number of blocks removed.
 -- Locks: blocked streams in key order.
 --
--- plan_cache_mode overrides a caller's force_custom_plan, which would plan the statements again for each block.
+-- A caller may have set force_custom_plan, which would plan the statements again for each block. "auto" undoes that.
 -- Sequential scans are off so that a plan that was cached for empty tables still looks up each row by key.
 CREATE FUNCTION queues_unblock_streams(p_streams jsonb, p_now timestamptz DEFAULT clock_timestamp()) RETURNS integer
 LANGUAGE plpgsql SET plan_cache_mode = auto SET enable_seqscan = off AS $$

@@ -42,8 +42,8 @@ BEGIN
     INSERT INTO wh_arrivals (queue, stream_id)
     SELECT DISTINCT {{queue}}, w.stream_id FROM deleted w
      WHERE w.stream_id IS NOT NULL AND (w.scheduled_for > clock_timestamp() OR (
-           -- If the stream is not leased, no drainer is about to reschedule it. It needs rescheduling, because its next
-           -- message may have another type or destination than the deleted one.
+           -- The stream's next message may have another type or destination than the deleted one, so a drainer must
+           -- check the stream again. For a leased stream, that happens anyway when the lease ends.
            SELECT s.lease_token IS NULL FROM wh_streams s WHERE s.queue = {{queue}} AND s.stream_id = w.stream_id));
     RETURN NULL;
 END $$;

@@ -1,4 +1,4 @@
-"""Warn a starting worker if it could take too many database connections, or has too few for its handlers."""
+"""Warn at start-up if a worker could open too many database connections, or has too few for its handlers."""
 
 from collections.abc import Collection
 
@@ -50,7 +50,7 @@ def _check_database_limit(sources: Collection[str], child_processes: int) -> Non
     if sources:
         per_process += connections.count_handler_connections()
     processes = max(child_processes, 1)
-    for_main_process = 1 if child_processes else 0
+    for_main_process = 1 if child_processes else 0  # The parent of a pool normally needs one connection of its own.
     total = processes * per_process + for_main_process
 
     (limit,) = fetch_all(_LOWEST_LIMIT_SQL)
@@ -58,6 +58,7 @@ def _check_database_limit(sources: Collection[str], child_processes: int) -> Non
     if total <= half:
         return
 
+    # The highest MAX_CONNECTIONS that would keep the worker within half of the limit.
     suggested_max = (half - for_main_process) // processes
     if not sources:
         remedy = "Run fewer processes, or raise that limit."

@@ -33,8 +33,8 @@ _suspended_until: dict[str, float] = {}
 def check(destination: str) -> None:
     """Raise `NotReady` if this process has suspended a destination, after CIRCUIT_FAILURES consecutive failures.
 
-    An open circuit in the database only prevents new claims. Without this check, each message that is already claimed
-    would still be published, and would wait for its own timeout.
+    The circuit breaker in the database only stops workers from claiming more messages. This check covers the messages
+    that are already claimed. Without it, each of them would try the destination, and wait for its own timeout.
     """
     with _lock:
         if time.monotonic() < _suspended_until.get(destination, 0):
@@ -54,8 +54,8 @@ def record_failure(destination: str, exc: NotReady | PublishUnconfirmed) -> None
         )
         _consecutive_failures[destination] = _consecutive_failures.get(destination, 0) + 1
         if _consecutive_failures[destination] >= conf().circuit_failures:
-            # Suspend for half the delay, so that `check` does not refuse the trial message that the circuit lets
-            # through after the full delay.
+            # After the full delay, the circuit in the database lets one trial message through. The suspension here
+            # must be over by then, or `check` would refuse that message. So it lasts only half as long.
             _suspended_until[destination] = time.monotonic() + get_min_retry_delay().total_seconds() / 2
 
 
@@ -68,7 +68,10 @@ def record_success(destination: str) -> None:
 
 
 def write() -> None:
-    """Save the recorded results, opening and closing circuits. Call this outside the publishing transaction."""
+    """Save this process's recent publishing results to the circuit breakers, which may open or close as a result.
+
+    Call this outside the publishing transaction, because a failure rolls that transaction back.
+    """
     with _lock:
         statuses = list(_unsaved.values())
         _unsaved.clear()

@@ -1,7 +1,7 @@
 """Divide MAX_CONNECTIONS among the threads of a worker process.
 
 Handlers and periodic jobs can keep a database connection for minutes. They must not delay each other, or the renewal of
-a message's lease, so each purpose has connections of its own:
+the lease that a worker holds on its messages. So each purpose has connections of its own:
 
 - The drain loop has one, on which it claims messages and renews their leases.
 - Short queries share one. These are polls, heartbeats and the lease renewals of periodic jobs.
@@ -31,7 +31,7 @@ from queues.logs import get_logger
 log = get_logger(__name__)
 
 IDLE_SECONDS = 25
-"""The time within which the drain loop and the handlers' pool close the connections that they no longer use."""
+"""The drain loop and the handlers' pool close an unused connection within this time."""
 FALLBACK_SECONDS = 3
 """How long a short query waits for its own connection, before it tries to borrow one from the periodic jobs."""
 MAIN_PROCESS_FALLBACK_SECONDS = 15
@@ -39,11 +39,11 @@ MAIN_PROCESS_FALLBACK_SECONDS = 15
 MAX_WAIT_SECONDS = 30
 """How long a short query waits for any connection, before it raises `NoFreeConnection`."""
 HANDOVER_SECONDS = 0.25
-"""How long a periodic job waits for a connection. That is enough for a job that has just ended to close its own."""
+"""How long a periodic job waits for a connection. The previous job may have just ended, and still be closing it."""
 MAX_RUN_SECONDS = 600
 """After this time, a periodic job counts as hanging. It loses its connection, and its lease is no longer renewed."""
 CLOSE_SECONDS = 1
-"""The longest wait for the server to end a session."""
+"""How long to wait, after closing a connection, for the server to close its end."""
 LOW_LIMIT = 7
 """Up to this value of MAX_CONNECTIONS, periodic jobs have one connection instead of two."""
 PSYCOPG_POOL_SIZE = 4
@@ -81,10 +81,13 @@ def count_handler_connections() -> int:
 
 
 def count_usable_by_one_type(free: int, *, is_running: bool) -> int:
-    """Return how many of the pool's `free` connections one message type may take for its atomic handlers.
+    """Return how many more database connections the handlers of one message type may take from the pool.
 
-    A slow type must not hold up all others, so the last free connection goes only to a type that has none yet.
-    `is_running` says whether this type already has one.
+    A slow type must not hold up all the others. So the last free connection is kept for a type that has none yet.
+
+    Args:
+        free: The number of unused connections in the pool.
+        is_running: Whether a message of this type is already running.
     """
     if free == 1 and not is_running:
         return 1
@@ -95,8 +98,8 @@ def count_usable_by_one_type(free: int, *, is_running: bool) -> int:
 def connect_for_short_queries(*, fallback_seconds: float = FALLBACK_SECONDS) -> Iterator[None]:
     """Run a block on the database connection that this process reserves for short queries, such as heartbeats.
 
-    One query that waits for a lock must not stop the heartbeats. So if that connection stays occupied for
-    `fallback_seconds`, the block borrows a free connection from the periodic jobs instead.
+    Another thread may be using that connection, and may be stuck waiting for a lock. That must not stop the heartbeats.
+    So after waiting for `fallback_seconds`, the block borrows a free connection from the periodic jobs instead.
 
     Raises:
         NoFreeConnection: No connection became free within about MAX_WAIT_SECONDS.
@@ -116,8 +119,8 @@ def connect_for_short_queries(*, fallback_seconds: float = FALLBACK_SECONDS) -> 
 def connect_for_periodic_work() -> Iterator[None]:
     """Run a block on one of the database connections that this process reserves for periodic jobs.
 
-    Python cannot stop a thread that hangs. So if the block is still running after MAX_RUN_SECONDS, its socket is shut
-    down, and another job may open a connection in its place.
+    Python cannot stop a thread that hangs. So if the block is still running after MAX_RUN_SECONDS, its database
+    connection is cut, and another job may open a connection in its place.
 
     Raises:
         NoFreeConnection: Other periodic jobs are using all of these connections.
@@ -154,7 +157,7 @@ def connect_for_periodic_work() -> Iterator[None]:
 
 
 class _Slots:
-    """The semaphores that limit a process's reserved connections. A thread holds one while its connection is in use."""
+    """The semaphores that limit how many connections a process opens for short queries and for periodic jobs."""
 
     def __init__(self) -> None:
         self.short_queries = threading.Semaphore(1)
@@ -162,7 +165,10 @@ class _Slots:
 
 
 _slots_by_process: dict[int, _Slots] = {}
-"""The semaphores by process ID. A forked process needs its own, because no thread would release the inherited ones."""
+"""The semaphores by process ID.
+
+A forked process needs new ones. It could inherit a semaphore that is held, but not the thread that would release it.
+"""
 
 
 def _get_slots() -> _Slots:
@@ -184,6 +190,7 @@ def _is_in_transaction() -> bool:
 
 
 def _acquire_for_short_queries(fallback_seconds: float) -> threading.Semaphore:
+    """Wait for the right to open a connection, and return the semaphore that the caller must release afterwards."""
     slots = _get_slots()
     deadline = time.monotonic() + MAX_WAIT_SECONDS
     while time.monotonic() < deadline:

@@ -1,7 +1,8 @@
 """Report workers and their processes in `wh_service_instances`, and read what other workers have reported.
 
-Each process that drains (runs queued messages) has a row, which `beat` renews. A Celery worker also has a row of its
-own, which its main process renews even while the pool is idle, busy or being replaced.
+Each process that drains (runs queued messages) has a row, which the function `beat` renews. That function is unrelated
+to Celery beat. A Celery worker also has a row of its own, which its main process renews even while the pool is idle,
+busy or being replaced.
 
 The `metadata` of a process is a JSON object:
 
@@ -85,7 +86,7 @@ class CeleryWorker(threading.Thread):
     def run(self) -> None:
         wait_seconds = 0.0  # The first heartbeat is sent at once.
         while not self.stopping.wait(wait_seconds):
-            wait_seconds = conf().instance_timeout_seconds / 3
+            wait_seconds = conf().instance_timeout_seconds / 3  # One missed heartbeat must not cause a timeout.
             try:
                 with connect_for_short_queries(fallback_seconds=MAIN_PROCESS_FALLBACK_SECONDS):
                     self.beat()
@@ -112,11 +113,11 @@ class CeleryWorker(threading.Thread):
         return set(self.controller.app.amqp.queues.consume_from) & set(conf().get_celery_queues())
 
     def beat(self) -> None:
-        """Save one heartbeat, unless this worker consumes none of our queues and only runs the project's own tasks."""
+        """Save a heartbeat for this Celery worker. A worker that consumes none of our Celery queues saves nothing."""
         if not (queues := self.get_queues()):
             return
         drains = any(conf().get_celery_queue(role) in queues for role in SHORT_NAMES.values())
-        # An idle pool can have no processes, for example with --autoscale.
+        # With --autoscale, an idle pool can have no processes. It must not look busy, so also use its configured size.
         running_processes = self.controller.pool.num_processes
         configured_processes = self.controller.max_concurrency or self.controller.concurrency
         pool_size = max(running_processes, configured_processes)
@@ -167,7 +168,7 @@ def beat(sources: Sequence[str] = (), *, draining: str | None = None, running: R
 
 
 def report_exit() -> None:
-    """Mark this process as stopped, so that it no longer counts as live once another process has replaced it."""
+    """Mark this process as stopped. It would otherwise count as live until its last heartbeat had timed out."""
     with suppress(Error):
         workers.mark_stopped(get_instance_id())
 
@@ -182,7 +183,7 @@ def _describe_handlers() -> dict[str, Any]:
 def get_recent_instances() -> QuerySet[ServiceInstance]:
     """Return the workers and processes that are live, or that may only be restarting.
 
-    These have sent a heartbeat within UNHANDLED_GRACE_SECONDS, or within INSTANCE_TIMEOUT_SECONDS if that is longer.
+    These have sent a recent heartbeat. The limit is the longer of UNHANDLED_GRACE_SECONDS and INSTANCE_TIMEOUT_SECONDS.
     """
     window = timedelta(seconds=max(conf().unhandled_grace_seconds, conf().instance_timeout_seconds))
     return ServiceInstance.objects.filter(last_heartbeat_at__gt=Now() - window)
@@ -222,6 +223,6 @@ def get_live_builds() -> Sequence[Build]:
 
 
 def delete_stale() -> None:
-    """Delete the rows of workers that have not been seen for a day, and of pool processes after an hour."""
+    """Delete old heartbeats. A worker's row is kept for a day, and the row of a pool process for an hour."""
     is_old_process = Q(metadata__has_key="worker", last_heartbeat_at__lt=Now() - timedelta(hours=1))
     ServiceInstance.objects.filter(is_old_process | Q(last_heartbeat_at__lt=Now() - timedelta(days=1))).delete()

@@ -79,7 +79,8 @@ class Timetable:
 
         Args:
             last_run_at: When the task last ran, or None if it has never run.
-            since: The time to count from if the task has never run. A fixed interval is then due at this time.
+            since: Used if the task has never run. A task with a fixed interval is then due at `since`, and a task with
+                a crontab is due at its first match after `since`.
             now: The current time.
         """
         times = []
@@ -98,14 +99,18 @@ class Timetable:
 def get_timetable(entry: Entry) -> Timetable:
     """Return the schedules on which beat actually sends an entry's task.
 
-    The entry's own interval is the default. An item in the project's `beat_schedule` overrides that interval. With
-    django-celery-beat, the task's `PeriodicTask` rows replace both, because an administrator can edit them.
+    The schedule can come from three places, each of which replaces those before it:
 
-    Makes at most one query, and another for a solar or clocked schedule.
+    1. The entry's own interval.
+    2. An item in the project's `beat_schedule` setting.
+    3. The task's `PeriodicTask` rows, if django-celery-beat is installed.
+
+    Makes at most one query, plus one for each row with a solar or clocked schedule.
     """
     overrides = _get_overrides(entry, current_app)
     intervals = [override["schedule"] for override in overrides.values()] or [entry.interval_seconds]
     configured = [schedules.maybe_schedule(interval) for interval in intervals]
+    # A project disables an entry by giving the entry's name to an item that runs another task.
     is_replaced_by_other_task = any(override["task"] != entry.task for override in overrides.values())
     if is_replaced_by_other_task:
         return Timetable(schedules=[])
@@ -113,8 +118,8 @@ def get_timetable(entry: Entry) -> Timetable:
         return Timetable(schedules=configured)
 
     rows = _get_active_rows(entry, override_names=list(overrides))
-    # The database scheduler copies `beat_schedule` to the rows, and runs them. If no row has ever run, the project may
-    # use another scheduler, which ignores the rows and follows the overrides.
+    # Having django-celery-beat installed does not prove that beat uses its scheduler. A row that has run does prove it.
+    # Until then, trust the overrides, because every scheduler follows them.
     has_run_a_row = any(row.last_run_at for row in rows)
     if overrides and rows and not has_run_a_row:
         return Timetable(schedules=configured)
@@ -134,7 +139,7 @@ def _get_active_rows(entry: Entry, override_names: list[str]) -> list[Any]:
 
 
 def _get_valid_schedules(rows: list[Any]) -> list[BaseSchedule]:
-    """Return the rows' schedules, except those that beat cannot use either, such as a crontab that never matches."""
+    """Return the valid schedules of django-celery-beat rows. A crontab that never matches, for example, is invalid."""
     valid = []
     for row in rows:
         with suppress(ValueError, RuntimeError, AttributeError, schedules.ParseException):
@@ -146,8 +151,8 @@ def _get_valid_schedules(rows: list[Any]) -> list[BaseSchedule]:
 def _get_overrides(entry: Entry, app: Any) -> dict[str, Any]:
     """Return the items of Celery's `beat_schedule` setting that override an entry, by name.
 
-    An item with the entry's name takes precedence. Otherwise all items that run the entry's task are returned, except
-    those that are named after another entry.
+    If an item has the entry's name, only that item is returned. Otherwise the overrides are the items that run the
+    entry's task. An item that has the name of a different entry is left out, because it overrides that entry.
     """
     items = app.conf.beat_schedule
     if entry.name in items:
@@ -171,14 +176,14 @@ def get_entries() -> list[Entry]:
 
 
 def add_to_beat(sender: Service, **_: Any) -> None:
-    """Handle `beat_init`: add the tasks to the scheduler, unless `beat_schedule` overrides them."""
+    """Handle `beat_init`: add our periodic tasks to Celery beat. The project's `beat_schedule` takes precedence."""
     scheduler = sender.scheduler
     if apps.is_installed("django_celery_beat"):
         from django_celery_beat.schedulers import DatabaseScheduler
 
         if isinstance(scheduler, DatabaseScheduler):
-            # The scheduler has already read its rows. It only notices changes that follow its first call of this
-            # method, so make that call before creating the rows.
+            # The scheduler has already read its rows, so it must notice the new ones as a change. Its first call of
+            # `schedule_changed` only notes the current state. Make that call now, before the rows are created.
             scheduler.schedule_changed()
             create_database_entries()
             return
@@ -199,8 +204,8 @@ def add_to_beat(sender: Service, **_: Any) -> None:
 def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
     """Create a django-celery-beat `PeriodicTask` for each entry that has none, if that app is installed.
 
-    Intervals are rounded to whole seconds. An existing row keeps an administrator's edits, including a new name. Its
-    queue is updated if CELERY_QUEUES has changed, unless the administrator has chosen another queue.
+    Intervals are rounded to whole seconds. An existing row keeps an administrator's edits, such as a new name or queue.
+    If the administrator has not changed the queue, it follows the CELERY_QUEUES setting.
 
     Args:
         exclude_apps: The labels of the apps whose entries to skip.
@@ -228,7 +233,7 @@ def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
                 "interval": interval,
                 "queue": entry.queue,
                 "headers": json.dumps({QUEUE_HEADER: entry.queue, ENTRY_HEADER: entry.task}),
-                "start_time": timezone.now() - timedelta(seconds=seconds),
+                "start_time": timezone.now() - timedelta(seconds=seconds),  # Due at once.
             },
         )
 
@@ -236,8 +241,11 @@ def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
 def _find_row(entry: Entry) -> Any:
     """Return an entry's django-celery-beat `PeriodicTask`, or None.
 
-    An administrator may have edited the row, so try the entry's name first, then ENTRY_HEADER, and finally any row
-    that runs the entry's task and belongs to no other entry.
+    An administrator may have edited the row, so three searches are tried in order:
+
+    1. The row with the entry's name.
+    2. A row whose headers name the entry's task. We store it there, as ENTRY_HEADER, when we create a row.
+    3. A row that runs the entry's task and belongs to no other entry.
     """
     from django_celery_beat import models
 
@@ -251,9 +259,10 @@ def _find_row(entry: Entry) -> Any:
 
 
 def _update_row(row: Any, entry: Entry) -> None:
-    """Store ENTRY_HEADER in a django-celery-beat row, and update the row's queue if CELERY_QUEUES has changed.
+    """Bring the queue and the headers of an entry's django-celery-beat row up to date.
 
-    A queue that an administrator has chosen is kept. A row whose headers are not a JSON object is left alone.
+    The queue follows the CELERY_QUEUES setting, but a queue that an administrator has chosen is kept. The entry's task
+    is stored in the headers, so that the row can be found after it is renamed. A row with invalid headers is skipped.
     """
     try:
         stored = {**json.loads(row.headers or "{}")}
@@ -271,7 +280,7 @@ def _update_row(row: Any, entry: Entry) -> None:
 
 
 def delete_database_entries(app_label: str) -> None:
-    """Delete the django-celery-beat rows that run an app's tasks, and their intervals unless they are still in use."""
+    """Delete the django-celery-beat rows that run an app's tasks. Also delete the intervals that only they used."""
     from django_celery_beat import models
 
     rows = models.PeriodicTask.objects.filter(task__startswith=f"{app_label}.")

@@ -46,14 +46,18 @@ def request_shutdown(*, sig: str = "", how: str = "", **_: Any) -> None:
 
 @contextmanager
 def defer_sigterm() -> Iterator[None]:
-    """Keep SIGTERM from killing a pool process during the block, if the signal is part of a warm shutdown.
+    """Let a pool process finish the block when SIGTERM is sent to the whole Celery worker.
 
     The block must check `is_requested`, and finish soon after that returns True.
 
-    systemd stops a worker by sending SIGTERM to all of its processes, which would end a pool process at once. But the
-    signal cannot always be ignored, because Celery also sends it for a cold shutdown and to terminate a task. So the
-    handler waits up to SIGNAL_GAP_SECONDS. If the main process has started a warm shutdown because of SIGTERM too, the
-    signal is ignored. Otherwise it goes to the previous handler.
+    A pool process normally exits at once on SIGTERM. It can receive the signal for two reasons:
+
+    - systemd stops the worker by signalling all of its processes. The main process then starts a warm (graceful)
+      shutdown, so the pool process should finish its work.
+    - Celery signals the pool process to terminate a task, or for a cold shutdown. The process must then exit.
+
+    To tell these apart, the signal handler waits up to SIGNAL_GAP_SECONDS for the main process to report a SIGTERM of
+    its own. If that report comes, the block continues. Otherwise the previous signal handler is called.
     """
     previous = signal.getsignal(signal.SIGTERM)
     if current_process().name == "MainProcess" or not callable(previous):

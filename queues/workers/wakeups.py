@@ -61,7 +61,10 @@ def wake(source: str) -> None:
 
 
 def send_on_commit(wakeup: Wakeup) -> None:
-    """Send a wake-up once when the current transaction commits, or immediately outside a transaction."""
+    """Send a wake-up when the current transaction commits, or immediately outside a transaction.
+
+    If a transaction requests the same wake-up several times, it is sent only once.
+    """
     if _is_suppressed.get():
         return
     unsent = _thread_state.unsent
@@ -80,8 +83,8 @@ def send_on_commit(wakeup: Wakeup) -> None:
 def send(wakeup: Wakeup) -> None:
     """Hand a wake-up to the background thread and return immediately.
 
-    The first wake-up is published without delay. Equal ones within the next WAKEUP_DEBOUNCE_MS are merged into one,
-    which is published at the end of that interval.
+    The thread publishes the wake-up after its `delay_seconds`, which is normally 0. If the same wake-up is requested
+    again within the next WAKEUP_DEBOUNCE_MS, those requests are merged, and published once at the end of that interval.
     """
     if not _is_suppressed.get():
         _publisher.schedule(wakeup)
@@ -136,7 +139,7 @@ class _ThreadState(threading.local):
 
 
 class _Publisher:
-    """Publishes wake-ups from a background thread, which starts on demand and exits when none is left.
+    """Publishes wake-ups from a background thread. The thread starts on demand, and exits when it has nothing to send.
 
     All times are `time.monotonic()` values.
     """
@@ -176,11 +179,12 @@ class _Publisher:
     def _run(self, send_task: Callable[..., object]) -> None:
         while wakeup := self._wait_for_next():
             if not _publish(send_task, wakeup):
-                # Leave an unreachable broker alone until the next poll, which replaces the dropped wake-ups.
+                # Do not try the unreachable broker again for one poll interval. The wake-ups that are dropped meanwhile
+                # are not needed, because the next poll finds their work.
                 self.suspend(conf().poll_interval_seconds)
 
     def _wait_for_next(self) -> Wakeup | None:
-        """Return the next wake-up once it is due, or None if there is none and the thread must exit."""
+        """Wait until the next wake-up is due, and return it. Return None if none is scheduled, to end the thread."""
         with self._condition:
             while self._due_at:
                 wakeup, due_at = min(self._due_at.items(), key=lambda item: item[1])
@@ -189,6 +193,7 @@ class _Publisher:
                     self._condition.wait(due_at - now)
                     continue
                 del self._due_at[wakeup]
+                # Forget the debounce intervals that have ended, and start one for this wake-up.
                 self._debounced_until = {key: until for key, until in self._debounced_until.items() if until > now}
                 self._debounced_until[wakeup] = now + tuning.WAKEUP_DEBOUNCE_MS / 1000
                 return wakeup
