@@ -9,10 +9,10 @@
 --     with the letter. To *reopen* a letter is to record such a failure on it.
 --   - A *remote source* is another service whose workers report and fetch recoveries over HTTP.
 --
--- docs/sql.md explains the placeholders, the lock order and the planner workarounds.
+-- ../__init__.py explains the placeholders, the lock order and the planner workarounds.
 
--- Returns a letter's warnings p_old with the warnings p_new of a new report added, without duplicates.
--- rules/warnings.sql describes their keys.
+-- Adds the warnings p_new of a report to a letter's warnings p_old, and returns the result without duplicates.
+-- rules/warnings.sql describes the keys of a warning.
 --
 -- To bound the size, the warnings after the first 20 are combined into one for each code. A combined warning names no
 -- delivery, so a later report about a delivery cannot clear it.
@@ -76,6 +76,8 @@ $$;
 --
 -- Either argument can store its headers as an object, or as a "$pairs" list of [name, value]; see common/typed_json.py.
 CREATE FUNCTION deadletters_merge_workflow_sent(p_metadata jsonb, p_other jsonb) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    -- task_id is the header's value in p_other. The three cases are: there is nothing to add, the header is appended to
+    -- the list, or it is set in the object.
     SELECT CASE WHEN task_id IS NULL OR p_metadata #> '{headers, $pairs}' @> jsonb_build_array(pair) THEN p_metadata
                 WHEN p_metadata -> 'headers' ? '$pairs' THEN jsonb_insert(p_metadata, '{headers, $pairs, -1}', pair, true)
                 ELSE jsonb_set(p_metadata, '{headers, deadletters-workflow-sent}', task_id) END
@@ -90,8 +92,8 @@ CREATE FUNCTION deadletters_get_worker(p_origin jsonb) RETURNS jsonb LANGUAGE sq
                'worker', CASE WHEN p_origin ->> 'side' = 'worker' THEN p_origin -> 'imported_from' END))
 $$;
 
--- Returns the ids of the imported letters, of any source, whose message has one of p_source_ids or had it before an
--- edit.
+-- Returns the ids of the imported letters, of any source, that have one of the message ids p_source_ids. The id from
+-- before an edit of the payload (original_id) matches too. Each lookup reads at most 100 letters.
 --
 -- ">= AND <=" with ORDER BY stands for "=". It forces the use of the right index; see deadletters_find_letters.
 CREATE FUNCTION deadletters_find_imported(p_source_ids uuid[]) RETURNS TABLE (dead_letter_id uuid)
@@ -119,8 +121,9 @@ END $$;
 --     is_new: the letter does not exist yet.
 --     keeps_message: a reopened letter also keeps its original headers and destination.
 --     token_id, token_cycle: the token by which the letter was matched, if any.
---     ends_recovery: the failure proves that a recovery has failed: that of token_id or, without a token, the latest.
---     item_id, recovered_number: see deadletters_record_failures.
+--     ends_recovery: the failure proves that the recovery of token_id has failed. Without a token, it refers to the
+--         letter's latest recovery.
+--     item_id, recovered_number: the run item that sent the message, and the occurrence that it was recovering.
 --     reported_at: the time of the failure on the consumer's own clock.
 --     is_dequeued: the broker will not deliver the message again.
 -- p_bodies: the bytes of each message, in the same order.
@@ -138,7 +141,8 @@ BEGIN
        SET failed_at = greatest(t.failed_at, CASE WHEN f.ends_recovery THEN f.failed_at END),
            copy_failed_at = greatest(t.copy_failed_at, CASE WHEN f.ends_recovery IS NOT TRUE THEN f.failed_at END)
       FROM (SELECT token.id, m.ends_recovery,
-                   -- RabbitMQ repeats the time of the first failure, so use p_now unless the time is later.
+                   -- RabbitMQ reports the time of the first failure for later failures too. Trust the reported time
+                   -- only if it is later than that.
                    CASE WHEN m.failed_at > l.first_dead_lettered_at THEN m.failed_at ELSE p_now END AS failed_at
               FROM jsonb_to_recordset(p_messages) AS m(
                    dead_letter_id uuid, is_new boolean, token_id bigint, ends_recovery boolean, failed_at timestamptz)
@@ -158,7 +162,7 @@ BEGIN
         SELECT m.*, least(m.failed_at, p_now) AS dead_lettered_at, jsonb_build_object('imported_at', p_now) AS stamp,
                CASE WHEN m.is_dequeued AND m.token_id IS NULL THEN coalesce(m.reported_at, p_now) END AS dequeued_at,
                -- A new letter may be a failed recovery that has lost its token, and then inherits the earlier count of
-               -- sends. That does not apply to a periodic call, which Celery beat has made.
+               -- sends. A periodic call starts at 0, because it comes from Celery beat and not from a recovery.
                CASE WHEN m.is_new AND NOT m.origin ? 'is_periodic'
                     THEN deadletters_get_inherited_count(p_connector, m.origin ->> 'digest', p_now) ELSE 0 END AS sends
           FROM ROWS FROM (jsonb_to_recordset(p_messages) AS (
@@ -197,6 +201,8 @@ BEGIN
                metadata = CASE WHEN NOT m.keeps_message THEN deadletters_merge_workflow_sent(m.metadata, l.metadata)
                                ELSE deadletters_merge_workflow_sent(l.metadata, m.metadata) END
                           || deadletters_merge_parameters(l.metadata, m.metadata, l.message_type = m.message_type),
+               -- Start with the new or the old origin. Add the time of the import, and the report's worker and
+               -- sightings (see deadletters_pair_sightings). The letter's own route is always kept.
                origin = CASE WHEN NOT m.keeps_message THEN m.origin ELSE l.origin END || m.stamp
                         || deadletters_get_worker(m.origin)
                         || CASE WHEN m.origin ? 'sightings' THEN jsonb_build_object('sightings', m.origin -> 'sightings')
@@ -213,7 +219,7 @@ BEGIN
                error_line = deadletters_error_line(m.error_text), error_class = m.error_class, error_code = m.error_code,
                failure_detail = m.failure_detail,
                cause = 'imported', attempts_when_dlq = m.attempts, delays_when_dlq = 0, generation = m.generation,
-               -- RabbitMQ repeats the time of the first failure.
+               -- Use p_now if the reported time is too old to be this failure's, as RabbitMQ's can be.
                dead_lettered_at = CASE WHEN m.dead_lettered_at > greatest(l.dead_lettered_at, l.last_recovery_at)
                                        THEN m.dead_lettered_at ELSE p_now END,
                dead_lettered_by = NULL, error_fingerprint = m.fingerprint,
@@ -325,8 +331,9 @@ BEGIN
       FROM judged j WHERE i.item_id = j.recovery_item_id AND i.state IN ('failed_again', 'failed_differently');
 END $$;
 
--- Returns true if RabbitMQ would redeliver a letter with a routing key that differs from p_destination, the name of its
--- queue. This never applies to a Celery task. The result can be NULL if the letter has no known routing key.
+-- Returns true if RabbitMQ would redeliver a letter with its original routing key, instead of the queue name
+-- p_destination. That is the case if the key is neither p_destination nor the queue that the letter was imported with.
+-- The result is false for a Celery task, and can be NULL if no routing key is known.
 CREATE FUNCTION deadletters_keeps_routing_key(p_metadata jsonb, p_origin jsonb, p_destination text) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$
     SELECT p_origin ->> 'message_format' IS DISTINCT FROM 'celery'
@@ -335,8 +342,9 @@ LANGUAGE sql IMMUTABLE AS $$
                NOT IN (p_destination, coalesce(p_origin #>> '{route, imported}', p_destination))
 $$;
 
--- Returns true if a letter's Celery task has positional arguments whose names are unknown, or may have some because its
--- body is not JSON. common/calls.py describes the stored `parameters`, such as "user, password, *rest".
+-- Returns true if a letter's Celery task may have positional arguments whose names are unknown. Masking needs the names
+-- to recognise secrets. They are stored in the metadata as `parameters`, such as "user, password, *rest"; see
+-- common/calls.py.
 --
 -- The first two cases save reading the body of most letters. The function has no subquery, so that PostgreSQL inlines
 -- it.
@@ -372,12 +380,14 @@ END $$;
 -- Inserts an outbox message for each imported letter, which sends the letter back through its connector. The body stays
 -- in the letter. The message of a remote source waits for a worker of that source; see recovery/remote.sql.
 --
--- The letters that a run sends to one destination share a stream unless they have their own, so that two drainers
--- cannot reorder them. Tasks that a worker has reported need no shared stream, because workers run them in parallel.
+-- The message's stream keeps two drainers from reordering the letters. A letter with its own stream keeps that stream.
+-- The other letters that a run sends to one destination share a stream. Tasks that a worker has reported need no shared
+-- stream, because workers run them in parallel.
 --
--- A task with an ETA (a scheduled time) stays in the outbox until then. Its created_at is the ETA too, because waits
--- are measured from created_at. It gets no stream, which it would block. If the ETA is more than OUTCOME_TIMEOUT away,
--- the message is not tied to a build either, because that build may be gone by then.
+-- A task with an ETA (a scheduled time) stays in the outbox until then, and differs in three ways:
+--   - Its created_at is the ETA, because waiting times are measured from created_at.
+--   - It gets no stream, because it would hold up the stream's later messages.
+--   - If the ETA is more than OUTCOME_TIMEOUT away, any build may claim it, because p_generation may be gone by then.
 --
 -- p_messages: as for deadletters_emit_wh_outbox. Only those whose source is 'connector' are used.
 -- p_generation: the build, for a retry after a deploy. If a worker of the remote source runs that build, only such

@@ -2,8 +2,10 @@
 -- the perspective has not applied.
 --
 -- Two triggers record those events in queues_dead_events (queues.models.DeadEvent). They ignore a perspective name of
--- more than 200 characters, which comes from another system and has no queue. The other functions find a letter's event
--- and stream, and move letters when a perspective's events are reordered.
+-- more than 200 characters, which comes from another system and has no queue. The first trigger is off while a fixture
+-- is loaded, which sets `deadletters.counted`.
+--
+-- The other functions find a letter's event and stream, and move letters when a perspective's events are reordered.
 
 -- Trigger: when a perspective's letter is created or fails again, records that the perspective lacks the letter's
 -- event.
@@ -22,9 +24,9 @@ CREATE TRIGGER deadletters_record_dead_event AFTER INSERT OR UPDATE OF occurrenc
 
 -- Trigger: when a perspective's letter is given up, records that the perspective lacks the letter's event.
 --
--- The row usually exists already. However, retiring a perspective deletes these rows, and an operator can later reopen
--- a letter and give it up again. No row is added if the perspective has returned, and has queued or passed the event
--- since.
+-- The row usually exists already. It is missing after this sequence: the perspective is retired, which deletes its
+-- rows, and an operator then reopens the letter and gives it up again. If the perspective is back in use and has since
+-- queued or passed the event, the event is not missing, so no row is added.
 CREATE FUNCTION deadletters_record_given_up_event() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO queues_dead_events (perspective_name, event_id)
@@ -51,6 +53,7 @@ $$;
 --     queues every event under the one id ALL_STREAMS, so the stream of its letter is read from the event store.
 CREATE FUNCTION deadletters_get_own_stream(p_letter uuid, p_stream uuid) RETURNS uuid LANGUAGE plpgsql STABLE AS $$
 BEGIN
+    -- queues_queue_stream(true, ...) returns ALL_STREAMS.
     IF p_stream IS DISTINCT FROM queues_queue_stream(true, p_stream) THEN
         RETURN p_stream;
     END IF;
@@ -58,8 +61,9 @@ BEGIN
         SELECT deadletters_get_event_id(l) FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter)), p_stream);
 END $$;
 
--- Moves up to p_limit unrecovered letters of the perspective p_key, and their stream blocks, to the stream and position
--- that a catch-up would give their events. queues_reorder_events does the same for the events that are still queued.
+-- Moves up to p_limit unrecovered letters of the perspective p_key, and their stream blocks, to a new place in the
+-- queue. The new stream and position are those that a *catch-up*, which queues the stored events for a perspective,
+-- would choose. queues_reorder_events does the same for the events that are still queued.
 --
 -- Returns true if more letters may remain.
 -- Locks: the letters in id order, then their streams. The caller has locked the perspective.

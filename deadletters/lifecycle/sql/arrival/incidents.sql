@@ -1,6 +1,8 @@
--- Triggers that tell the alert rules for incidents which letters to look at. They add a row to
--- deadletters_incident_messages for each rule that covers a new or changed letter, and alerts/incidents reads those
--- rows later. A row's failed_at is NULL if the change is not a new failure.
+-- Triggers that tell the alert rules for incidents which letters to look at. An *incident* is one wave of an error.
+--
+-- The triggers add a row to deadletters_incident_messages for each rule that covers a new or changed letter, and
+-- alerts/incidents reads those rows later. A row's failed_at is set for a new failure, and is NULL for any other
+-- change.
 --
 -- The triggers on letters only insert rows, and the table has no foreign keys. So dead-lettering a message never waits
 -- for a check of the rules.
@@ -17,8 +19,8 @@ $$;
 -- Trigger: adds rows for new letters that are open or held. Two kinds of letter do not count as new failures:
 --   - A letter that starts with recovery_attempts above 0. It is a failed recovery that could not be matched with its
 --     original letter.
---   - A message that an operator has removed from its queue. It matters only if it blocks a stream, so it gets no row
---     unless it has one.
+--   - A message that an operator has removed from its queue. It matters only because it may block its stream, so it
+--     gets a row only if it has a stream.
 CREATE FUNCTION deadletters_note_new_letters() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO deadletters_incident_messages (rule_id, dead_letter_id, failed_at)

@@ -3,7 +3,7 @@
 -- A "move" is a JSON object that names one message and describes its failure. To "reopen" a letter is to record a new
 -- failure on the existing letter of a message, instead of creating a second letter.
 --
--- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds.
+-- ../__init__.py explains the terms, the placeholders, the lock order and the planner workarounds.
 -- A connection may cache a plan while the tables are empty, and a plain join would then read a whole table for each
 -- move. So every row is looked up by its key: either with "= ANY (array)" or with "LATERAL (... LIMIT 1)".
 
@@ -28,8 +28,8 @@ END $$;
 
 -- Locks the streams that the moves will block, and returns the ids of the messages that block them.
 --
--- A move's blocks_stream decides. If it is NULL, the message blocks its stream if that is the table's default, or if
--- the stream is already blocked.
+-- The key blocks_stream of a move says whether to block. If that key is NULL, the stream is blocked in two cases: the
+-- table blocks by default (only wh_perspective_events does), or the stream is already blocked.
 -- Locks: those streams in key order.
 CREATE FUNCTION deadletters_lock_streams_{{work}}(p_moves jsonb) RETURNS uuid[]
 LANGUAGE plpgsql{{by_key}} AS $$
@@ -45,8 +45,8 @@ BEGIN
          WHERE m.blocks_stream IS NOT FALSE AND w.stream_id IS NOT NULL
            AND coalesce(m.blocks_stream, {{blocks_stream}} OR (
                SELECT s.held_by FROM wh_streams s WHERE s.queue = w.queue AND s.stream_id = w.stream_id) IS NOT NULL)
-           -- Imported letters without a stream share one while a run sends them. That stream only keeps them in
-           -- order, and is never blocked. See deadletters_emit_redeliveries.
+           -- Leave out the temporary stream that a run gives to imported letters without one. That stream only keeps
+           -- them in order, and is never blocked. See deadletters_emit_redeliveries.
            AND (SELECT l.origin IS NOT NULL AND l.stream_id IS NULL FROM wh_dead_letters l
                  WHERE l.dead_letter_id = w.dead_letter_id) IS NOT TRUE
          ORDER BY w.queue, w.stream_id
@@ -69,10 +69,10 @@ BEGIN
           LEFT JOIN LATERAL (
                SELECT * FROM wh_streams s WHERE s.queue = {{queue}} AND s.stream_id = w.stream_id LIMIT 1) s ON true
          WHERE w.{{id}} = ANY (p_message_ids)
-           -- With a token, the message or its stream must be leased with that token. Without one, the message must not
-           -- be leased elsewhere, unless p_force. The parentheses say "leased elsewhere": another instance has an
-           -- unexpired lease on the message or its stream. IS NOT TRUE also accepts NULL, which results if there is no
-           -- lease.
+           -- The caller may move the message in these cases:
+           --   - With p_lease_token: the message or its stream is leased with that token.
+           --   - Without it: p_force is set, or no other instance has an unexpired lease on the message or its stream.
+           --     IS NOT TRUE covers the NULL that results if there is no lease at all.
            AND CASE WHEN p_lease_token IS NOT NULL THEN p_lease_token IN (w.lease_token, s.lease_token)
                     ELSE p_force OR (w.lease_expiry > p_now AND w.instance_id IS DISTINCT FROM p_instance_id
                                      OR s.lease_expiry > p_now AND s.instance_id IS DISTINCT FROM p_instance_id)
@@ -84,8 +84,12 @@ END $$;
 -- Returns one move for each of the locked messages p_message_ids, with its defaults filled in and its letter chosen.
 -- Takes no locks.
 --
--- A message reopens the letter that it was recovered from, or else the letter with its message id. A new letter gets
--- the id of the purged letter that the message was recovered from, or else the proposed id, unless that is in use.
+-- The letter is the first of these that is available:
+--     1. The existing letter that the message was recovered from.
+--     2. The existing letter with the same message id.
+--     3. A new letter with the id of the purged letter that the message was recovered from.
+--     4. A new letter with the proposed id, if that id is free.
+--     5. A new letter with a random id.
 --
 -- p_letters: the result of deadletters_lock_letters_{{work}}.
 -- The returned "completed moves" have these additional keys:
@@ -106,7 +110,7 @@ BEGIN
                     WHEN m.failure_detail IS NULL AND m.include_stored_error THEN w.failure_detail
                     ELSE queues_merge_details(w.failure_detail, m.failure_detail, true) END AS failure_detail,
                w.recovery_item_id AS item_id, existing.id IS NULL AS is_new, w.letter_type AS message_type,
-               -- The letter's id is that of the existing letter, of a purged letter, the proposed id, or a random one.
+               -- `existing` covers cases 1 and 2 above. The other arguments are cases 3 to 5.
                coalesce(existing.id, w.dead_letter_id,
                         CASE WHEN m.dead_letter_id <> ALL (p_letters) THEN m.dead_letter_id END,
                         gen_random_uuid()) AS dead_letter_id
@@ -179,7 +183,8 @@ BEGIN
             envelope_raw, envelope_bytes, source_row) = (
                SELECT '{{work}}', m.source_id, g.stream_id, {{message_type}}, {{destination}}, {{perspective_name}},
                       {{envelope}}, {{metadata}}, {{envelope_raw}}, g.envelope_bytes,
-                      -- A canary was limited to one attempt; the letter keeps the message's own limit.
+                      -- A run limits its test letters (canaries) to one attempt. So if a run sent the message, keep the
+                      -- max_attempts of the earlier snapshot.
                       {{snapshot}} || CASE WHEN g.recovery_item_id IS NULL THEN '{}'
                                            ELSE jsonb_build_object('max_attempts', l.source_row -> 'max_attempts') END),
            failure_reason = m.failure_reason, error_text = m.error_text, error_line = deadletters_error_line(m.error_text),

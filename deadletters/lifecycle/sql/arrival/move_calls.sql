@@ -7,8 +7,8 @@
 -- An *occurrence* is one failure of a letter. Occurrences are numbered from 1, and each also records the recovery that
 -- followed it. To *reopen* a letter is to record another failure on it. An *item* is a letter's row in a recovery run.
 --
--- docs/sql.md explains the other terms, the placeholders, the lock order and the planner workarounds. A function takes
--- no locks unless its comment lists them.
+-- ../__init__.py explains the other terms, the placeholders, the lock order and the planner workarounds. A function
+-- takes no locks unless its comment lists them.
 
 -- Appends a message's stored error to p_error, unless the stored error is empty or the same.
 CREATE FUNCTION deadletters_join_errors(p_error text, p_stored_error text) RETURNS text
@@ -52,9 +52,12 @@ END $$;
 -- every letter of a large batch.
 --
 -- A new letter is inserted as open, with next_recovery_at at the end of its first delay, so it usually needs no change.
--- New letters get the same decision if they have the same fingerprint, wait key (WAIT_KEY_SQL in models/letters.py) and
--- ETA. So the query groups them, decides the first letter of each set, and returns the set only if that letter would
--- change. A set of one letter is returned without a check, and every reopened letter is such a set.
+-- New letters get the same decision if they have the same fingerprint, wait key and ETA. The *wait key* joins the other
+-- columns that affect a decision.
+--
+-- So the query divides the letters into such sets, and decides only the first letter of each. If that letter would
+-- change, the whole set is returned. Each reopened letter forms a set of its own, and a set of one letter is returned
+-- without a check.
 CREATE FUNCTION deadletters_find_undecided(p_failures jsonb, p_now timestamptz) RETURNS uuid[]
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
@@ -93,10 +96,12 @@ END $$;
 -- Records that the recoveries of letters have failed, as 'failed_again' (with the same error) or 'failed_differently'.
 --
 -- The outcome is stored in two places: on the run's item, and on the occurrence that was recovered. Each has its own
--- query, which compares the new occurrence ("latest") with an earlier one ("previous"). The queries can choose
--- different earlier occurrences. For example, suppose that occurrence 1 of an imported letter is recovered, another
--- copy of the message fails as occurrence 2, and the recovery then fails as occurrence 3. The item's outcome compares 3
--- with 2. The other query compares 3 with 1, and stores the outcome on occurrence 1.
+-- query, which compares the new occurrence ("latest") with an earlier one ("previous"). The two queries can choose
+-- different earlier occurrences, as in this history of an imported letter:
+--     Occurrence 1: the message fails, and a recovery is sent.
+--     Occurrence 2: another copy of the message fails.
+--     Occurrence 3: the recovery fails.
+-- The item's outcome compares 3 with 2. The outcome that is stored on occurrence 1 compares 3 with 1.
 --
 -- p_reopened: array of {dead_letter_id, item_id, import_key, recovered_number}; see deadletters_record_failures.
 -- Locks: occurrences, then items. The caller has locked the letters.
@@ -213,7 +218,8 @@ BEGIN
     END CASE;
 END $$;
 
--- Dead-letters one message. The first seven arguments match those of Whizbang's function of the same name.
+-- Dead-letters one message. The first seven arguments match those of the function with the same name in Whizbang, a
+-- .NET library.
 --
 -- The message's stored error is appended to p_error_text, and its stored detail is used if p_failure_detail is NULL.
 -- Returns the id of the letter, which is an existing one if the message has been dead-lettered before. Returns NULL

@@ -24,9 +24,13 @@ END $$;
 
 -- Returns the data that subject rules need, with one row for each of p_letters that exists. Takes no locks.
 --
--- The columns up to reset_at are the first fields of subjects.finding.Finding. The last four are the letter's contents,
--- as payloads.letters.with_contents selects them, truncated to p_length. They are NULL if the stored envelope and
--- metadata together take p_length bytes or more.
+-- The columns up to reset_at are the first fields of subjects.finding.Finding. Two of them are computed:
+--     precedes_erasure: the letter failed before the latest erasure of a subject began.
+--     reset_at: when the letter's search entry was last cleared, which happens whenever its contents change.
+--
+-- The last four columns are the letter's contents, truncated to p_length: the payload, the metadata, the names of the
+-- task's parameters, and the body as a worker has decoded it. They are NULL for a large letter, whose stored envelope
+-- and metadata together take p_length bytes or more.
 --
 -- This is a function because it runs for each failure, and building and planning the ORM query would cost more than
 -- dead-lettering the message.
@@ -74,6 +78,7 @@ BEGIN
                  FROM jsonb_to_recordset(p_failures) AS f(dead_letter_id uuid, failure_detail jsonb),
                       deadletters_named_subjects(f.failure_detail) n)) IS TRUE;  -- One hashed subquery, not a join.
     END IF;
+    -- `stored` has the last position and the keys of the subjects that the letter's earlier failures have named.
     INSERT INTO deadletters_subjects (dead_letter_id, position, type, id, subject_key)
     SELECT f.dead_letter_id, min(stored.position + n.number), n.type, n.id, deadletters_subject_key(n.type, n.id)
       FROM jsonb_to_recordset(p_failures) AS f(dead_letter_id uuid, is_new boolean, failure_detail jsonb)
@@ -105,7 +110,8 @@ $$;
 -- removed.
 --
 -- p_letters: {letter id: {reset_at, version, kept_types, subjects}}, where
---     reset_at is that of the search entry before the letter was read. A letter that has changed since is skipped.
+--     reset_at is the value that deadletters_read_for_rules returned. If it has changed since, so has the letter, and
+--         the letter is skipped.
 --     version is the new subjects_version.
 --     kept_types are the types whose subjects stay even if the rules no longer find them.
 --     subjects is an array of {type, id, is_erased}. An erased subject is not added.

@@ -6,12 +6,13 @@
 --
 -- Start reading at deadletters_build_retry_candidates. Only deadletters_register_generations takes locks.
 
--- Returns true if a build retry has already had its chance to send a letter since the build was last deployed. Such a
--- letter is not selected again. So the letters behind failed canaries wait for the next deploy, and a letter that
--- cannot be sent does not start one run after another.
+-- Returns true if a build retry has already had its chance to send a letter since the build was last deployed.
 --
--- It does not count as a chance if the run skipped the letter because its stream was blocked, or if the letter has
--- changed since it was skipped. A run that was stopped, or that cancelled the recovery, always counts.
+-- Such a letter is not selected again, for two reasons. If a run stops because its canaries have failed, its other
+-- letters should wait for the next deploy. And a letter that cannot be sent must not start one run after another.
+--
+-- A letter that the run has skipped gets another chance if its stream was blocked, or if the letter has changed since.
+-- There is no other chance if the run was stopped, or if the recovery was cancelled.
 --
 -- p_letter, p_row_version: the letter's id and current row_version.
 -- p_build: the id of the build's row.
@@ -41,6 +42,7 @@ CREATE FUNCTION deadletters_has_build_changed(
 DECLARE
     v_services text[];
 BEGIN
+    -- The usual case: the letter failed before p_build was deployed.
     IF p_failed_at < coalesce(p_build.deployed_at, p_now) THEN
         RETURN true;
     END IF;
@@ -51,8 +53,8 @@ BEGIN
     IF v_services = '{}' OR p_build.service = ANY (v_services) THEN  -- A rollback, or a late failure of an old worker.
         RETURN true;
     END IF;
-    -- The letter failed in another service that handles the same message type. That counts as a change only if
-    -- p_build's own service has run another build since the failure, and has then been rolled back.
+    -- The letter failed in another service that handles the same message type. That counts as a change only after this
+    -- sequence: the letter fails, p_build's service runs another build, and that service then returns to p_build.
     RETURN EXISTS (SELECT FROM deadletters_generations g
                     WHERE g.source = p_build.source AND g.service = p_build.service AND g.id <> p_build.id
                       AND g.last_seen_at > p_failed_at);

@@ -1,6 +1,6 @@
 -- Put the messages of dead letters back into {{work}}, find them there, and remove them if a recovery is cancelled.
 --
--- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds.
+-- ../__init__.py explains the terms, the placeholders, the lock order and the planner workarounds.
 -- "LATERAL (... LIMIT 1)" looks up each row by key. With outdated statistics, a plain join could read the whole table.
 
 -- Inserts the messages of dead letters into {{work}}, at their original positions and in a new delivery cycle.
@@ -14,6 +14,8 @@
 -- Returns the ids of the letters whose message was inserted. A letter is omitted if its message is already queued.
 CREATE FUNCTION deadletters_emit_{{work}}(p_messages jsonb, p_generation text, p_now timestamptz)
 RETURNS SETOF uuid LANGUAGE sql AS $$
+    -- s is the request to send the letter l, and r is the message's rebuilt row. The placeholder `restored` lists the
+    -- columns that are copied from r, and `body` lists those that say what to deliver, such as the payload.
     INSERT INTO {{work}} AS w (
            {{restored}}, {{id}}, {{body}}, envelope_raw, envelope_bytes, stream_id, position, cycle,
            scheduled_for, dead_letter_id, recovery_item_id, only_generation, failure_reason)

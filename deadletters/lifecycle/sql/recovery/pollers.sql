@@ -48,9 +48,10 @@ BEGIN
            deadletters_rank_poller(pool, p_worker.id, c_for_queue) r
      WHERE queue NOT LIKE '%.dq2' AND queue NOT LIKE 'bcast.%' AND r.is_needed;
 
-    -- 2. One pool for the workers that share no queue. A project can give each worker its own queue, so this pool
-    --    limits how many of them poll. The others keep their rows from step 1, from which a second worker learns that
-    --    the queue is shared.
+    -- 2. A project can give each worker its own queue, and all of those workers would then poll. So the workers that
+    --    share no queue form one pool, which limits how many of them poll. A worker that gets no place here still keeps
+    --    its rows from step 1. If a second worker starts on its queue, those rows tell that worker that the queue is
+    --    shared.
     IF pools <> '{}' AND NOT is_poller THEN
         v_pool := deadletters_pool_id(p_worker.source, 'unshared');
         SELECT r.is_needed INTO is_poller FROM deadletters_rank_poller(v_pool, p_worker.id, c_for_unshared_queues) r;
@@ -74,7 +75,7 @@ END $$;
 --
 -- p_has_broker: if false, the worker leaves all pools and does not poll.
 -- p_interval: how often the rows are rewritten while the choice stays the same.
--- p_grace: how much longer than p_interval the worker keeps its place.
+-- p_grace: a poller's rows expire p_interval + p_grace after they were written.
 -- Locks: the worker's rows in deadletters_pollers, if it writes. The caller has called deadletters_begin_claim.
 CREATE FUNCTION deadletters_renew_poller(
     p_source text, p_worker uuid, p_has_broker boolean, p_interval interval, p_grace interval
@@ -112,6 +113,8 @@ BEGIN
     IF NOT FOUND OR v_worker.is_stopped THEN
         RETURN false;
     END IF;
+    -- A pool needs the worker if the worker should poll, or if it lacks a row in one of its pools ("<@" is "subset
+    -- of").
     RETURN (SELECT c.is_poller OR NOT c.pools <@ ARRAY(SELECT p.pool FROM deadletters_pollers p WHERE p.worker_id = v_worker.id)
               FROM deadletters_choose_pools(v_worker) c)
         OR EXISTS (SELECT FROM deadletters_lock_claimable(p_source, p_worker, v_worker.destinations, v_worker.brokers, 1, 0,

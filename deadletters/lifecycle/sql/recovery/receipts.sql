@@ -10,7 +10,7 @@
 --   - An *occurrence* is one failure of a letter, and an *item* is a letter's row in a run. Both record the outcome of
 --     a recovery.
 --
--- docs/sql.md explains the placeholders, the lock order and the planner workarounds, such as "IS TRUE".
+-- ../__init__.py explains the placeholders, the lock order and the planner workarounds, such as "IS TRUE".
 
 -- Creates a token for each of p_letters that is imported or belongs to the outbox, just after its message has been
 -- queued. The caller has locked the letters.
@@ -58,8 +58,9 @@ END $$;
 
 -- Returns the token whose refusal explains why a letter is not recovered, or no row. Takes no locks.
 --
--- A refusal by the sender is ignored once the message has failed or succeeded, because the message must have been sent
--- after all. A consumer's refusal (refused_at) still counts, because that consumer may have had another delivery.
+-- A refusal by the sender means that the message could not be sent. It is ignored once the message has failed or
+-- succeeded, because the message must have been sent after all. A refusal by a consumer (refused_at) still counts in
+-- that case, because the failure or success may belong to another delivery of the message.
 CREATE FUNCTION deadletters_get_refusal(p_letter uuid) RETURNS SETOF deadletters_recovery_tokens LANGUAGE sql STABLE AS $$
     SELECT t.* FROM wh_dead_letters l, deadletters_get_token(l.dead_letter_id, l.cycle) t
      WHERE l.dead_letter_id = p_letter AND t.refusal_code IS NOT NULL
@@ -129,8 +130,8 @@ END $$;
 -- Ends recoveries of imported letters that could not be sent, or that their consumer refused to run.
 --
 -- A refusal is not a failure of the message, so the letter keeps its error and group, and the token stores the refusal.
--- The letter is held, unless its destination was only unavailable. A letter that has since been closed or sent again
--- keeps its status.
+-- The letter is normally held. If its destination was merely unavailable, the letter returns to its policy instead. A
+-- letter that has since been closed or sent again keeps its status.
 --
 -- p_refusals: array of {token_id, code, text}. If the sender gave up, the code is a Cause. A consumer's refusal also
 --     has the key source, and can have build, parameters and fits_by_name. See RecoveryToken.
@@ -163,7 +164,8 @@ BEGIN
            SET refusal_code = v_refusal ->> 'code', refusal_text = v_refusal ->> 'text',
                refusal_source = v_refusal ->> 'source', refusal_parameters = v_refusal ->> 'parameters',
                fits_by_name = v_refusal @> '{"fits_by_name": true}',
-               -- A worker need not name its build, but there may have been only one since the recovery began.
+               -- If the worker has not named its build, infer it. That is possible if the source has run only one build
+               -- since the token was issued.
                refusal_build = coalesce(v_refusal ->> 'build', (
                    SELECT min(w.build) FROM jsonb_to_recordset(v_builds) AS w(source text, build text, live_until timestamptz)
                     WHERE w.source = v_refusal ->> 'source' AND w.live_until > t.issued_at
@@ -199,8 +201,9 @@ BEGIN
         v_event := CASE WHEN v_hold_reason IS NULL THEN 'withdraw' WHEN v_hold_reason = 'no_outcome' THEN 'time_out'
                         ELSE 'refuse' END;
 
-        -- 4. Apply the event, unless the letter has since been recovered, reopened or sent again. A recovery that is
-        --    still in the outbox has the cycle l.cycle + 1.
+        -- 4. Apply the event. Skip a letter that has since been recovered, reopened or sent again. The last condition
+        --    checks that this token has the cycle of the letter's latest recovery. That cycle is l.cycle + 1 while the
+        --    recovery is still in the outbox, and otherwise l.cycle.
         UPDATE wh_dead_letters l SET cycle = v_token.cycle
          WHERE l.dead_letter_id = v_token.dead_letter_id AND (l.recovery_status <> {{RecoveryStatus.RECOVERED}}) IS TRUE
            AND NOT deadletters_predates_reopening(v_token.issued_at, l.reopened_at)
@@ -217,10 +220,13 @@ END $$;
 
 -- Records failures that carry one letter's token, but have been stored as another letter.
 --
--- The consumer may have changed the recovered message, or copied its headers to a message of its own. There is no way
--- to tell, so the run's item counts as failed, whatever else is reported. The token's letter keeps its status, so only
--- one of the two letters is open, and a receipt can still close it. The other letter has used none of its automatic
--- recoveries, so it gets a warning that keeps policies from sending it in a loop.
+-- Either the consumer has changed the recovered message, or it has copied the headers to a message of its own. There is
+-- no way to tell which, so the function does the following:
+--   - The run's item counts as failed, whatever else is reported.
+--   - The token's letter keeps its status. So only one of the two letters is open, and a receipt can still close the
+--     token's letter.
+--   - The other letter gets a warning. It has used none of its automatic recoveries, so without the warning, policies
+--     could send the message in a loop.
 --
 -- p_failures: array of {token_id, dead_letter_id}, where dead_letter_id is the other letter.
 -- Locks: tokens, then items. The caller has locked both letters of each failure.
@@ -254,7 +260,8 @@ END $$;
 
 -- Returns true if a letter's message has failed after the success that p_token confirms. Takes no locks.
 --
--- A receipt without a time counts as later than the failures of its own token, and earlier than those of later tokens.
+-- The times of the failure and the success are compared. If the receipt has no time, only the failure of a later token
+-- counts as coming after the success.
 --
 -- p_is_outbox: the letter belongs to the outbox. Its message can have several consumers, and the success of one does
 --     not cancel the failure of another. So any failure of this token or a later one counts.
@@ -268,8 +275,8 @@ BEGIN
                     ELSE coalesce(greatest(t.failed_at, t.copy_failed_at) > p_token.succeeded_at, t.id > p_token.id) END);
 END $$;
 
--- Returns true if the receipt of p_token makes its letter recovered. It does unless the letter has since been edited or
--- reopened, or has failed again. Takes no locks.
+-- Returns true if the receipt of p_token makes its letter recovered. The result is false if the letter has since been
+-- edited, has been reopened, or has failed again. Takes no locks.
 CREATE FUNCTION deadletters_closes_letter(p_token deadletters_recovery_tokens) RETURNS boolean
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
@@ -317,9 +324,11 @@ BEGIN
     )
     SELECT array_agg(c.id), array_agg(c.dead_letter_id) INTO v_confirmed_tokens, v_confirmed_letters FROM confirmed c;
 
-    -- 2. Choose the letters, occurrences and items to mark as recovered. An item has succeeded unless its own message
-    --    failed afterwards, even if the receipt does not close the letter. An occurrence records only its latest
-    --    recovery, so in that case it is marked only if it has not been sent again since this token was issued.
+    -- 2. Choose what to mark as recovered:
+    --      - The letter, if the receipt closes it (closes_letter).
+    --      - The item, if its own message has not failed since the success (has_succeeded).
+    --      - The occurrence, if the receipt closes the letter. An occurrence records only its latest recovery, so
+    --        has_succeeded is also enough if this token's recovery is that latest one.
     SELECT coalesce(array_agg(t.dead_letter_id) FILTER (WHERE r.closes_letter), '{}'),
            array_agg(o.id) FILTER (WHERE r.closes_letter OR r.has_succeeded AND o.recovery_sent_at <= t.issued_at),
            array_agg(t.item_id) FILTER (WHERE r.has_succeeded), array_agg(r.current_item_id) FILTER (WHERE r.closes_letter)
@@ -340,6 +349,7 @@ BEGIN
      WHERE l.dead_letter_id = ANY (v_closed)
        AND (l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NULL) IS TRUE;
     PERFORM deadletters_apply_event(v_closed, 'succeed', p_now);
+    -- Unschedule the letters that have a receipt but stay unclosed, because the receipt gives them a warning.
     UPDATE wh_dead_letters l SET next_recovery_at = NULL, row_version = l.row_version + 1
      WHERE l.dead_letter_id = ANY (ARRAY(SELECT unnest(v_confirmed_letters) EXCEPT SELECT unnest(v_closed)));
     IF FOUND THEN
@@ -373,7 +383,8 @@ BEGIN
     RETURN v_count;
 END $$;
 
--- Records that a destination has accepted an outbox message which was dead-lettered while it was being published.
+-- Records a publish that has succeeded too late. First a drainer began to publish an outbox message, then the message
+-- was dead-lettered, and then the destination accepted it after all.
 --
 -- The letter becomes redelivered (shown as Unconfirmed), even if it was held or given up, and stops blocking its
 -- stream. If the letter has been edited, or its message has failed at a consumer, it is held for an operator instead.
@@ -390,6 +401,8 @@ DECLARE
     v_token deadletters_recovery_tokens;
 BEGIN
     SELECT * INTO v_letter FROM wh_dead_letters WHERE dead_letter_id = v_id FOR UPDATE;
+    -- Do nothing if the letter is gone or already counts as delivered. A letter that was found by its message id must
+    -- also have this message's position.
     IF NOT FOUND OR p_letter IS NULL AND deadletters_stream_position(v_letter) IS DISTINCT FROM p_position
        OR v_letter.recovery_status IN ({{RecoveryStatus.RECOVERED}}, {{RecoveryStatus.REDELIVERED}}) THEN
         RETURN;
@@ -404,7 +417,8 @@ BEGIN
         PERFORM deadletters_apply_event(ARRAY[v_id], 'hold', p_now, 'inspect');
         RETURN;
     END IF;
-    -- An imported letter may have been sent again, as another message. If that has left, its own outcome decides.
+    -- An imported letter may have been sent again, as another outbox message. Withdraw that message. If it is too late
+    -- for that, leave the letter to that message's outcome.
     IF v_letter.recovery_status = {{RecoveryStatus.RECOVERING}} AND deadletters_withdraw_unsent(ARRAY[v_id], p_now) = '{}' THEN
         RETURN;
     END IF;

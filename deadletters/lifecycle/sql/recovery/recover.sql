@@ -2,7 +2,7 @@
 -- handler has succeeded, deadletters_settle_recovered marks its letter as recovered.
 --
 -- Start reading at deadletters_recover_batch. An *item* is a letter's row in a run, and an *occurrence* is one failure
--- of a letter. docs/sql.md explains the other terms, the placeholders, the lock order and the planner workarounds.
+-- of a letter. ../__init__.py explains the other terms, the placeholders, the lock order and the planner workarounds.
 
 -- Returns dead letters to their queues, at their original positions and with their attempts reset. Deduplication
 -- does not apply. An edited payload is sent under the message id of its version.
@@ -16,8 +16,9 @@
 --     include_held: send the letter even if it is held.
 --     confirmed_at: when a user started the run.
 --     destination: the destination that was chosen for the run, if any.
--- p_kind: the RunKind. A scheduled recovery counts against the letter's policy, unless an operator requested it.
---     A build retry runs only on the build p_generation. rejections.sql decides whether a letter may be sent.
+-- p_actor: the name to record as the sender.
+-- p_kind: the RunKind: 'manual', 'schedule' or 'build_retry' (a retry after a deploy).
+-- p_generation: for a build retry, the only build that may handle the messages.
 -- Returns one row per request. outcome is 'sent' or a rejection; error_code is a SQLSTATE.
 -- Locks: letters in id order, the advisory lock of the recovery pauses (shared), the new messages, then occurrences.
 CREATE FUNCTION deadletters_recover_batch(
@@ -85,7 +86,8 @@ DECLARE
     v_sources text[];
     v_sent uuid[] := '{}';
 BEGIN
-    -- A new pause waits for this transaction, and then cancels the recoveries that this transaction has queued.
+    -- Pausing recovery takes this lock too. A new pause therefore waits for this transaction, and can then cancel the
+    -- recoveries that this transaction has queued.
     PERFORM pg_advisory_xact_lock_shared(hashtext('deadletters.recovery_pauses'));
     -- 1. Check the requests.
     SELECT jsonb_agg(c), jsonb_agg(c) FILTER (WHERE c.rejection IS NULL),
@@ -151,7 +153,7 @@ BEGIN
            WHEN l.origin IS NOT NULL THEN CASE WHEN coalesce(l.destination, r.destination, '') = '' THEN 'no_destination' END
            WHEN l.source_table NOT IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')
                THEN 'unsupported'
-           -- A run does not send a letter whose stream is blocked, unless it sends the blocking letter in this batch.
+           -- A run skips a letter whose stream is blocked by a letter outside this batch.
            WHEN r.item_id IS NOT NULL AND l.stream_id IS NOT NULL AND EXISTS (
                 SELECT FROM deadletters_blocking_letter(l.letter) AS blocker WHERE blocker <> ALL (v_requested))
                THEN 'stream_blocked'
@@ -182,7 +184,10 @@ BEGIN
 END $$;
 
 -- Marks the letters p_sent as recovering, and records the send on their latest occurrences. The caller has locked the
--- letters. Only a scheduled recovery that no operator has requested counts against the policy's limit (v_counted).
+-- letters.
+--
+-- v_counted has the letters whose recovery counts against their policy's limit: those that the schedule sends, apart
+-- from an operator's "Retry now".
 --
 -- p_messages: rows of deadletters_check_requests.
 CREATE FUNCTION deadletters_mark_recovering(

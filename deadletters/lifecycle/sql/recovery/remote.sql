@@ -38,8 +38,9 @@ END $$;
 -- p_silence: a claim expires once its worker has been silent for this long, plus that worker's heartbeat_delay.
 -- p_patience: a claim expires after this long, even if its worker is not silent.
 --
--- A worker is *established* once it has been in contact for p_silence. Only an established worker gets expired claims:
--- after an outage of the dashboard, every worker looks silent, and needs time to send its acknowledgements.
+-- A worker is *established* once it has been in contact for p_silence. Only an established worker gets expired claims.
+-- Right after an outage of the dashboard, every worker looks silent, so every claim looks expired. Waiting for
+-- p_silence gives the workers time to send their acknowledgements.
 --
 -- Locks: the letter and then the message of each recovery that it returns, skipping locked ones. The cursor locks
 -- nothing, because a plan may read more rows than are fetched.
@@ -64,14 +65,15 @@ DECLARE
            -- The due messages of this source, written as a range so that the planner uses the index.
            AND (coalesce(w.destination, ''), w.scheduled_for) >= (v_lane, '-infinity')
            AND (coalesce(w.destination, ''), w.scheduled_for) <= (v_lane, p_now)
-           -- Leave a claim alone if the dashboard may have been unable to receive its acknowledgement. See
-           -- connectors/celery/reception.py.
+           -- Leave a claim alone if the dashboard may have been unable to receive its acknowledgement. heard_until is
+           -- the time up to which the dashboard was reachable; see connectors/celery/reception.py.
            AND (w.lease_token IS NULL OR NOT EXISTS (
                 SELECT FROM deadletters_receptions r WHERE r.source = p_source AND r.heard_until < w.lease_expiry + p_lease))
            -- The worker has the message's queue and, if the message requires one, its build.
            AND w.event_data ->> 'destination' = ANY (p_destinations)
            AND (w.only_generation IS NULL OR w.only_generation = v_build)
-           -- The message is unclaimed, or its claim has expired.
+           -- The message is unclaimed, or its claim has expired. A claim has expired if it is p_silence old and its
+           -- worker is silent, or if it is p_patience old.
            AND (w.lease_token IS NULL OR v_is_established AND w.lease_expiry - p_lease <= p_now - p_silence AND (
                 w.lease_expiry - p_lease <= p_now - p_patience OR NOT EXISTS (
                 SELECT FROM deadletters_source_workers k

@@ -1,8 +1,8 @@
 -- Send the items of recovery runs and record their outcomes. A *run* recovers a set of letters, and an *item* is one
 -- letter in one run. Start reading at deadletters_send_recovery_items.
 --
--- docs/sql.md explains the other terms, the placeholders, the lock order and the planner workarounds. A function takes
--- no locks unless its comment says so.
+-- ../__init__.py explains the other terms, the placeholders, the lock order and the planner workarounds. A function
+-- takes no locks unless its comment says so.
 
 -- Records the outcomes of sent items. A late outcome replaces only a timeout or an unconfirmed redelivery.
 --
@@ -152,12 +152,14 @@ DECLARE
 BEGIN
     -- A deferred constraint on a queue table would otherwise fail the whole batch at commit.
     SET CONSTRAINTS ALL IMMEDIATE;
+    -- Send the letters. v_sent and v_skipped divide the items by their result. v_sources has one entry for each item,
+    -- and v_outgoing has the letters that leave through the outbox.
     SELECT array_agg(r.item_id) FILTER (WHERE r.outcome = 'sent'), jsonb_agg(r) FILTER (WHERE r.outcome <> 'sent'),
            array_agg(CASE WHEN r.outcome = 'sent' THEN r.source END),
            array_agg(r.dead_letter_id) FILTER (WHERE r.outcome = 'sent' AND r.source = 'wh_outbox')
       INTO v_sent, v_skipped, v_sources, v_outgoing
       FROM deadletters_recover_batch(v_requests, p_actor, p_kind, p_generation, p_now) r;
-    -- v_etas maps an item to its message's ETA. Few messages have one, and the filter only keeps the object small.
+    -- v_etas maps each item whose message has an ETA to that time. The item's timeout starts only then.
     SELECT jsonb_object_agg(t.item_id, t.due_at) INTO v_etas
       FROM unnest(v_outgoing) AS letter(id), deadletters_get_latest_token(letter.id) t WHERE t.due_at IS NOT NULL;
 

@@ -65,7 +65,8 @@ LANGUAGE sql AS $$
      WHERE dead_letter_id = ANY (p_letters) AND state = 'sent';
 $$;
 
--- Skips the waiting items that are in the same run and stream as a sent item of p_letters, which is about to time out.
+-- Skips the items that wait behind the letters p_letters, whose sent items are about to time out. An item waits behind
+-- a letter if it is in the same run and stream.
 --
 -- Locks: items.
 CREATE FUNCTION deadletters_skip_successors(p_letters uuid[], p_now timestamptz) RETURNS void LANGUAGE plpgsql AS $$
@@ -77,7 +78,9 @@ BEGIN
 END $$;
 
 -- Locks a letter, if it still exists. Returns false, without waiting, if another transaction has locked it.
--- Call it only for rows that are already chosen: the planner may evaluate the conditions of a query in any order.
+--
+-- Call it only on rows that are already chosen. Next to other conditions, the planner could evaluate this call first,
+-- and lock letters that those conditions reject.
 CREATE FUNCTION deadletters_try_lock_letter(p_letter uuid) RETURNS boolean LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
     PERFORM FROM wh_dead_letters WHERE dead_letter_id = p_letter FOR UPDATE SKIP LOCKED;
@@ -144,13 +147,15 @@ DECLARE
         SELECT i.dead_letter_id FROM deadletters_recovery_items i
          WHERE i.run_id = p_run AND i.state = 'sent' AND i.sent_at <= p_sent_by ORDER BY i.sent_at LIMIT p_limit);
 BEGIN
+    -- Keep the letters that can be locked, and then those whose item can be locked and is still sent.
     v_letters := ARRAY(SELECT id FROM unnest(v_letters) AS id WHERE deadletters_try_lock_letter(id));
     v_letters := ARRAY(
         SELECT i.dead_letter_id FROM deadletters_recovery_items i
          WHERE i.run_id = p_run AND i.state = 'sent' AND i.dead_letter_id = ANY (v_letters)
            FOR UPDATE SKIP LOCKED);
     PERFORM deadletters_skip_successors(v_letters, p_now);
-    -- A late failure may have opened a letter again. The event time_out would ignore it, so the status only saves work.
+    -- Hold the letters that wait for a receipt. The test of the status only saves work, because the event 'time_out'
+    -- ignores a letter that is no longer recovering.
     PERFORM deadletters_hold_timed_out(ARRAY(
         SELECT l.dead_letter_id FROM wh_dead_letters l
          WHERE l.dead_letter_id = ANY (v_letters) AND l.recovery_status = {{RecoveryStatus.RECOVERING}}
@@ -183,6 +188,8 @@ DECLARE
          LIMIT p_limit FOR UPDATE SKIP LOCKED);
     v_unsent uuid[] := deadletters_find_unsent(v_letters);
 BEGIN
+    -- Keep only the letters whose message could be deleted. The unsent ones return to their policy, and the rest are
+    -- held.
     v_letters := deadletters_delete_messages(v_letters, p_now);
     v_unsent := ARRAY(SELECT unnest(v_letters) INTERSECT SELECT unnest(v_unsent));
     PERFORM deadletters_record_timeouts(v_unsent, 'message_lost', p_now);

@@ -10,8 +10,8 @@
 -- Returns the queued message of a letter's recovery, from whichever queue has it, or no row. Takes no locks.
 --
 -- attempts: the attempts that count towards the message's limit.
--- is_idle: no drainer or worker has the message, and none has crashed or lost its lease while it had the message. Such
---     a worker might still handle it.
+-- is_idle: no drainer or worker has the message. It is also false after a worker has crashed or lost its lease while it
+--     had the message, because that worker might still handle it.
 CREATE FUNCTION deadletters_queued_message(p_letter uuid)
 RETURNS TABLE (cycle integer, attempts integer, scheduled_for timestamptz, error text, is_idle boolean) LANGUAGE sql STABLE AS $$
     SELECT * FROM deadletters_queued_message_wh_inbox(p_letter)
@@ -82,9 +82,9 @@ BEGIN
      WHERE l.dead_letter_id = ANY (CASE WHEN p_refunds_all THEN v_letters ELSE v_untried END);
     UPDATE wh_dead_letters l SET cycle = l.cycle + 1 WHERE l.dead_letter_id = ANY (v_tried);
 
-    -- 3. Erase a recovery that was never attempted from its occurrence. If the same occurrence has had an earlier
-    --    recovery, keep the record, because a late outcome may still arrive for it. Any record that remains is marked
-    --    as withdrawn.
+    -- 3. Update the history. Erase a recovery that was never attempted from its occurrence. If a token shows that the
+    --    occurrence had an earlier recovery, keep the record, because a late outcome may still arrive for that
+    --    recovery. Mark the records that remain as withdrawn, and skip the items.
     UPDATE deadletters_occurrences o SET recovery_sent_at = NULL, recovery_actor = NULL, recovery_item_id = NULL,
                                          outcome = NULL, recovery_ended_at = NULL
      WHERE o.id = ANY (deadletters_latest_occurrences(v_untried))
@@ -140,7 +140,8 @@ END $$;
 -- items.
 CREATE FUNCTION deadletters_reset_items(p_items uuid[]) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
-    -- sent_at is not cleared. It tells a run that patches payloads that it has already edited this letter.
+    -- sent_at is set to the time of the withdrawn send. A run that edits payloads before it sends them can tell from
+    -- this that it has already edited the letter.
     UPDATE deadletters_recovery_items i
        SET (cycle, row_version, sent_at) = (
                SELECT l.cycle, l.row_version, l.last_recovery_at FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id),
@@ -177,9 +178,9 @@ END $$;
 --
 -- Returns one row for each withdrawn letter, which says how to resume it after the pause:
 --     is_waiting: the letter's run or policy will send it again.
---     needs_run: an operator sent the letter, and no existing run will send it again, so it needs a new run. This is
---         false if the operator chose to pass the arguments by name or by position, because a new run would not repeat
---         that choice.
+--     needs_run: an operator sent the letter, and it needs a new run because no existing run will send it again. This
+--         is false if the operator chose how to pass the task's arguments (by name or by position), because a new run
+--         would not repeat that choice.
 --     actor: who sent the recovery.
 --     is_due: the recovery had an ETA, which has passed or which an operator has overridden.
 -- Locks: letters, skipping locked ones, then as deadletters_withdraw_unsent.

@@ -17,8 +17,11 @@ BEGIN
     RETURN (SELECT w.first_seen_at FROM deadletters_source_workers w WHERE w.source = p_source ORDER BY 1 LIMIT 1);
 END $$;
 
--- Returns true if this project's builds handle a source's letters. That is the case unless the source is another
--- service, has workers of its own, or has a latest build that this project never had.
+-- Returns true if a source *follows the project*, which means that this project's builds handle the source's letters.
+-- All of these must be true:
+--   - The source is not another service (a remote source).
+--   - The source has no workers of its own.
+--   - If the source has any builds, its latest build is also a build of this project.
 CREATE FUNCTION deadletters_follows_project(p_source text) RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT NOT EXISTS (SELECT FROM deadletters_remote_sources r WHERE r.name = p_source)
        AND deadletters_workers_since(p_source) IS NULL
@@ -56,8 +59,9 @@ RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT (p_first_dead_lettered_at < p_now - p_max_age_days * interval '24 hours') IS TRUE
 $$;
 
--- Returns true if the build p_build of p_source includes the fix that was made in the build p_fix. It does if it is
--- p_fix itself, or if p_fix has been deployed and p_build was first seen after p_fix in the same service.
+-- Returns true if the build p_build of p_source includes the fix that was made in the build p_fix. There are two cases:
+--   - p_build is p_fix itself.
+--   - p_fix has been deployed, and p_build was first seen after p_fix in the same service.
 --
 -- A build of this project can fail before it has been registered. A build without a row therefore counts as the newest.
 CREATE FUNCTION deadletters_includes_fix(p_source text, p_build text, p_fix text) RETURNS boolean
@@ -72,12 +76,12 @@ LANGUAGE sql STABLE AS $$
                 OR b.source = '' AND NOT EXISTS (SELECT FROM deadletters_remote_sources r WHERE r.name = p_source)))
 $$;
 
--- Returns true if p_build, the name of the build that is meant to fix the group p_group, can refer to a build of
--- p_source.
+-- Returns true if the fix for the group p_group applies to the source p_source. p_build is the name of the build that
+-- has the fix.
 --
--- An operator gives only the name, and a group can have letters from several sources. If all of the failures before the
--- fix came from other sources, the fix is about those sources, and the result is false. The result is true for a group
--- of 10,000 letters or more, which is too large to check.
+-- An operator gives only the build's name, and two sources can use the same name. So the function looks at the group's
+-- failures from before the fix. If they all came from other sources, the fix is for those sources, and the result is
+-- false. A group of 10,000 letters or more is too large to check, and gives true.
 CREATE FUNCTION deadletters_build_concerns_source(p_group uuid, p_build text, p_source text) RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
 BEGIN

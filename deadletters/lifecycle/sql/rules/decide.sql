@@ -45,11 +45,11 @@
 -- The decision 'in_flight' means that the letter has a warning that its task may still run elsewhere (see
 -- warnings.sql). It is unrelated to a run's items that are "in flight", which have been sent and have no outcome yet.
 --
--- Only deadletters_apply_policies takes locks. docs/sql.md explains the placeholders and the planner workarounds.
+-- Only deadletters_apply_policies takes locks. ../__init__.py explains the placeholders and the planner workarounds.
 
--- The next four views have no rows. They declare the types of the steps' arguments, because every view is also a row
--- type, and queues/setup/definitions.py does not install CREATE TYPE. They read no table, so they cannot block a
--- migration. Queries fill these types by position, so keep their columns in the same order.
+-- The next four views have no rows, and only declare the row types of the steps' arguments. They stand in for CREATE
+-- TYPE, which queues/setup/definitions.py does not install. Queries fill these types by position, so the order of the
+-- columns matters.
 
 -- A letter with its restriction, policy and pause. See deadletters_read_letter.
 CREATE VIEW deadletters_step_letter AS
@@ -135,8 +135,7 @@ SELECT NULL::timestamptz AS due_at,               -- NULL if the policy would no
 -- p_policies: policies to simulate instead of the stored ones, or NULL. See policies.sql. A simulation does not wait
 --     for a letter to be grouped.
 -- p_is_enabled: the recovery schedule is enabled.
--- p_is_saving: return `changes` instead of `explanation`. The caller will save a next_recovery_at, so a letter that has
---     a policy but lacks that time does not get the decision 'manual'. See is_unscheduled.
+-- p_is_saving: return `changes`, which the caller will save, instead of `explanation`.
 -- p_max_age_days: see deadletters_is_too_old. It affects only the explanation.
 --
 -- Returns one row for each letter that exists:
@@ -432,7 +431,7 @@ BEGIN
         -- handler exists.
         WHEN p_decision = 'awaits_group' AND NOT p_letter.awaits_handler THEN coalesce(v_due_at, v_saved_check, p_now)
 
-        -- Never: the letter is manual or awaits a handler, and no operator has chosen "Retry now".
+        -- Never: the letter has no due time, because it is manual or awaits a handler. "Retry now" overrides this case.
         WHEN v_due_at IS NULL AND p_letter.own_disposition <> {{Disposition.RETRY_NOW}} THEN NULL
 
         -- C: the letter is in an operator's or a deploy's run. That run does not report skipping the letter, so the
@@ -557,8 +556,9 @@ BEGIN
         v_disposition := {{Disposition.HOLD_INDEFINITELY}};
     END IF;
 
-    -- 2. Choose the hold reason. The system holds an exhausted letter. However, a letter that an operator has just
-    --    released or reopened stays open if it only lacks sends. Otherwise it would be held again at once.
+    -- 2. Choose the hold reason. The system holds a letter that has used up its sends or its time. An operator may have
+    --    just released or reopened a letter that has no sends left. That letter stays open, because holding it again
+    --    would undo the operator's action.
     v_is_exhausted := p_decision = 'exhausted' AND (p_schedule.is_out_of_time OR NOT p_letter.is_released_or_reopened);
     IF p_letter.hold_reason IS NOT NULL THEN  -- The system already holds the letter.
         v_hold_reason := p_letter.hold_reason;

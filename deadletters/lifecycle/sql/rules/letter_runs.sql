@@ -5,8 +5,9 @@
 --
 -- These functions take no locks.
 
--- Returns the started run that will send a letter, or no row. Policies' runs are ignored. If there are several runs,
--- one that is not paused is preferred, and then the earliest. deadletters_step_run (decide.sql) describes the columns.
+-- Returns the run that an operator or a deploy has started and that will send a letter, or no row. Among several such
+-- runs, those that are not paused come first, and then the earliest. deadletters_step_run (decide.sql) describes the
+-- columns.
 CREATE FUNCTION deadletters_get_waiting_run(p_letter uuid, p_now timestamptz)
 RETURNS TABLE (
     run_id uuid, starts_at timestamptz, is_build_retry boolean, is_paused boolean, has_paused_itself boolean, is_duplicate boolean
@@ -23,7 +24,8 @@ BEGIN
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter LIMIT 1) l
      -- Keep the runs that would still send the letter when its turn comes.
      WHERE CASE
-           -- The run is done with the item. An item that was skipped as a duplicate still waits for the newer call.
+           -- The run is done with the item. The exception is a *duplicate*: a letter that the run has skipped because a
+           -- newer letter makes the same call. A duplicate still waits for the outcome of that call.
            WHEN i.state <> 'waiting' AND i.reason <> 'duplicate' THEN false
            WHEN r.kind = 'manual' THEN (
                 SELECT c.rejection IS NULL FROM deadletters_get_rejection(
@@ -51,6 +53,7 @@ RETURNS TABLE (
     run_id uuid, is_paused boolean, interrupted_at timestamptz, opened_at timestamptz, next_canary_at timestamptz,
     has_letter boolean, is_duplicate boolean
 ) LANGUAGE sql STABLE AS $$
+    -- r is the latest run, and i is p_letter's item in that run.
     SELECT r.active_id, r.state = 'paused', r.interrupted_at, r.opened_at, r.next_canary_at,
            i.state = 'waiting' OR i.reason = 'duplicate', i.reason = 'duplicate'
       FROM (SELECT *, CASE WHEN r.finished_at IS NULL AND r.stop_reason = '' THEN r.run_id END AS active_id

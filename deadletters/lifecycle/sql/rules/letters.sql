@@ -27,9 +27,11 @@ CREATE FUNCTION deadletters_subject_types(p_detail jsonb, p_id text) RETURNS tex
     SELECT ARRAY(SELECT s ->> 'type' FROM jsonb_path_query(p_detail, '$.subjects[*]') s WHERE s ->> 'id' = p_id)
 $$;
 
--- Keeps the audit log append-only. TRUNCATE is allowed only as part of wiping the whole application, which Django's
--- `flush` and TransactionTestCase do in one statement. The table's owner can still disable these triggers.
--- An UPDATE that changes nothing is allowed, because that is how Django loads a fixture for the second time.
+-- Trigger: keeps the audit log append-only, with two exceptions:
+--   - TRUNCATE is allowed if the policies, groups and letters are empty too. Django's `flush` and TransactionTestCase
+--     wipe all tables in one statement.
+--   - An UPDATE that changes nothing is allowed, because that is how Django loads a fixture for the second time.
+-- The table's owner can still disable these triggers.
 CREATE FUNCTION deadletters_audit_append_only() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     IF TG_OP = 'TRUNCATE' AND NOT EXISTS (
@@ -47,7 +49,8 @@ CREATE TRIGGER deadletters_audit_append_only BEFORE UPDATE OR DELETE ON deadlett
     FOR EACH ROW EXECUTE FUNCTION deadletters_audit_append_only();
 CREATE TRIGGER deadletters_audit_no_truncate AFTER TRUNCATE ON deadletters_operator_actions
     FOR EACH STATEMENT EXECUTE FUNCTION deadletters_audit_append_only();
--- The texts need no trigger for TRUNCATE, which their foreign key allows only together with the entries.
+-- deadletters_audit_texts has the erasable texts of the audit entries. It needs no trigger for TRUNCATE, because its
+-- foreign key lets it be truncated only together with the entries.
 CREATE TRIGGER deadletters_audit_texts_no_delete BEFORE DELETE ON deadletters_audit_texts
     FOR EACH ROW EXECUTE FUNCTION deadletters_audit_append_only();
 

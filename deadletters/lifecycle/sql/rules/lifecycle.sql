@@ -12,8 +12,8 @@ LANGUAGE sql IMMUTABLE AS $$
     VALUES {{transitions}}
 $$;
 
--- Raises check_violation unless p_event may change a letter's status from p_from to p_to. A transition to PENDING
--- (open) may also end in HELD, because the letter may have a hold.
+-- Checks that p_event may change a letter's status from p_from to p_to, and raises check_violation otherwise. A
+-- transition to PENDING (open) may also end in HELD, because the letter may have a hold.
 --
 -- p_event: NULL if the UPDATE did not change last_event, as when another system writes the letter. The change is then
 --     allowed if any event allows it.
@@ -43,9 +43,10 @@ CREATE TRIGGER deadletters_item_transitions AFTER UPDATE OF state ON deadletters
 -- Returns the hold_reason of a letter that has the status p_status and the reason p_old, and gains the reason p_new.
 -- Either reason can be NULL. If both apply, the one that comes first in HoldReason wins.
 --
--- A recovering letter keeps p_old only in case its recovery is cancelled, so p_new replaces it. Two reasons are not
--- replaced in this way: 'restored', because no outcome tells what happened after the backup, and 'upgraded', because a
--- policy would otherwise send the letter.
+-- A recovering letter is different. It remembers p_old only so that it can be held again if the recovery is cancelled,
+-- so p_new normally replaces p_old. Two old reasons still follow the general rule:
+--   - 'restored' (from a database backup), because no outcome tells what happened after the backup was made.
+--   - 'upgraded' (held by an upgrade), because a policy would otherwise send the letter.
 CREATE FUNCTION deadletters_merge_holds(p_status integer, p_old text, p_new text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE WHEN p_status = {{RecoveryStatus.RECOVERING}} AND p_old NOT IN ('restored', 'upgraded') THEN p_new
                 WHEN array_position({{hold_reasons}}, p_old) < array_position({{hold_reasons}}, p_new) THEN p_old
@@ -54,7 +55,8 @@ $$;
 
 -- Returns p_hold_reason if that hold outlasts a new failure or "Give up", and otherwise NULL.
 --
--- 'exhausted' ends because the policy decides it again. 'no_outcome' ends because the warning 'in_flight' replaces it.
+-- Two holds end. The policy decides again whether the letter is 'exhausted'. The hold 'no_outcome' is replaced by the
+-- warning 'in_flight' (see warnings.sql), which also says that an earlier recovery has no result.
 CREATE FUNCTION deadletters_get_lasting_hold(p_hold_reason text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE WHEN p_hold_reason NOT IN ('exhausted', 'no_outcome') THEN p_hold_reason END
 $$;

@@ -7,6 +7,7 @@
 --     'recover': the letter is sent automatically.
 --     'repeat':  the letter is sent automatically, even if its task may already have done its work.
 --
+-- Several functions share these arguments:
 -- p_facts: the columns of a letter by which its policy is chosen, as a JSON object. See deadletters_get_facts.
 -- p_policies: for a simulation, a JSON array of rows to use instead of those in deadletters_recovery_policies.
 --
@@ -59,11 +60,14 @@ $$;
 
 -- Returns the first policy that matches a failure, or no row.
 --
--- A task whose worker was lost has raised no error. A policy with the mode 'repeat' matches it whatever error it
--- selects. The default policies do not match the failure of a handler that must run at most once.
--- The *ordinary* causes are 'attempts_exhausted' and 'imported'. Letters with another cause would fail again, or crash
--- a worker.
+-- Three rules go beyond the policy's selectors:
+--   - An automatic policy without a cause matches only the *ordinary* causes, 'attempts_exhausted' and 'imported'.
+--     Letters with another cause would fail again, or crash a worker.
+--   - A task whose worker was lost has raised no error. For such a task, a policy with the mode 'repeat' ignores its
+--     error selectors.
+--   - The default policies do not match the failure of a handler that must run at most once.
 --
+-- Two columns of the result are computed:
 -- retries_after_deploy: the policy has that option, and the option applies to this source and cause.
 -- awaits_error: the letter's error has yet to be parsed, and it decides whether this policy matches.
 CREATE FUNCTION deadletters_choose_policy(p_facts jsonb, p_policies jsonb)
@@ -102,8 +106,8 @@ $$;
 -- Returns exactly one row with the policy that applies to a failure, and the limits that follow from it. If no policy
 -- matches, or if awaits_error is true, the columns that describe the policy are NULL or false.
 --
--- awaits_handler: the letter had no handler, and is sent once there is one. This is the behaviour if no policy, or only
---     a manual default policy, matches. Any other policy replaces it.
+-- awaits_handler: the letter had no handler, and is sent once a worker has one. This built-in behaviour applies if no
+--     policy matches, or if the matching policy is a manual default policy.
 -- max_recoveries, first_delay_seconds: NULL if only an operator or a deploy sends the letter.
 CREATE FUNCTION deadletters_evaluate_policy(p_facts jsonb, p_policies jsonb DEFAULT NULL)
 RETURNS TABLE (
@@ -168,8 +172,9 @@ BEGIN
          ORDER BY 1);
 END $$;
 
--- Returns whether the policies of a letter and of its linked tasks also recover tasks that may have done their work.
--- No policy undoes an operator's decision to revoke a task.
+-- Returns true if a letter may be recovered automatically even though its task may already have done its work. The
+-- policies of the letter and of all its linked tasks must have the mode 'repeat'. The result is false for a revoked
+-- task, because no policy overrides an operator's decision to revoke it.
 CREATE FUNCTION deadletters_may_repeat(p_letter uuid, p_policies jsonb DEFAULT NULL) RETURNS boolean
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
@@ -215,9 +220,10 @@ END $$;
 --
 -- p_digest: the `digest` in the letter's origin, by which copies of the same message are recognised.
 --
--- A recovered message that fails again can return without the token that identifies its letter. So a new letter
--- continues the count of an earlier letter with the same digest, if that was sent within MAX_WAIT and has had no
--- confirmed outcome. Only the 100 newest letters with that digest and a count are read.
+-- A recovered message can fail again and come back without its token. It then becomes a new letter, whose count would
+-- start at 0, so the policy's limit would never be reached. The new letter therefore continues the count of an earlier
+-- letter with the same digest. That letter must have been sent within MAX_WAIT, and have no confirmed outcome. Only the
+-- 100 newest letters with that digest and a count are read.
 CREATE FUNCTION deadletters_get_inherited_count(p_source text, p_digest text, p_now timestamptz) RETURNS integer
 LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
 BEGIN

@@ -9,7 +9,7 @@
 --
 -- A function takes no locks unless its comment lists them.
 
--- Returns the ETA of a letter's Celery message, or NULL unless the message has a valid ETA after p_now. A time without
+-- Returns the ETA of a letter's Celery message if that ETA is valid and after p_now, and otherwise NULL. A time without
 -- a zone is UTC. The ETA of a Celery retry is ignored, because it is only a backoff, which a recovery resets.
 --
 -- p_metadata, p_envelope: the letter's columns. common/typed_json.py explains the "$pairs" form of the headers.
@@ -43,8 +43,8 @@ BEGIN
     IF v_eta <= p_now THEN
         RETURN NULL;
     END IF;
-    -- The ETA no longer applies once an operator has had the task run before it. The sign of that is an earlier
-    -- recovery that had a due time, and has failed, succeeded or been retried.
+    -- An operator can make the task run before its ETA, after which the ETA no longer applies. In that case, an earlier
+    -- recovery has a due time, and has already failed, succeeded or been retried.
     PERFORM FROM deadletters_recovery_tokens t
       WHERE t.dead_letter_id = p_letter AND t.due_at IS NOT NULL AND num_nonnulls(t.failed_at, t.confirmed_at, t.retry_error) > 0;
     RETURN CASE WHEN NOT FOUND THEN v_eta END;
@@ -65,7 +65,8 @@ RETURNS timestamptz LANGUAGE sql STABLE AS $$
                 THEN deadletters_read_eta(p_letter, p_metadata, p_envelope, p_now) END
 $$;
 
--- Returns the token of a letter's latest recovery, or no row. See deadletters_get_token for "id + 0".
+-- Returns the token of a letter's latest recovery, or no row. "id + 0" keeps the planner from scanning the primary key
+-- backwards.
 CREATE FUNCTION deadletters_get_latest_token(p_letter uuid) RETURNS SETOF deadletters_recovery_tokens
 LANGUAGE sql STABLE AS $$
     SELECT * FROM deadletters_recovery_tokens t WHERE t.dead_letter_id = p_letter ORDER BY t.id + 0 DESC LIMIT 1
@@ -88,8 +89,9 @@ END $$;
 -- The deadline is p_timeout after the message was published or due, whichever is later. In a run, the item's deadline
 -- applies instead.
 --
--- If the broker has a visibility timeout, the wait lasts at least p_timeout plus that timeout, even in a run. A worker
--- could take the message at the end of p_timeout and be killed, and the broker would redeliver it only that much later.
+-- A worker could take the message at the end of p_timeout and then be killed. The broker would redeliver the message
+-- only after its visibility timeout. So if the broker has such a timeout, the wait lasts at least the sum of the two,
+-- even in a run.
 CREATE FUNCTION deadletters_get_receipt_deadline(p_letter wh_dead_letters, p_timeout interval) RETURNS timestamptz
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 DECLARE
@@ -172,11 +174,10 @@ END $$;
 -- Records reports that a consumer has failed to handle a recovered message, and will try again. If there are several
 -- reports for one token, the report with the latest due time counts.
 --
--- A report proves that the message has arrived, even if its sender has not said so. A recovery that had timed out
--- therefore continues, if it is the letter's latest, has no outcome, and the letter has neither failed nor been edited
--- since.
+-- A report proves that the message has arrived. So the recovery continues, even if it had timed out. Step 2 lists the
+-- conditions.
 --
--- p_retries: array of {token_id, due_at, error, awaits_receipt}. Unless awaits_receipt is true, only the token changes.
+-- p_retries: array of {token_id, due_at, error, awaits_receipt}. If awaits_receipt is false, only the token changes.
 -- Locks: letters in id order, then tokens, occurrences and items.
 CREATE FUNCTION deadletters_record_retries(p_retries jsonb, p_now timestamptz DEFAULT clock_timestamp()) RETURNS void
 LANGUAGE plpgsql{{by_key}} AS $$
@@ -191,23 +192,27 @@ BEGIN
         SELECT r.token_id, least(r.due_at, date_trunc('day', p_now) + {{max_retry_delay}}) AS due_at, r.error, r.awaits_receipt
           FROM jsonb_to_recordset(p_retries) AS r(token_id bigint, due_at timestamptz, error text, awaits_receipt boolean)
     LOOP
-        -- 1. Save the report on the token, unless that has a report that is due later. The error breaks a tie.
+        -- 1. Save the report on the token, if it is the first report or is due later than the saved one. The error's
+        --    text breaks a tie.
         UPDATE deadletters_recovery_tokens t
            SET due_at = v_retry.due_at, retry_error = v_retry.error, sent_at = coalesce(t.sent_at, p_now)
          WHERE t.id = v_retry.token_id AND (t.retry_error IS NULL OR (v_retry.due_at, v_retry.error) > (t.due_at, t.retry_error))
         RETURNING * INTO v_token;
         CONTINUE WHEN NOT (FOUND AND v_retry.awaits_receipt AND deadletters_awaits_outcome(v_token));
 
-        -- 2. Continue this recovery if the letter is recovering or has timed out, has not failed or been edited since,
-        --    and has no later recovery.
+        -- 2. Continue this recovery if all of these are true:
+        --      - The letter is recovering, or is held because its recovery has timed out.
+        --      - The letter has neither failed nor been edited since the token was issued.
+        --      - This is the letter's latest recovery.
         UPDATE wh_dead_letters l SET cycle = v_token.cycle, redelivered_at = coalesce(l.redelivered_at, v_token.sent_at)
          WHERE l.dead_letter_id = v_token.dead_letter_id
            AND (l.recovery_status = {{RecoveryStatus.RECOVERING}} OR l.hold_reason = 'no_outcome') IS TRUE
            AND (l.occurrence_count, l.edited_version) IS NOT DISTINCT FROM (v_token.occurrence_number, v_token.edited_version)
            AND v_token.id = (SELECT t.id FROM deadletters_get_latest_token(v_token.dead_letter_id) t);
         IF NOT FOUND THEN
-            -- A later recovery may have been started because this one seemed to be lost. Cancel it, unless an operator
-            -- has reopened the letter since this token was issued.
+            -- This recovery may have seemed lost, so that a later one was started. Cancel the later recovery. It stays
+            -- if an operator has reopened the letter since this token was issued, because the operator then wants the
+            -- work to be repeated.
             PERFORM deadletters_withdraw_cancelled(deadletters_apply_event(ARRAY(
                 SELECT l.dead_letter_id FROM wh_dead_letters l
                  WHERE l.dead_letter_id = v_token.dead_letter_id

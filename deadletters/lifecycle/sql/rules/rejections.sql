@@ -26,15 +26,17 @@ CREATE FUNCTION deadletters_blocking_letter(p_letter wh_dead_letters) RETURNS SE
 $$;
 
 -- Returns the rejection of a recovery that an operator has requested, which is NULL or one of:
---     'held': the letter or its group is held, and p_include_held is false. If the group was held after p_confirmed_at,
---         the recovery is rejected even with p_include_held, because the operator has not seen that hold.
+--     'held': the letter or its group is held, and p_include_held is false.
+--     'held': the group was held after p_confirmed_at. p_include_held does not cover a hold that the operator has not
+--         seen.
 --     'changed': the letter has changed since the operator selected it.
 --     'in_flight': a warning says that the task may still run elsewhere. This rejects only the letters of a run. An
 --         operator who recovers a single letter may override the warning.
 --
 -- p_letter, p_group: the ids of the letter and its group.
 -- p_is_held, p_has_changed, p_may_have_warnings: facts about the letter, which deadletters_get_rejection has read.
--- p_include_held, p_confirmed_at: see deadletters_get_rejection.
+-- p_include_held: the operator wants the letter to be sent even if it is held.
+-- p_confirmed_at: when the operator confirmed the run, or NULL for the recovery of a single letter.
 CREATE FUNCTION deadletters_get_manual_rejection(
     p_letter uuid, p_group uuid, p_is_held boolean, p_has_changed boolean, p_include_held boolean,
     p_may_have_warnings boolean, p_confirmed_at timestamptz, p_now timestamptz
@@ -104,8 +106,9 @@ CREATE FUNCTION deadletters_get_rejection(
                 may_have_warnings, p_confirmed_at, p_now))
            -- An automatic recovery is allowed if the letter may be sent and p_run is the run to send it. The subquery
            -- then has no row, which gives NULL. Otherwise the letter's decision is the rejection.
-           -- The exception is a letter that is a 'duplicate' in another run. It is reported as 'in_run', because p_run
-           -- would later close a letter that it had skipped as a duplicate.
+           -- One decision is renamed. A 'duplicate' is a letter that waits for a newer identical call, and a run later
+           -- closes the letters that it has skipped for that reason. p_run must not close a duplicate that belongs to
+           -- another run, so that letter is reported as 'in_run'.
            ELSE (SELECT CASE WHEN d.decision = 'duplicate' AND d.run_id <> p_run THEN 'in_run' ELSE d.decision END
                    FROM deadletters_decide(ARRAY[p_letter], p_now) d
                   WHERE NOT (d.may_send AND d.run_id IS NOT DISTINCT FROM p_run))

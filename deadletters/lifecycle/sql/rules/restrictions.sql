@@ -9,7 +9,7 @@
 --         letter, by setting operator_disposition to HOLD_INDEFINITELY and held_by_group to the group.
 --     System hold: Deadletters has held the letter. Its status is HELD, and its hold_reason says why.
 --
--- These functions take no locks. docs/sql.md explains the placeholders and the planner workarounds.
+-- These functions take no locks. ../__init__.py explains the placeholders and the planner workarounds.
 
 -- Returns true if a group is muted at p_now for all of p_sources. A mute silences alerts, and does not affect recovery.
 --
@@ -26,7 +26,7 @@ $$;
 -- The result `restriction` is the first of these that applies, or NULL. "Retry now" overrides only 5 and 6.
 --     1. 'given_up': an operator has given up the letter.
 --     2. 'held': the letter has its own hold or a group hold.
---     3. The reason of a system hold, unless that is 'exhausted'.
+--     3. The reason of a system hold, for any reason other than 'exhausted'.
 --     4. 'in_flight' or 'has_warnings': the letter has a warning. See warnings.sql.
 --     5. 'linked_task': the letter's task starts another task, such as the next step of a chain, which no policy
 --        recovers.
@@ -55,10 +55,9 @@ LANGUAGE sql STABLE AS $$
            WHEN own.disposition = {{Disposition.RETRY_NOW}} THEN system_hold.reason
            WHEN l.origin ? 'linked_tasks'
                 AND cardinality(deadletters_get_manual_links(l.dead_letter_id, p_policies)) > 0 THEN 'linked_task'
-           -- SQL computes fingerprint versions 1 and 2, and Python the later ones. A later fingerprint can inherit a
-           -- hold from the older fingerprints that it replaces. triage/groups/refingerprint.py looks for those, and
-           -- then sets the fingerprint's `site`. So the letter waits while `site` is NULL, unless no group is held at
-           -- all.
+           -- When Python computes a new fingerprint (version 3 or later), that fingerprint can inherit a hold from the
+           -- older ones that it replaces. triage/groups/refingerprint.py checks this, and then sets the fingerprint's
+           -- `site`. Until then, the letter waits. If no group is held, there is nothing to inherit.
            WHEN l.error_fingerprint_version > 2
                 AND EXISTS (SELECT FROM deadletters_failure_groups h WHERE h.operator_disposition = {{Disposition.HOLD_INDEFINITELY}})
                 AND (SELECT f.site FROM deadletters_group_fingerprints f
@@ -106,9 +105,9 @@ LANGUAGE sql STABLE AS $$
                   WHEN l.held_by_group IS NOT NULL AND (
                        SELECT h.held_at FROM deadletters_failure_groups h WHERE h.group_id = l.held_by_group) IS NOT NULL
                       THEN l.held_by_group
-                  -- decided_at is when an operator last released or reopened the letter. A release overrides the
-                  -- group's hold until the letter fails again. Reopening does not, because it copies the hold, so the
-                  -- case above applies.
+                  -- An operator has released the letter (at decided_at) since the group was held and since the latest
+                  -- failure. That release overrides the group's hold. Reopening a letter also sets decided_at, but it
+                  -- copies the group's hold, so the previous case applies.
                   WHEN l.decided_at >= greatest(g.held_at, l.dead_lettered_at) THEN NULL
                   WHEN g.held_at IS NOT NULL THEN g.group_id
                   END AS group_id) group_hold
@@ -122,8 +121,8 @@ $$;
 -- An operator can remove a message from its queue, which creates a letter with the cause 'operator'. Such a letter
 -- counts only while it blocks the stream. Otherwise the stream has continued without it, and it may never be recovered.
 --
--- The query finds two candidates, and takes the earlier. With a single lookup, it would have to skip any number of
--- removed messages.
+-- The query finds two candidates, and takes the earlier. A single lookup would be slow, because it would have to skip
+-- any number of removed messages.
 CREATE FUNCTION deadletters_get_earlier_letter(p_letter uuid) RETURNS uuid
 LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
 BEGIN

@@ -10,7 +10,7 @@
 --   - They disable sorting. Otherwise, statistics from before a burst of failures would let the planner read the whole
 --     group through another index, once for each bucket.
 --
--- These functions take no locks. docs/sql.md explains the placeholders.
+-- These functions take no locks. ../__init__.py explains the placeholders.
 
 -- Returns the buckets of p_groups. This is a skip scan: each step of the recursion finds the next larger key with one
 -- index lookup, however many letters it skips. A key starts with the message type, so the scan can start and end at
@@ -79,7 +79,8 @@ BEGIN
                 WHERE error_fingerprint = b.fingerprint AND error_fingerprint_version = b.version
                   AND {{wait_key}} BETWEEN b.key AND b.key AND message_type >= ''
                   AND recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.HELD}}))
-           -- UNION removes the oldest letter if it is also among the newest, which means that the bucket has no others.
+           -- The last column is is_partial. If the oldest letter is also among the newest, the whole bucket has been
+           -- read. UNION then removes the repeated row, so the count does not exceed `size`.
            SELECT dead_letter_id, dead_lettered_at, message_type, count(*) OVER () > (SELECT size FROM newest_per_bucket)
              FROM ((SELECT * FROM bucket_letters ORDER BY key DESC, dead_lettered_at DESC LIMIT (SELECT size FROM newest_per_bucket))
                    UNION

@@ -5,7 +5,7 @@
 --     'wait':   blocks automatic recovery and runs, because the task may still run elsewhere. After a timeout, the
 --               warning changes to the class 'person' or 'repeat'.
 --     'person': blocks automatic recovery, and an operator must acknowledge the warning.
---     'repeat': like 'person', unless the policy also recovers tasks that may have done their work.
+--     'repeat': like 'person', but blocks nothing if the policy recovers tasks that may have done their work.
 --     'notice': blocks nothing.
 --
 -- Some warnings are stored in the letter's column `warnings`, a JSON array of objects with these keys:
@@ -80,8 +80,8 @@ BEGIN
                   WHEN 'route' THEN
                       -- The warning applies until an operator has chosen a queue.
                       l.origin #> '{route, chosen}' IS NULL
-                      -- It also applies if a worker reported the task, and the operator chose the queue that the letter
-                      -- was imported with. That task's exchange may still route it to any number of queues.
+                      -- It still applies to a task that a worker has reported, if the operator only confirmed the
+                      -- imported queue. That task's exchange may still route it to any number of queues.
                       OR (l.origin ->> 'side' = 'worker' AND l.origin #> '{route, chosen}' = l.origin #> '{route, imported}')
                   ELSE true END
 
@@ -125,9 +125,9 @@ BEGIN
             WHERE tokens.awaited_since IS NOT NULL
 
            UNION ALL
-           -- 7. An earlier recovery of an imported letter is still in the outbox. Another copy of the message failed
-           --    and opened the letter while that recovery was being sent. `since` is p_now, so this warning never times
-           --    out.
+           -- 7. A recovery of an imported letter was being sent when another copy of the message failed. That failure
+           --    opened the letter again, but the recovery is still in the outbox. `since` is p_now, so this warning
+           --    never times out.
            SELECT 'in_flight', 'An earlier recovery is being sent. It may still do the work.', p_now, NULL
              FROM deadletters_get_token(l.dead_letter_id, l.cycle) latest
             WHERE l.origin IS NOT NULL AND l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})

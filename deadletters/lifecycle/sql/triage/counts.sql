@@ -9,8 +9,10 @@
 -- In a group's delta, n is the change in the number of letters, and occurrence_count is the change in the number of
 -- failures, which the trend charts show.
 --
--- A fixture has its own counts, so loading one sets `deadletters.counted` to disable the insert triggers. The triggers'
--- transition tables (old_rows and new_rows) have no statistics, so a LIMIT forces one index lookup per letter.
+-- A fixture has its own counts, so loading one sets `deadletters.counted` to disable the insert triggers.
+--
+-- The triggers read their statement's rows from the transition tables old_rows and new_rows, which have no statistics.
+-- A LIMIT in a lateral subquery, even one as large as 10000, is there to force an index lookup.
 
 -- Trigger: inserts the deltas for new letters, each of which adds one letter and one failure.
 CREATE FUNCTION deadletters_count_inserted() RETURNS trigger LANGUAGE plpgsql AS $$
@@ -38,6 +40,7 @@ BEGIN
     IF NOT EXISTS (SELECT FROM new_rows) THEN  -- Every move runs an UPDATE, which usually matches no rows.
         RETURN NULL;
     END IF;
+    -- Check each distinct change of status once. The event is NULL if the UPDATE did not change last_event.
     PERFORM deadletters_check_transition(change.from_status, change.event, change.to_status)
        FROM (SELECT DISTINCT o.recovery_status, nullif(w.last_event, o.last_event), w.recovery_status
                FROM old_rows o FULL JOIN new_rows w USING (dead_letter_id)  -- A full join is never a nested loop.
@@ -170,9 +173,12 @@ CREATE FUNCTION deadletters_mark_regressed_sources(p_failures jsonb) RETURNS voi
        AND g.state = 'regressed' AND e.last >= g.state_at AND (s.regressed_at IS NULL OR s.regressed_at < g.state_at)
 $$;
 
--- Applies up to p_limit deltas to the group counts and trends, and creates a group for each new fingerprint of version
--- p_min_version or later. It also marks groups as regressed. A group regresses if a letter fails after the group was
--- resolved, or fails on a build that should include the group's fix.
+-- Applies up to p_limit deltas to the group counts and trends, and creates a group for each new fingerprint. It also
+-- marks groups as regressed. A group regresses if a letter fails after the group was resolved, or fails on a build that
+-- should include the group's fix.
+--
+-- p_min_version: fingerprints of a lower version are counted, but get no group. This lets the caller leave out the
+--     fingerprints that Python is about to replace.
 --
 -- Returns the number of deltas applied, or 0 if another roll-up or a regrouping is in progress.
 -- Locks: a transaction-level advisory lock, the counts in key order, then the groups.
@@ -281,7 +287,8 @@ BEGIN
     )
     INSERT INTO deadletters_group_fingerprints (fingerprint, version, group_id) SELECT fingerprint, version, group_id FROM ungrouped;
 
-    -- 3. Update each affected group: its times and any regression (from the subquery s), and its totals (from n).
+    -- 3. Update each affected group. The subquery s computes its times and any regression, and the subquery n its
+    --    totals. In s, e is the summary from step 1, and r is the group before this update.
     UPDATE deadletters_failure_groups g
        SET last_seen_at = greatest(g.last_seen_at, s.last), first_seen_at = least(g.first_seen_at, s.first),
            letters = n.letters, open_letters = n.open, is_finished = n.unfinished = 0,
@@ -328,8 +335,10 @@ BEGIN
 END $$;
 
 -- Deletes the counts and deltas of the subjects in p_keys that have no letters left. Those rows contain the subject's
--- id, which must not outlive its letters. A single statement reads the subjects and deletes the rows, so the deleted
--- rows add up to zero.
+-- id, which must not outlive its letters.
+--
+-- One statement both checks the subjects and deletes the rows. It therefore cannot delete the delta of a letter that
+-- arrives after the check.
 --
 -- Locks: the advisory lock of the roll-up, then the counts. It does nothing if a roll-up is in progress.
 CREATE FUNCTION deadletters_forget_subjects(p_keys uuid[]) RETURNS void LANGUAGE plpgsql AS $$

@@ -3,8 +3,9 @@
 -- Saves a new payload version and makes it the letter's current payload. The first edit also saves the original as
 -- version 1.
 --
--- An edit always gets a new message id, which the letter adopts when it is recovered. Reusing the id of an identical
--- version would tell the editor that they had guessed a masked value. A restored version keeps its message id.
+-- An edit always gets a new message id, which the letter adopts when it is recovered. This holds even if the edit
+-- equals an earlier version. Otherwise an operator could type a guess for a masked value, and learn from the reused id
+-- that the guess was right. A restored version keeps its message id.
 --
 -- p_event_data: the new JSON.
 -- p_raw, p_bytes: its exact bytes if jsonb cannot represent them, and its size.

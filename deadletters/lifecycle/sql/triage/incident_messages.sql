@@ -1,7 +1,7 @@
 -- Read the current state of the messages of an incident (one wave of an error), so that alerts/incidents/reading.py can
 -- decide whether to alert. Each message is either still queued in {{work}}, or has become a letter, or has finished.
 --
--- These functions take no locks. docs/sql.md explains the placeholders and the planner workarounds.
+-- These functions take no locks. ../__init__.py explains the placeholders and the planner workarounds.
 
 -- Returns how many due messages wait behind the position p_position in a stream. It reads at most p_limit messages.
 CREATE FUNCTION deadletters_count_blocked_{{work}}(
@@ -41,11 +41,15 @@ CREATE FUNCTION deadletters_read_incident_{{work}}(
 #variable_conflict use_column
 BEGIN
     RETURN QUERY
+    -- Read the FROM clause first. n is the incident's row for a message, and the joins `queued`, `letter` and `block`
+    -- find that message's state. The first 13 columns identify the cohort. The aggregates follow in the order of
+    -- RETURNS TABLE.
     SELECT coalesce(queued.state, letter.state, 'finished'), coalesce(n.dead_letter_id, letter.id) IS NOT NULL,
            queued.is_unreachable IS TRUE, letter.recovery_status, letter.is_duplicate, letter.fingerprint,
            letter.source_table, letter.message_type, letter.cause, coalesce(queued.failure_reason, letter.failure_reason),
            letter.source_reason, coalesce(queued.error_class, letter.error_class), letter.error_code,
            count(*),
+           -- failure_times: only the latest times are kept, to bound the size of the row.
            (array_agg(began.at ORDER BY began.at DESC))[:5 * p_emergency_size],
            min(greatest(began.at, letter.decided_at)),
            min(queued.retry_at),
@@ -53,6 +57,7 @@ BEGIN
            coalesce(max(coalesce(queued.blocked_messages, block.blocked_messages)), 0),
            bool_or(coalesce(queued.stream_id, block.stream_id) = {{all_streams}}) IS TRUE,
            array_remove(array_agg(DISTINCT letter.generation), NULL),
+           -- sample_ids
            ARRAY[(array_agg(coalesce(letter.id, n.message_id) ORDER BY n.id DESC))[1],
                  (array_agg(coalesce(letter.id, n.message_id) ORDER BY n.id))[1]],
            coalesce(array_agg(n.id) FILTER (WHERE coalesce(queued.state, letter.state, 'finished') = 'finished'), '{}'),
@@ -66,7 +71,9 @@ BEGIN
            SELECT CASE WHEN w.scheduled_for >= {{stopped_until}} THEN 'held'
                        WHEN c.failures > 0 THEN 'failing'
                        WHEN w.failing_since IS NULL THEN 'waiting'
-                       -- With a handler's own backoff, the retry that would confirm the failure can be hours away.
+                       -- The message has failed at least twice, and its next attempt is p_report_after or more after
+                       -- its first failure. If the handler sets its own backoff, one failure is enough, because the
+                       -- second attempt can be hours away.
                        WHEN (w.attempts - w.delays - w.releases > 1 OR w.backoff_since IS NOT NULL)
                             AND w.scheduled_for >= w.failing_since + p_report_after THEN 'failing'
                        ELSE 'awaiting_retry' END AS state,
@@ -80,7 +87,8 @@ BEGIN
             WHERE w.processed_at IS NULL AND w.dead_letter_id IS NULL  -- The letter of a recovery has its state.
             LIMIT 1) queued ON true
       LEFT JOIN LATERAL (
-           -- letter: otherwise, the message's letter.
+           -- letter: the message's letter, if the message is not queued. Appending '' to source_table keeps the planner
+           -- from using an index of that column.
            SELECT CASE WHEN l.recovery_status = {{RecoveryStatus.REDELIVERED}} AND l.redelivered_at > p_now - p_grace THEN 'waiting'
                        WHEN l.recovery_status NOT IN (
                             {{RecoveryStatus.PENDING}}, {{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.HELD}}) THEN 'finished'
@@ -100,6 +108,7 @@ BEGIN
            -- block: the stream that the letter blocks, if any.
            SELECT b.stream_id, deadletters_count_blocked_{{work}}(b.queue, b.stream_id, b.position, p_now, p_emergency_size) AS blocked_messages
              FROM queues_stream_blocks b WHERE letter.stream_id IS NOT NULL AND b.dead_letter_id = letter.id LIMIT 1) block ON true
+     -- began.at: when the message began to fail.
      CROSS JOIN LATERAL (SELECT coalesce(queued.failing_since, n.first_failed_at)) AS began(at)
      GROUP BY 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, queued.has_own_backoff,
               letter.hold_reason, letter.is_scheduled, letter.decided_at IS NULL;  -- These change a letter's decision.

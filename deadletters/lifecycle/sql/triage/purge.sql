@@ -39,16 +39,17 @@ CREATE VIEW deadletters_possibly_held AS
      WHERE deadletters_is_outdated(l.error_fingerprint_version, l.fingerprint_checked_at, l.error_text)
        AND EXISTS (SELECT FROM deadletters_held_fingerprints f WHERE f.version > l.error_fingerprint_version)
     UNION ALL
-    -- The letter's fingerprint may replace one with a legal hold. `site` is NULL until that has been checked.
+    -- An upgrade has changed how fingerprints are computed, so the letter's new fingerprint may replace one with a
+    -- legal hold. The fingerprint's `site` is NULL until Python has checked that.
     SELECT l.dead_letter_id FROM wh_dead_letters l
      WHERE l.error_fingerprint_version > 2 AND EXISTS (SELECT FROM deadletters_held_fingerprints)
        AND EXISTS (SELECT FROM deadletters_failure_groups g WHERE g.upgraded_at IS NOT NULL)
        AND (SELECT f.site FROM deadletters_group_fingerprints f
              WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version) IS NULL;
 
--- Permanently deletes letters with their occurrences, subjects, payload versions and notes. The notes on a subject are
--- deleted with its last letter, as are its counts, and a group that took its sample from a purged letter gets another.
--- Audit entries are kept, and deduplication records expire on their own schedule.
+-- Permanently deletes letters with their occurrences, subjects, payload versions and notes. When a subject loses its
+-- last letter, its notes and counts are deleted too. A group whose sample letter is purged gets another sample. Audit
+-- entries are kept, and deduplication records expire on their own schedule.
 --
 -- Arguments: p_dead_letters are the letter ids. With p_unblock_streams, a letter that blocks a stream is purged and the
 --   stream is unblocked; otherwise that letter is skipped.
@@ -105,7 +106,8 @@ BEGIN
     PERFORM queues_unblock_streams(
         (SELECT jsonb_agg(h) FROM jsonb_array_elements(v_blocks) AS h WHERE (h ->> 'held_by')::uuid = ANY (v_purged)),
         p_now);
-    -- A subject keeps its notes while a queued message names it.
+    -- A subject keeps its notes while a queued message names it, so find those subjects. The CASE searches the queues
+    -- only for subjects that have notes.
     v_queued_keys := ARRAY(
         SELECT s.subject_key FROM deadletters_subjects s,
                LATERAL jsonb_build_array(jsonb_build_object('type', s.type, 'id', s.id)) AS subject
@@ -131,6 +133,7 @@ BEGIN
      WHERE n.subject_key = ANY (v_subject_keys) AND n.subject_key <> ALL (v_queued_keys)
        AND NOT EXISTS (SELECT FROM deadletters_subjects s WHERE s.subject_key = n.subject_key);
     PERFORM deadletters_forget_subjects(v_subject_keys);
+    -- A merged group is saved as JSON in its alias, and has a sample there too. See samples.sql.
     PERFORM deadletters_replace_samples(ARRAY(
         SELECT g.group_id FROM deadletters_failure_groups g WHERE g.sample_letter_id = ANY (v_purged)
         UNION

@@ -23,8 +23,8 @@ $$;
 -- Replaces the sample of each group in p_groups whose sample letter no longer exists. The new sample is the group's
 -- newest letter, or neutral text if it has no letters.
 --
--- An *alias* keeps a snapshot of a group that was merged into another. A deleted sample in a snapshot always becomes
--- neutral text.
+-- When a group is merged into another, its *alias* keeps a JSON copy of it in the column `snapshot`. If the sample
+-- letter of that copy is deleted, its sample always becomes neutral text.
 --
 -- Locks: the groups and their aliases. It skips locked ones, because other writers lock groups before letters, and
 -- waiting could deadlock. The next roll-up of the counts (counts.sql), or else the cleanup task, handles the skipped

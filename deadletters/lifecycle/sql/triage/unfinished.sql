@@ -27,8 +27,8 @@ RETURNS TABLE (
      WHERE r.state IN ('preparing', 'ready', 'running', 'paused') AND r.starts_at IS NOT NULL AND r.stop_reason = ''
 $$;
 
--- Counts the letters with one of p_fingerprints that wait in runs other than policies' runs. Returns the columns of
--- deadletters_group_counters, followed by the run and its DecisionKind.
+-- Counts the letters that wait in an operator's or a deploy's run, and have one of p_fingerprints. Returns the columns
+-- of deadletters_group_counters, followed by the run and its DecisionKind.
 --
 -- The counters cannot give these numbers, because such a run can have any part of any group, and skips the letters that
 -- have changed. So the function reads the runs' items: at most 20,000 for each run, and 50,000 in all. Any further
@@ -54,7 +54,8 @@ RETURNS TABLE (
          CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id LIMIT 1) l
          WHERE (l.cycle, l.row_version) = (i.cycle, i.row_version)
            AND (l.recovery_status = {{RecoveryStatus.PENDING}} OR l.recovery_status = {{RecoveryStatus.HELD}} AND i.includes_held)
-           -- As in deadletters_explain, a paused retry after a deploy does not hide a letter that needs attention.
+           -- Ignore a deploy's run while recovery is paused. That run cannot start, so a letter that needed attention
+           -- before the deploy still does. deadletters_explain has the same rule.
            AND NOT (i.is_build_retry AND i.kind = 'automatic'
                     AND (SELECT p.is_paused FROM deadletters_get_recovery_pause(l.source_table) p))
          ORDER BY i.dead_letter_id, i.kind <> 'automatic'
@@ -67,8 +68,8 @@ $$;
 -- Returns the groups that need attention because automatic recovery is taking too long, each with the affected source
 -- ('' for all). A group is overdue in either of these cases:
 --   - An outage has become an emergency, and the group has one of the incident's 1,000 oldest messages.
---   - No alert rule watches the whole source, and the group's policy's run has waited DEFAULT_OUTAGE_MINUTES for a
---     success.
+--   - The policy's run of the group has waited DEFAULT_OUTAGE_MINUTES for a success. This default applies only to a
+--     source that no incident rule watches as a whole.
 CREATE FUNCTION deadletters_list_overdue_groups(p_now timestamptz) RETURNS TABLE (group_id uuid, source text)
 LANGUAGE sql STABLE SET enable_nestloop = on AS $$  -- Its lookups need the nested loops that deadletters_count_unfinished disables.
     WITH rules AS (SELECT * FROM deadletters_alert_rules WHERE kind = 'incident' AND is_enabled)
@@ -106,6 +107,8 @@ RETURNS TABLE (
 BEGIN
     RETURN QUERY
     WITH groups AS MATERIALIZED (
+        -- The fingerprints of the requested groups. Without p_groups, take every group that is unfinished or has
+        -- changes that the counts do not include yet (deltas).
         SELECT f.fingerprint, f.version, g.group_id, g.last_seen_at, g.muted_until, g.muted_sources,
                -- has_new_hold: a job is still copying the group's hold to its letters, so the counters do not show it
                --     yet.
