@@ -392,15 +392,14 @@ class _Walker:
         if self.linked_parameters:
             self.mark_signature(pairs)
         self.mark_hidden_signature(pairs)
-        siblings = pairs
-        pairs, keys = self.visit_keys(siblings, depth)
+        kept, keys = self.visit_keys(pairs, depth)
         # The rules do not get a key that is too long to examine. Its value is masked instead.
-        unread = {original for key, (original, _) in zip(keys, pairs, strict=True) if key == _describe(Gap.TOO_LARGE)}
-        secret_keys = _find_secret_members(siblings, unread) | marks
+        unread = {original for key, (original, _) in zip(keys, kept, strict=True) if key == _placeholder(Gap.TOO_LARGE)}
+        secret_keys = _find_secret_members(pairs, unread) | marks
 
         result: dict[Any, Any] = {}
         repeats: Counter[Any] = Counter()
-        for key, (original_key, value) in zip(keys, pairs, strict=True):
+        for key, (original_key, value) in zip(keys, kept, strict=True):
             unique_key = key
             while unique_key in result:
                 repeats[key] += 1
@@ -450,38 +449,38 @@ class _Walker:
         whole string was one valid document.
         """
         parts: list[str] = []
-        copied = 0  # `parts` replaces the text before this offset.
-        index = 0  # The search for the next document starts here.
+        copied_until = 0  # `parts` replaces the text before this offset.
+        search_from = 0  # The search for the next document starts here.
         is_complete = not _TRUNCATION_MARKER.search(text[-50:])  # It may have been truncated before it was stored.
-        while start := _JSON_START.search(text, index):
+        while opening := _JSON_START.search(text, search_from):
             if self.escape_level == _MAX_ESCAPE_LEVELS:
                 return self.hide(text, Gap.TOO_DEEP)
-            reader = JSONReader(text, start.start(), max_values=self.values_left, is_complete=is_complete)
+            reader = JSONReader(text, opening.start(), max_values=self.values_left, is_complete=is_complete)
             value = reader.read()
             mask_count_before = self.mask_count
             self.values_left -= reader.values + _DOCUMENT_COST
             self.escape_level += 1
             masked = self.visit(value, depth)
             self.escape_level -= 1
-            index = max(reader.index, start.start() + 1)
+            search_from = max(reader.index, opening.start() + 1)
             if self.mask_count > mask_count_before:
-                parts += [text[copied : start.start()], dump_json(masked)]
+                parts += [text[copied_until : opening.start()], dump_json(masked)]
                 if reader.gap:  # After a syntax error, nothing shows where the secret ends, so drop the rest.
-                    index = len(text)
-                copied = index
-            is_whole_text = start.start() == 0 and reader.index == len(text) and not reader.gap
+                    search_from = len(text)
+                copied_until = search_from
+            is_whole_text = opening.start() == 0 and reader.index == len(text) and not reader.gap
             if is_whole_text:
                 return "".join(parts) or text
-        return mask_text("".join(parts) + text[copied:], self.budget)
+        return mask_text("".join(parts) + text[copied_until:], self.budget)
 
     def hide(self, value: Any, reason: Gap) -> Masked:
         """Return a placeholder for a value that cannot be examined, and record the reason."""
         self.mask_count += 1
         self.hidden_reason = self.hidden_reason or reason
-        return Masked(_describe(reason), value)
+        return Masked(_placeholder(reason), value)
 
 
-def _describe(reason: Gap) -> str:
+def _placeholder(reason: Gap) -> str:
     return f"{MASK} (hidden: {reason})"
 
 

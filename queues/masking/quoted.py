@@ -136,17 +136,17 @@ class Secrets:
             return
         # Make two copies in which line breaks overwrite the stack frames, so that offsets stay valid. `with_source`
         # keeps the frames' lines of source code.
-        messages = _FRAME.sub(lambda frame: "\n" * len(frame[0]), text)
+        without_frames = _FRAME.sub(lambda frame: "\n" * len(frame[0]), text)
         with_source = _FRAME.sub(lambda frame: (frame["source"] or "").rjust(len(frame[0]), "\n"), text)
-        has_ellipsis = _ELLIPSIS.search(messages)
+        has_ellipsis = _ELLIPSIS.search(without_frames)
         for secret in self._spellings:
             is_distinctive = _DISTINCTIVE.match(secret)
-            searched_text = with_source if is_distinctive else messages
+            searched_text = with_source if is_distinctive else without_frames
             for start, end in _find_all(searched_text, secret):
                 is_accepted = is_distinctive or _stands_alone(text, start, end)
                 yield (start, end) if is_accepted else (start, start)
             if has_ellipsis and len(secret) > _PART_LENGTH:
-                yield from _find_truncated(messages, secret)
+                yield from _find_truncated(without_frames, secret)
 
 
 class _UnknownSecrets(Secrets):
@@ -171,10 +171,10 @@ def _iter_hidden(masked: Masked) -> Iterator[str]:
     """
     if masked != MASK:
         # The secrets are the parts of the original that lie between the parts that are still shown.
-        first, *middle, last = masked.split(MASK) if MASK in masked else ("", "")
-        rest = str(masked.original).removeprefix(first).removesuffix(last)
+        shown_prefix, *shown_between, shown_suffix = masked.split(MASK) if MASK in masked else ("", "")
+        rest = str(masked.original).removeprefix(shown_prefix).removesuffix(shown_suffix)
         position = 0
-        for shown in middle:
+        for shown in shown_between:
             end = rest.find(shown, position + 1)
             if end < 0:
                 return

@@ -161,13 +161,13 @@ def find_secret_keys(items: Collection[tuple[Any, Any]]) -> set[Any]:
     names = _get_rules().names
     # A label is a field name that is stored as a value, such as "password" in {"name": "password"}.
     labels = [value for key, value in items if str(key).lower() in NAME_FIELDS and _is_field_name(value)]
-    label = next(filter(names.is_secret, labels), None)
+    secret_label = next(filter(names.is_secret, labels), None)
     is_web_key = any(key == "kty" for key, _ in items)  # Every JSON Web Key has this member.
     return {
         key
         for key, value in items
         if _is_secret_field(str(key), value, names)
-        or (label and str(key).lower() in VALUE_FIELDS and _is_secret_field(label, value, names))
+        or (secret_label and str(key).lower() in VALUE_FIELDS and _is_secret_field(secret_label, value, names))
         or (is_web_key and key in _PRIVATE_KEY_MEMBERS)
     }
 
@@ -362,15 +362,15 @@ def _find_percent_encoded(text: str, rules: _Rules, budget: Budget) -> Iterator[
         decoded = _ESCAPE.sub(lambda match: chr(int(match[0][1:], 16)), decoded)
     if not layers:
         return
-    position = 0
+    parameter_end = 0
     for start, end in sorted(_find_secrets(decoded, rules, budget)):
         # Convert the span back to offsets in `text`, by adding 2 characters for each escape before it.
         for offsets in reversed(layers):
             start += 2 * bisect_left(offsets, start)
             end += 2 * bisect_left(offsets, end)
-        if end > position and (rest := _URL_PART.match(text, end)):
-            position = rest.end()
-        yield start, position
+        if end > parameter_end and (rest := _URL_PART.match(text, end)):
+            parameter_end = rest.end()
+        yield start, parameter_end
 
 
 def _replace(text: str, spans: Iterable[Span]) -> str:

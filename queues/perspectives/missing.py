@@ -90,7 +90,8 @@ def find_possible_former_names() -> list[str]:
     # recently, because the other service may simply still be running the old code.
     previous = KnownHandlers(heartbeat.get_recent_instances().filter(service_name=conf().service), include_own=False)
     for perspective in Perspective.objects.exclude(stage=Stage.RETIRED):
-        if previous.get_event_types(perspective.names) and not any(map(registry.projection, perspective.names)):
+        was_declared = bool(previous.get_event_types(perspective.names))
+        if was_declared and not any(registry.projection(name) for name in perspective.names):
             names.add(perspective.name)
     return sorted(names)
 

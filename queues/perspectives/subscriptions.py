@@ -204,11 +204,11 @@ def adopt_subscriptions() -> None:
 
     Such a perspective starts at the time of its first subscription. Earlier events are not applied.
     """
-    unknown = PerspectiveSubscription.objects.exclude(perspective_name__in=Perspective.objects.values("key"))
-    for key, subscribed_at in unknown.values_list("perspective_name").annotate(Min("created_at")):
-        types = unknown.filter(perspective_name=key).values("event_type")
-        later = StoredEvent.objects.filter(event_type__in=types, created_at__gte=subscribed_at)
-        first_position = later.aggregate(first=Min("position", default=events.next_position()))["first"]
+    orphaned = PerspectiveSubscription.objects.exclude(perspective_name__in=Perspective.objects.values("key"))
+    for key, subscribed_at in orphaned.values_list("perspective_name").annotate(Min("created_at")):
+        types = orphaned.filter(perspective_name=key).values("event_type")
+        later_events = StoredEvent.objects.filter(event_type__in=types, created_at__gte=subscribed_at)
+        first_position = later_events.aggregate(first=Min("position", default=events.next_position()))["first"]
         Perspective.objects.get_or_create(key=key, defaults={"names": [key], "start_position": first_position - 1})
 
 

@@ -81,9 +81,9 @@ class Command(BaseCommand):
         finally:
             # Let running periodic jobs finish. An interrupted job could not run again until its lease had expired.
             stop.set()
-            patience = runner.get_patience()
-            wait([ticker], timeout=patience)
-            wait(runner.get_unfinished(patience), timeout=patience)
+            job_seconds = runner.get_patience()
+            wait([ticker], timeout=job_seconds)
+            wait(runner.get_unfinished(job_seconds), timeout=job_seconds)
 
     def write_line(self, text: str) -> None:
         self.stdout.write(text)
@@ -109,8 +109,8 @@ def _tick_until_stopped(stop: threading.Event) -> None:
         try:
             with connect_for_short_queries():
                 ticks.record_tick()
-                due_work = periodic.find_due()
-            runner.start_runs(due_work)
+                due_jobs = periodic.find_due()
+            runner.start_runs(due_jobs)
         except Exception as error:
             log.warning("poll_failed", error=str(error), exc_info=not isinstance(error, Error))
             stop.wait(conf().poll_interval_seconds)

@@ -244,15 +244,15 @@ def find_at_cuts(text: str) -> Iterator[Span]:
     """
     if "… (truncated" not in text:
         return
-    position = 0
+    masked_until = 0
     for cut in _CUT.finditer(text):
         text_before = text[max(cut.start() - _MAX_CUT_WORD, 0) : cut.start()]
         word = _LAST_WORD.match(text_before[::-1])
         if word and any(map(str.isdigit, word[0])):
             yield cut.start() - len(word[0]), cut.start()
-        if cut["middle"] and cut.end() > position and (rest := _AFTER_CUT.match(text, cut.end())):
-            position = rest.start() + len(rest[0].rstrip("\n"))
-            yield rest.start(), position
+        if cut["middle"] and cut.end() > masked_until and (rest := _AFTER_CUT.match(text, cut.end())):
+            masked_until = rest.start() + len(rest[0].rstrip("\n"))
+            yield rest.start(), masked_until
 
 
 def count_triggers(lowercase: str) -> dict[str, int]:

@@ -178,10 +178,10 @@ class Names:
         again. It stops at a word such as "type", because `token_type` only describes a secret.
         """
         result: Kind | None = None
-        rest: list[str] = []  # The words that have been dropped, which follow the key.
+        after: list[str] = []  # The words that have been dropped, which follow the key.
         while words:
             key, before = self._match_end(words)
-            kind = self._classify_key(key, before, rest) if key else None
+            kind = self._classify_key(key, before, after) if key else None
             if kind is Kind.POSSIBLE:
                 result = kind  # An earlier word may still make the name secret.
             elif kind:
@@ -191,10 +191,10 @@ class Names:
             if word in _FACTS:
                 break
             if word:
-                rest.insert(0, word)
+                after.insert(0, word)
         return result
 
-    def _classify_key(self, key: str, before: list[str], rest: list[str]) -> Kind | None:
+    def _classify_key(self, key: str, before: list[str], after: list[str]) -> Kind | None:
         """Return the kind of secret that a name with `key` in it indicates, or None if the name is harmless.
 
         `before` and `rest` are the words of the name before and after the key. For `db_password_old`, they are ["db"]
@@ -204,10 +204,10 @@ class Names:
         if preceding_words & _QUALIFIERS.get(key, set()):
             return None
         kind = self._kinds[key]
-        ends_name = _VARIANTS.issuperset(rest)
+        ends_name = _VARIANTS.issuperset(after)
         if kind is not Kind.POSSIBLE:
             is_flag = bool(before) and before[0] in _FLAG_PREFIXES and key not in self._extra
-            if not is_flag and (ends_name or rest[0] == "for"):  # As in `password_for_admin`
+            if not is_flag and (ends_name or after[0] == "for"):  # As in `password_for_admin`
                 return kind
         elif not ends_name:
             return None

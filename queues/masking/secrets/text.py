@@ -228,10 +228,10 @@ def find_by_name(text: str, lowercase: str, names: Names) -> Iterator[Span]:
         lowercase: The same text in lower case, from `fold_case`.
         names: Decides which names are secret.
     """
-    position = 0
+    previous_end = 0
     has_secret_name = False
     for fragment in names.fragment.finditer(lowercase):
-        if fragment.end() <= position:  # The fragment is part of the previous secret.
+        if fragment.end() <= previous_end:  # The fragment is part of the previous secret.
             continue
         field = _read_field(text, fragment)
         kind = names.get_kind(field.name)
@@ -242,7 +242,7 @@ def find_by_name(text: str, lowercase: str, names: Names) -> Iterator[Span]:
             continue
         kind = _get_kind_in_context(field, kind, separator, names)
         if kind and (span := _find_value(text, field, kind, separator)):
-            _start, position = span
+            _start, previous_end = span
             yield span
     if has_secret_name:
         yield from _find_in_objects(text, names)
@@ -543,10 +543,10 @@ def _find_in_objects(text: str, names: Names) -> Iterator[Span]:
 
     The object may be written as JSON, YAML, XML or a Python `repr()`.
     """
-    position = 0
+    previous_end = 0
     for offset in _find_value_fields(text, names):
-        if offset >= position and (value := _VALUE.match(text, offset)):
-            position = value.end()
+        if offset >= previous_end and (value := _VALUE.match(text, offset)):
+            previous_end = value.end()
             if not is_empty(_unquote(value)):
                 yield value.span()
 
