@@ -103,8 +103,8 @@ class Supervisor:
         """Start a child process, and wait until it exits or has been stopped.
 
         Returns:
-            False if the child failed to start or its drainer failed, so that a restart is useless until the code
-                changes. True otherwise.
+            False if a restart is useless until the code changes, because the child failed to start or its drainer
+                failed. True otherwise.
         """
         own_end, child_end = socket.socketpair()
         with own_end, child_end:
@@ -116,6 +116,7 @@ class Supervisor:
                     return True
                 with suppress(subprocess.TimeoutExpired):
                     child.wait(self.reloader.SLEEP_TIME)
+            # A child that has started has sent one byte.
             readable, _, _ = select.select([own_end], [], [], 0)
             has_started = bool(readable)
 
@@ -124,8 +125,8 @@ class Supervisor:
             return True
         if not has_started or child.returncode == os.EX_SOFTWARE:
             return False
-        # A handler was stuck or has crashed the process. Either uses one of the attempts of its message, so the message
-        # cannot cause endless restarts.
+        # A handler was stuck or has crashed the process. Its message loses an attempt each time, so it cannot cause
+        # endless restarts.
         self.write(f"The worker has exited with status {child.returncode}. Restarting.")
         return True
 
@@ -144,6 +145,7 @@ class Supervisor:
 
     def report_change(self) -> bool:
         """Return True, and print the path, if a file was added, edited or deleted since the child started."""
+        # The (path, modification time) pairs that are in only one of the two snapshots.
         changes = set(self.reloader.snapshot_files()) ^ set(self.modified_times.items())
         if changes:
             path, _modified_time = min(changes)
@@ -162,8 +164,9 @@ def connect_to_parent(descriptor: int) -> threading.Event:
         stop.set()
 
     def handle_signal(*_: object) -> None:
-        # Ctrl-C reaches the child twice: from the terminal and from the parent. `stop.set()` takes a lock, so it would
-        # deadlock in a nested signal handler. Shutting down the socket makes `stop_with_parent` set the event instead.
+        # Do not call `stop.set()` here, because it takes a lock. Ctrl-C causes two signals, from the terminal and
+        # from the parent. The second could interrupt this handler while it holds the lock, and then deadlock on it.
+        # Instead, shut down the socket, which makes `stop_with_parent` set the event.
         with suppress(OSError):
             parent.shutdown(socket.SHUT_RD)
 

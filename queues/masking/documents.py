@@ -3,8 +3,8 @@
 Start at `mask_json`, which takes JSON text, or `mask`, which takes a parsed value. Both use `_Walker` to apply the
 rules of `queues.masking.text` to every key and value, including those of JSON that is embedded in a string.
 
-A value is either examined completely or hidden, because the rules may not recognise a part of a secret. The limits on
-size and depth are counts rather than seconds, so every process gets the same result.
+A value that exceeds a limit is hidden whole. Examining only its start could cut a secret in two, and the rules might
+not recognise the first half. No limit is measured in time, so every process gets the same result.
 
 The payloads of tasks need more care. In `login("ann", "x")`, no key says that "x" is a password. So the caller passes
 `parameters`, a text such as "user, password" whose format is described in `deadletters.common.calls`.
@@ -13,8 +13,9 @@ Terms:
 
 - A *member* is a (key, value) pair of a JSON object.
 - A `Gap` stands for a part of the document that the JSON reader skipped as too large, too deep or invalid.
-- A *call* is the members of an object that holds a task's `args` and `kwargs`.
+- A *call* is a task's arguments as a list of members: `[("args", [...]), ("kwargs", {...})]`.
 - A *signature* is Celery's serialized call of another task, such as a callback or a step of a chain.
+- To *mark* an argument is to record that it must be masked. The masking itself happens later.
 """
 
 import re
@@ -41,7 +42,7 @@ from deadletters.common.text import join_pointer, make_storable
 from queues.masking.text import MASK, MAX_STEPS, TOO_COMPLEX, Budget, find_secret_keys, is_secret_item, mask_text
 
 WALKER_VERSION = 5
-"""Increase this when a change to this module or to `quoted` changes its results, so that stored views are rebuilt."""
+"""Increase this when this module or `quoted` starts to mask differently, so that stored results are not reused."""
 
 # The maximum number of values that are read from a document. JSON inside its strings gets the same allowance again.
 MAX_VALUES = 50_000
@@ -50,8 +51,8 @@ MAX_CHARACTERS = 1_000_000
 
 _MAX_DIGITS = 4_000
 """A longer number is hidden, because clients such as `json.loads` would reject the whole response."""
-# `parameters` can also list the names that later builds gave to the arguments. This limit on the number of those builds
-# is the same as in the SQL function `deadletters_get_later_parameters`.
+# A deploy can rename a task's parameters, so `parameters` also lists their names in up to this many later builds. The
+# SQL function `deadletters_get_later_parameters` has the same limit.
 _MAX_LATER_BUILDS = 20
 _MAX_NAME_LENGTH = 100
 # How many times JSON may be nested inside a JSON string.
@@ -107,9 +108,9 @@ class MaskedJSON:
     Attributes:
         value: The parsed document with its secrets masked, or None if nothing can be shown.
         hidden_reason: A sentence that says why all or part of the document was not examined and is hidden, or "".
-        is_decoded: The stored bytes were not JSON, and a configured decoder has converted them to this document.
-        has_decoder_error: A configured decoder has raised an exception. It may succeed later.
-        secrets: Each masked value, including those of JSON inside strings. See `masking.quoted`.
+        is_decoded: True if the payload was not JSON, and a decoder from the settings has converted it to this document.
+        has_decoder_error: True if such a decoder has raised an exception. A later attempt may succeed.
+        secrets: All the masked values, so that `masking.quoted` can hide them in the message's errors too.
     """
 
     value: Any
@@ -184,8 +185,8 @@ def mask_json(
 def mask(value: Any, parameters: str = "") -> Any:
     """Return a copy of a parsed JSON value in which each secret is replaced by a `Masked` string.
 
-    Objects become dicts with the same number and order of members. A key that would repeat an earlier key gets a suffix
-    such as " (2)". NUL characters and lone surrogates are escaped.
+    Objects become dicts with the same members in the same order. Keys are masked too, so two keys can become equal. The
+    second then gets the suffix " (2)". Characters that PostgreSQL cannot store, such as NUL, are escaped.
 
     Args:
         value: The value to mask. The caller must limit its size.
@@ -199,8 +200,9 @@ def mask(value: Any, parameters: str = "") -> Any:
 class _Walker:
     """Masks one JSON document by walking it recursively. Start at `visit_payload`.
 
-    The `visit` methods return masked copies. The `mark` methods run before them on the arguments of tasks, and record
-    in `secret_arguments` which arguments must be masked although their own key does not say so.
+    The `visit` methods return masked copies of values. The `mark` methods find the secret arguments of tasks, such as
+    the "x" in `login("ann", "x")`, which has no key to identify it. They record those arguments in `secret_arguments`,
+    and the `visit` methods then mask them.
 
     Attributes:
         characters_left: How many more characters may be examined.
@@ -213,7 +215,8 @@ class _Walker:
         escape_level: How many JSON strings enclose the current value. 0 in the document itself.
         hidden_reason: The first reason for which a value was hidden without being examined, or None.
         secret_arguments: Maps the `id()` of a list or object to (that container, its marked indexes or keys).
-        linked_parameters: For each task that a signature in the document may call, its parameter names in each build.
+        linked_parameters: The parameter names of other tasks that the payload calls, such as the steps of a chain. Maps
+            a task's name to one text for each build, such as ["user, password"].
         masks_unnamed: True if a worker has reported the task as unregistered. Its parameter names may then be unknown,
             so every positional string without a name is masked.
     """
@@ -232,16 +235,22 @@ class _Walker:
     masks_unnamed: bool = False
 
     def visit_payload(self, payload: Any, parameters: str) -> Any:
-        """Mark the secret task arguments of a whole document, and return its masked copy."""
+        """Return a copy of a whole document with its secrets masked.
+
+        If the document is a task's payload, `parameters` names the task's positional arguments, such as "user,
+        password". Otherwise, `parameters` is "".
+        """
         if parameters and isinstance(payload, Mapping | list | tuple):
             # The payload is an object with `args` and `kwargs`, or Celery's list [args, kwargs, ...].
             call = _get_pairs(payload) or list(zip(("args", "kwargs"), payload, strict=False))
             self.masks_unnamed = parameters.endswith(UNREGISTERED)
             if self.masks_unnamed:
                 self.mark_unnamed(call, parameters)
+            # One section of `parameters` lists the arguments that the sender hid from logs.
             _, _, after_marker = parameters.partition(HIDDEN)
             hidden_arguments, _, _ = after_marker.partition(BUILD_SEPARATOR)
             self.mark_hidden(call, set(hidden_arguments.split()))
+            # An argument is secret if its name in any build is secret.
             for build_parameters in parameters.split(BUILD_SEPARATOR, _MAX_LATER_BUILDS + 1):
                 self.mark_arguments(call, build_parameters)
                 for task, names in get_linked_parameters(build_parameters).items():
@@ -255,20 +264,22 @@ class _Walker:
         return self.visit(payload)
 
     def get_marks(self, container: Any) -> set[Any]:
-        """Return the set of marked indexes or keys of a list or object, for the caller to add to."""
+        """Return the indexes of a list, or the keys of an object, whose values must be masked.
+
+        The set is stored, so the caller can mark another value by adding to it.
+        """
         _, marks = self.secret_arguments.setdefault(id(container), (container, set()))
         return marks
 
     def mark_arguments(self, call: Sequence[tuple[Any, Any]], parameters: str, skip: int = 0) -> None:
-        """Mark the arguments of a task call that are secret according to their parameter names.
-
-        Unlike `deadletters.common.calls.read_arguments`, this accepts a call that is truncated or has duplicate keys.
+        """Mark for masking each argument of a task call whose parameter name, such as "password", is secret.
 
         Args:
             call: The (key, value) pairs of the object that holds `args` and `kwargs`.
             parameters: The names of the positional parameters, such as "user, password".
             skip: How many positional arguments Celery will insert before those in `call`.
         """
+        # `calls.read_arguments` is not used, because this call may be truncated or have duplicate keys.
         arguments = []  # (container, index or key in the container, parameter name, value)
         for member, part in call:
             if member == "kwargs":
@@ -276,7 +287,7 @@ class _Walker:
             elif member == "args" and type(part) in (list, tuple):
                 names = name_positions(parameters, skip + len(part))[skip:]
                 arguments += [(part, index, names[index].lstrip("*"), value) for index, value in enumerate(part)]
-        # `visit_object` examines longer keys, within the limits of the document.
+        # Skip long names here. `visit_object` checks them later, and counts their length against the limits.
         items = [(name, _unwrap(value)) for *_, name, value in arguments if 0 < len(str(name)) <= _MAX_NAME_LENGTH]
         secret_names = find_secret_keys(items)
         for part, key, name, _ in arguments:
@@ -298,19 +309,24 @@ class _Walker:
                 self.get_marks(part).update(hidden)
 
     def mark_hidden_signature(self, pairs: Sequence[tuple[Any, Any]]) -> None:
-        """If the object is a Celery signature with the option `argsrepr` or `kwargsrepr`, mark those arguments."""
+        """Mark the arguments of a Celery signature for masking, if its sender hid them from logs.
+
+        The sender does that with the option `argsrepr` or `kwargsrepr`. `pairs` can be the members of any JSON object.
+        Objects that are not signatures are ignored.
+        """
         members = dict(pairs)
         if "task" in members and (options := dict(_get_pairs(members.get("options")))):
             hidden = [member for member, name in REPR_HEADERS.items() if options.get(name) is not None]
             if hidden and members.get("subtask_type"):
-                # A group or chain passes its options on to its tasks, which are among its own keyword arguments.
+                # A group or chain passes these options on to its tasks. Those tasks are stored in its `kwargs`, so
+                # hide both `args` and `kwargs`.
                 hidden = list(REPR_HEADERS)
             self.mark_hidden(pairs, hidden)
 
     def mark_unnamed(self, call: Sequence[tuple[Any, Any]], parameters: str = "") -> None:
-        """Mark each positional string argument whose parameter name is unknown, including strings in nested lists.
+        """Mark for masking each positional string argument whose parameter name is unknown, as it could be a secret.
 
-        Objects are not marked, because their keys show which of their values are secret.
+        Strings in nested lists are marked too. Objects are not marked, because their keys show which values are secret.
         """
         pending: list[tuple[Any, int]] = []
         for member, part in call:
@@ -327,23 +343,29 @@ class _Walker:
                 self.get_marks(part).add(index)
 
     def mark_workflow_step(self, pairs: Sequence[tuple[Any, Any]]) -> None:
-        """If the object is a Celery signature, mark its positional strings whose parameter names are unknown."""
+        """Mark for masking the string arguments of a Celery signature whose parameter names are unknown.
+
+        `pairs` can be the members of any JSON object. Objects that are not signatures are ignored.
+        """
         if task := dict(pairs).get("task"):
             parameters = self.linked_parameters.get(task, [""])[0] if isinstance(task, str) else ""
             self.mark_unnamed(pairs, parameters)
 
     def mark_signature(self, pairs: Sequence[tuple[Any, Any]]) -> None:
-        """If an object is the Celery signature of a task whose parameters are known, find its secret arguments."""
+        """Mark for masking the arguments of a Celery signature that have secret parameter names.
+
+        `pairs` can be the members of any JSON object. Objects that are not signatures are ignored.
+        """
         members = dict(pairs)
         task = members.get("task")
         if isinstance(task, str) and task in self.linked_parameters:
-            # Unless the signature is immutable, Celery may prepend 1 argument (the previous result) or 3 (the request,
-            # exception and traceback, for an error callback). Try each case.
+            # Celery may prepend arguments to a mutable signature, which shifts the names. It adds 1 (the previous
+            # result) or, for an error callback, 3 (the request, exception and traceback). Try each case.
             prepended_counts = (0,) if members.get("immutable") is True else (0, 1, 3)
             for skip in prepended_counts:
                 for parameters in self.linked_parameters[task]:
                     self.mark_arguments(pairs, parameters, skip)
-        elif type(members.get("it")) in (list, tuple):
+        elif type(members.get("it")) in (list, tuple):  # The rows of a `map`, `starmap` or `chunks`.
             mapped_signature = dict(_get_pairs(task))
             self.mark_mapped_arguments(mapped_signature.get("task"), members["it"])
 
@@ -393,7 +415,7 @@ class _Walker:
             self.mark_signature(pairs)
         self.mark_hidden_signature(pairs)
         kept, keys = self.visit_keys(pairs, depth)
-        # The rules do not get a key that is too long to examine. Its value is masked instead.
+        # A key that is too long to examine might be a secret name, so its value is masked.
         unread = {original for key, (original, _) in zip(keys, kept, strict=True) if key == _placeholder(Gap.TOO_LARGE)}
         secret_keys = _find_secret_members(pairs, unread) | marks
 
@@ -408,13 +430,16 @@ class _Walker:
                 unique_key = Masked(unique_key, original_key)
             result[unique_key] = self.visit(value, depth, is_secret=original_key in secret_keys)
             if original_key in _REPR_HEADERS and original_key in secret_keys:
-                # The header previews all arguments, secret or not, so do not list it as a secret. The secret
-                # arguments are found in the payload.
+                # `visit` has just added this header to `secrets`, whose values are also hidden in errors. Remove it,
+                # because it previews harmless arguments too. The secret arguments are found in the payload.
                 self.secrets.pop()
         return result
 
     def visit_keys(self, pairs: Sequence[tuple[Any, Any]], depth: int) -> tuple[Sequence[tuple[Any, Any]], list[Any]]:
-        """Return (the members to keep, their masked keys). If `only` is set, other members may be dropped."""
+        """Mask the keys of an object. Return (its (key, value) pairs, the masked key of each pair).
+
+        If the caller has asked for `only` some keys, the other pairs may be left out.
+        """
         if self.only is None or self.escape_level:
             return pairs, [self.visit(key, depth) for key, _ in pairs]
         selected = [(key, value) for key, value in pairs if key in self.only or len(key) > _MAX_NAME_LENGTH]
@@ -445,12 +470,12 @@ class _Walker:
     def mask_string(self, text: str, depth: int) -> str:
         """Mask a string, which may have JSON embedded in it, as in `Request failed: {"password": "x"}`.
 
-        Each embedded document is parsed and masked first. The rules for free text then run on the result, unless the
-        whole string was one valid document.
+        Each embedded document is parsed and masked first. If the whole string is one valid document, that is enough.
+        Otherwise, the rules for free text then run on the result.
         """
         parts: list[str] = []
         copied_until = 0  # `parts` replaces the text before this offset.
-        search_from = 0  # The search for the next document starts here.
+        search_from = 0  # Where to look for the next embedded document.
         is_complete = not _TRUNCATION_MARKER.search(text[-50:])  # It may have been truncated before it was stored.
         while opening := _JSON_START.search(text, search_from):
             if self.escape_level == _MAX_ESCAPE_LEVELS:
@@ -462,8 +487,9 @@ class _Walker:
             self.escape_level += 1
             masked = self.visit(value, depth)
             self.escape_level -= 1
+            # Advance by at least one character, even if the reader consumed nothing.
             search_from = max(reader.index, opening.start() + 1)
-            if self.mask_count > mask_count_before:
+            if self.mask_count > mask_count_before:  # A document without secrets keeps its original text.
                 parts += [text[copied_until : opening.start()], dump_json(masked)]
                 if reader.gap:  # After a syntax error, nothing shows where the secret ends, so drop the rest.
                     search_from = len(text)

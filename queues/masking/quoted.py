@@ -27,8 +27,8 @@ from queues.masking.secrets.values import is_empty, is_known_word, looks_generat
 from queues.masking.text import MASK, MAX_TEXT_LENGTH, TOO_COMPLEX, mask_text
 
 _MIN_LENGTH = 3  # Shorter secrets are not searched for.
-# A truncated secret is recognised by this many of its first or last characters. Comparing more characters would let a
-# sender guess them one by one.
+# A truncated secret is recognised by this many of its first or last characters. The number is fixed. If the mask grew
+# with each further matching character, a sender could guess the secret one character at a time.
 _PART_LENGTH = 8
 _MAX_CUT_DISTANCE = 8_000  # How far from those characters the ellipsis of a truncated secret may be.
 # An error that exceeds either of these limits is replaced with `TOO_COMPLEX`.
@@ -45,7 +45,8 @@ _DISTINCTIVE = re.compile(r"(?=.*\d)(?=.*\D).{8}|.{20}", re.DOTALL)
 # The delimiters before and after a value, as in `=x;`, `(x,` or `"x"`.
 _BEFORE_VALUE = re.compile(r"""(?:\A|['"`(\[=]|[,:] ?)\Z""")
 _AFTER_VALUE = re.compile(r"""\\*+['"`)\],;&}@\r\n]|\Z""")
-# An offset between two letters or digits. It does not count after an escape, such as \n or %20, or the option -p.
+# An offset between two letters or digits. There are exceptions: a new word starts directly after an escape, such as \n
+# or %20, and after the option in `mysql -px`.
 _INSIDE_WORD = re.compile(r"(?<=[^\W_])(?<!\\[nrt])(?<!%[0-9A-F]{2})(?<!\\x[0-9a-f]{2})(?<! -p)(?=[^\W_])")
 # The predictable parts of a stack trace: a Python frame with its source lines, a Java or .NET frame ("at ..."), the
 # name of an exception class, and Python's heading.
@@ -127,15 +128,15 @@ class Secrets:
     def _find(self, text: str) -> Iterator[Span]:
         """Yield the (start, end) offsets of the secrets in `text`.
 
-        A match that is rejected, such as one inside another word, is yielded as an empty span. The caller can then
-        count it towards `_MAX_MATCHES`.
+        A rejected match, such as one inside another word, is yielded as an empty span. It masks nothing, but it counts
+        towards the caller's limit on work, `_MAX_MATCHES`.
         """
         if "… (truncated, " in text:  # Too little of a secret may be left to recognise it.
             yield from (match.span() for match in _BEFORE_OUR_CUT.finditer(text))
         if not any(_may_quote(text, secret) for secret in self._spellings):
             return
-        # Make two copies in which line breaks overwrite the stack frames, so that offsets stay valid. `with_source`
-        # keeps the frames' lines of source code.
+        # Overwrite the stack frames with line breaks, so that they are not searched and the offsets stay valid. The
+        # second copy, `with_source`, keeps the frames' lines of source code.
         without_frames = _FRAME.sub(lambda frame: "\n" * len(frame[0]), text)
         with_source = _FRAME.sub(lambda frame: (frame["source"] or "").rjust(len(frame[0]), "\n"), text)
         has_ellipsis = _ELLIPSIS.search(without_frames)
@@ -164,10 +165,10 @@ UNKNOWN_SECRETS: Secrets = _UnknownSecrets()
 
 
 def _iter_hidden(masked: Masked) -> Iterator[str]:
-    """Yield the original strings that `masked` conceals.
+    """Yield the original strings that the masks in `masked` have replaced.
 
-    If a whole value was masked, these are the strings and numbers anywhere inside it. If only parts of a string were
-    masked, such as the password in a URL, they are those parts.
+    - If parts of a string were masked, such as the password in a URL, yield those parts.
+    - If a whole value was masked, yield every string and number inside that value.
     """
     if masked != MASK:
         # The secrets are the parts of the original that lie between the parts that are still shown.
@@ -211,10 +212,8 @@ def _spell(value: str) -> Iterable[str]:
 
 
 def _may_quote(text: str, secret: str) -> bool:
-    """Return True if `text` might contain `secret`, whole or truncated. This is a cheap check before the search.
-
-    A secret with a line break always passes, because the search replaces stack frames with line breaks.
-    """
+    """Return True if `text` might contain `secret`, whole or truncated. This is a quick test before a full search."""
+    # The full search overwrites stack frames with line breaks, so a secret with a line break could match there.
     return "\n" in secret or secret[:_PART_LENGTH] in text or secret[-_PART_LENGTH:] in text
 
 
@@ -238,8 +237,10 @@ def _stands_alone(text: str, start: int, end: int) -> bool:
 def _find_truncated(text: str, secret: str) -> Iterator[Span]:
     """Yield the (start, end) offsets of shortened copies of `secret`, such as "its start..." or "...its end".
 
-    If the start or end of the secret occurs without an ellipsis nearby, the span is empty.
+    A match without an ellipsis nearby is yielded as an empty span, which masks nothing but counts towards
+    `_MAX_MATCHES`.
     """
+    # How far the ellipsis can be from the matched characters.
     reach = min(len(secret), _MAX_CUT_DISTANCE) + len("...") - 1
     for start, end in _find_all(text, secret[:_PART_LENGTH]):
         ellipsis = _ELLIPSIS.search(text, end, start + reach + 1)

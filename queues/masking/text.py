@@ -42,7 +42,7 @@ _STEPS_PER_TRIGGER = 30
 _TRUNCATION_MARGIN = 4_000
 """How many characters beyond the limit `mask_and_truncate` reads to recognise a secret that crosses it."""
 _PARTIAL_SECRET_LENGTH = 200
-"""Where a text is cut, this many characters could be the start of a secret that is too short to be recognised."""
+"""How many characters are dropped from the end of a truncated text, in case they are the start of a secret."""
 _MAX_DECODINGS = 3
 """How many layers of percent-encoding are searched. A URL gains a layer each time it is nested in another URL."""
 _MAX_PASSES = 4  # A text that still changes in the last pass of the rules is hidden as `TOO_COMPLEX`.
@@ -61,7 +61,7 @@ _URL_PART = re.compile(r"""[^\s,;&"'<>]*+""")  # The rest of one name=value pair
 _FIELD_NAME = re.compile(r"[\w.\[\]-]{1,100}")  # Such as user[password] or --api-key
 # A URL with credentials ("@"), a webhook or bot path, or a query string.
 _URL_WITH_SECRET = re.compile(r'://[^\s"]{0,200}?(?:@|hook|/bot|\?)')
-_NAME_START = re.compile(r"[\w. -]++")  # The part of a name before a given offset. Matches reversed text.
+_NAME_START = re.compile(r"[\w. -]++")  # Matches reversed text, to find where a name starts.
 _LONG_WORD = re.compile(r"(?<![\w.+-])[\w.+-]{1000,}+")
 
 # A hash of the source code of the rules. It is computed on import, because an upgrade can replace the files while this
@@ -81,8 +81,10 @@ class Budget:
     """A limit on the work of masking, for one text or shared by several texts.
 
     The limit is needed because hostile text can take 100 times as long to mask as prose. It is measured in steps, and
-    one step is about the work of reading one character of prose. The first pass over a text is not charged by length,
-    so the length must be limited separately.
+    one step is about the work of reading one character of prose.
+
+    Reading a text for the first time costs no steps, however long the text is. So a budget does not replace a limit on
+    length.
     """
 
     steps: int = MAX_STEPS
@@ -155,8 +157,11 @@ def mentions_secret(text: str) -> bool:
 def find_secret_keys(items: Collection[tuple[Any, Any]]) -> set[Any]:
     """Return the keys of an object whose values must be masked, given its (key, value) `items`.
 
-    Unlike `is_secret`, this function also looks at the values. It returns "value" for `{"name": "password", "value":
-    "x"}`, and nothing for `{"password": null}`.
+    Both the keys and the values are considered. For example:
+
+    - `{"password": "x"}` returns {"password"}.
+    - `{"password": null}` returns an empty set, because there is nothing to hide.
+    - `{"name": "password", "value": "x"}` returns {"value"}.
     """
     names = _get_rules().names
     # A label is a field name that is stored as a value, such as "password" in {"name": "password"}.
@@ -183,6 +188,7 @@ def is_secret_item(items: Sequence[Any], index: int) -> bool:
     if not _is_field_name(name):
         return False
     is_option = name.startswith("--") and not (isinstance(items[index], str) and items[index].startswith("--"))
+    # ["password", "email"] is a list of fields, not a name and its value.
     is_pair = len(items) == 2 and items[1] not in COMMON_FIELDS
     return (is_option or is_pair) and _is_secret_field(name, items[index], _get_rules().names)
 
@@ -204,10 +210,12 @@ def mask_tokens(text: str) -> str:
 
 
 def mask_subject(subject_type: str, subject_id: str) -> str:
-    """Return the masked ID of a subject, which is an entity such as an order that a letter affects.
+    """Return `subject_id` with its secrets masked. A subject is an entity, such as an order, that a letter affects.
 
-    The whole ID is masked if `subject_type` is a secret name, such as "api_key", or itself contains a secret. If the
-    result differs from `subject_id`, the caller must not link to the subject or match it in searches.
+    The whole ID is masked if `subject_type` is a secret name, such as "api_key", or if the type contains a secret.
+
+    If the result differs from `subject_id`, the caller must not link to the subject or match it in searches. Either
+    would reveal the ID.
     """
     if is_secret(subject_type) or mask_text(subject_type) != subject_type:
         return MASK
@@ -223,6 +231,7 @@ def mask_and_truncate(text: str, limit: int, budget: Budget | None = None) -> st
         masked = _drop_partial_secret(mask_text(text[: limit + _TRUNCATION_MARGIN], budget))
     else:
         masked = mask_text(text, budget)
+        # A text that fitted is kept whole, even if its masks have made it longer than the limit.
         if len(masked) <= limit or len(text) <= limit:
             return masked
     return masked[:limit] + truncation_marker(len(text))
@@ -251,9 +260,9 @@ def mask_text(text: str, budget: Budget | None = None, *, known: Sequence[Span] 
 
 @lru_cache(maxsize=1_024)  # The messages of a batch share their keys, and many of their values.
 def _is_plain(text: str, _rules: _Rules) -> bool:
-    """Return True if masking would neither change a text nor spend any budget.
+    """Return True if a text has no secret, and checking that costs no budget.
 
-    `_rules` is only part of the cache key, so that a change of settings does not reuse old results.
+    `_rules` is not read. It is part of the cache key, so that old results are not reused after the settings change.
     """
     try:
         return _mask_text(text, Budget(0), ()) == text
@@ -274,6 +283,7 @@ def _mask_text(text: str, budget: Budget, known: Sequence[Span]) -> str:
         if masked == text:
             return masked
         if max(len(text), len(masked)) > MAX_TEXT_LENGTH:
+            # Hide the rest of the text. Leave 100 characters for the mask and the marker, so that the result fits.
             masked = f"{_drop_partial_secret(masked[:MAX_TEXT_LENGTH])[: MAX_TEXT_LENGTH - 100]}{MASK}"
             masked += f"\n{truncation_marker(original_length)}"
         text = masked
@@ -290,7 +300,8 @@ def _find_secrets(text: str, rules: _Rules, budget: Budget) -> list[Span]:
     """Return the spans of the secrets in a text, including secrets next to terminal colour codes."""
     spans = _apply_rules(text, rules, budget)
     if ("\\" in text or "\x1b" in text) and _CONTROL_SEQUENCE.search(text):
-        # These sequences end with a letter or digit, which would be read as the start of the next word.
+        # A colour code ends with "m", which would turn a following "pwd" into "mpwd". So search again without
+        # the control sequences.
         budget.spend(len(text))
         # Spaces of the same length keep the offsets valid.
         spans += _apply_rules(_CONTROL_SEQUENCE.sub(lambda match: " " * len(match[0]), text), rules, budget)
@@ -326,7 +337,7 @@ _scan_trace = lru_cache(maxsize=4)(_scan)
 
 
 def _apply_rules(text: str, rules: _Rules, budget: Budget) -> list[Span]:
-    """Run the built-in rules and MASK_PATTERNS once, and return the spans that are not masked yet."""
+    """Return the spans of the secrets that one run of the built-in rules and MASK_PATTERNS finds in a text."""
     if not _SYNTAX_CHARACTER.search(text):
         spans = list(find_keys(text))
     else:
@@ -341,6 +352,7 @@ def _apply_rules(text: str, rules: _Rules, budget: Budget) -> list[Span]:
             spans += find_by_name(text, lowercase, rules.names)
     if rules.patterns:
         # A pattern as ordinary as \w+@\w+ takes quadratic time in one long word, so such a word is hidden unread.
+        # Filler of the same length replaces the word, which keeps the offsets valid.
         spans += (match.span() for match in _LONG_WORD.finditer(text))
         text = _LONG_WORD.sub(lambda match: ("•," * len(match[0]))[: len(match[0])], text)
         spans += (match.span() for pattern in rules.patterns for match in pattern.finditer(text))
@@ -350,11 +362,11 @@ def _apply_rules(text: str, rules: _Rules, budget: Budget) -> list[Span]:
 def _find_percent_encoded(text: str, rules: _Rules, budget: Budget) -> Iterator[Span]:
     """Yield the spans of the secrets that appear only after percent-decoding, as in `password%3Dx`.
 
-    Each span is extended to the end of its URL parameter, because an encoded delimiter such as %20 or %26 may belong to
-    the secret.
+    Each span runs to the end of its URL parameter. In the decoded text, a secret seems to end at a space or "&". But if
+    that character was encoded (%20, %26), it may be part of the secret.
     """
     decoded = text
-    layers: list[list[int]] = []
+    layers: list[list[int]] = []  # For each round of decoding, the offsets of the escapes that it decoded.
     while len(layers) < _MAX_DECODINGS and _ESCAPE.search(decoded):
         budget.spend(len(decoded) + 4 * decoded.count("%"))
         # Each escape shrinks from 3 characters to 1. Record the offsets of the escapes in the decoded text.
@@ -368,6 +380,7 @@ def _find_percent_encoded(text: str, rules: _Rules, budget: Budget) -> Iterator[
         for offsets in reversed(layers):
             start += 2 * bisect_left(offsets, start)
             end += 2 * bisect_left(offsets, end)
+        # Extend the span to the end of its URL parameter. Secrets in the same parameter reuse that offset.
         if end > parameter_end and (rest := _URL_PART.match(text, end)):
             parameter_end = rest.end()
         yield start, parameter_end

@@ -54,6 +54,7 @@ def apply(projection: Projection, key: str, message: Message) -> Skipped | None:
         return _apply_in_order(projection, key, message, cursor_version)
 
     perspective = Perspective.objects.get(key=key)
+    # A `DeadEvent` row records that the perspective has dead-lettered an event and not applied it since.
     dead_event = DeadEvent.objects.filter(perspective_name=key, event_id=message.id)
     # If the cursor is exactly at this event, the event has been applied, even if a `DeadEvent` row remains.
     is_unapplied = version != cursor_version and dead_event.exists()
@@ -64,8 +65,8 @@ def apply(projection: Projection, key: str, message: Message) -> Skipped | None:
         skipped = _apply_in_order(projection, key, message, cursor_version)
     if skipped in (None, ALREADY_APPLIED):
         dead_event.delete()
-    # Another build started the current rebuild. A recovery usually follows a fix to the code, and that fix may also
-    # affect the events that the rebuild has already applied.
+    # Suppose that an event failed during a rebuild, a fix was deployed, and the event is now being recovered. The
+    # rebuild applied its other events without that fix, so another rebuild is needed.
     if perspective.reset_build and not is_this_build(perspective.reset_build):
         Perspective.objects.filter(key=key).update(rebuild_reason=RebuildReason.BUILD_CHANGED)
     return skipped
@@ -105,13 +106,15 @@ def _apply_in_order(projection: Projection, key: str, message: Message, cursor_v
 def is_overtaken(perspective: Perspective, event_id: UUID, *, is_blocking: bool = False) -> bool:
     """Return True if the perspective has already applied an event that should have followed the event `event_id`.
 
-    That is a later event of the same stream or, for a sequential perspective, a later event of any stream.
+    Normally, only later events of the same stream count. For a sequential perspective, later events of any stream
+    count.
 
     Args:
         perspective: The perspective to check.
         event_id: The ID of a dead-lettered event.
-        is_blocking: True if the event's dead letter has blocked the perspective ever since the failure. Other streams
-            are then ignored, because any of their events that ran first were appended concurrently with this event.
+        is_blocking: True if the event's dead letter has blocked the perspective ever since the failure. Only the
+            event's own stream is then checked. An event of another stream can only have run first if both were appended
+            at the same time, so their order does not matter.
     """
     event = StoredEvent.objects.only("stream_id", "version", "position").filter(pk=event_id).first()
     if event is None:
@@ -187,7 +190,11 @@ def _reapply_stream(projection: Projection, perspective: Perspective, message: M
 
 
 def get_start_position(projection: Projection, perspective: Perspective) -> int:
-    """Return the event store position after which a rebuild or rewind starts. It is 0 unless `start="now"` is set."""
+    """Return the position in the event store after which a rebuild starts to read events.
+
+    This is normally 0, which includes all events. With `start="now"`, it is the position at which the perspective was
+    created.
+    """
     return perspective.start_position if projection.start == "now" else 0
 
 

@@ -4,8 +4,8 @@ A new perspective, for example, lacks all the events that were appended before i
 subscriptions or is reset for a rebuild, it enters the stage PREPARING, in which none of its events are applied.
 Drainers then call `advance` repeatedly. Each call is one short transaction, so the work can be interrupted anywhere:
 
-1. Wait for the open transactions that may not have seen the change. Then save the current end of the event store as
-   `end_position`. Every later event is queued by a trigger when it is appended.
+1. Wait for the open transactions that may not have seen the new subscriptions, because their events might not be
+   queued. Then save the current end of the event store as `end_position`. A trigger queues every later event.
 2. Wait for the open transactions that have appended events, so that every event up to `end_position` is visible.
 3. Queue the events up to `end_position` that the perspective lacks, ahead of the later events.
 4. Move the perspective's dead letters, and the events that were already queued, into order among those events.
@@ -51,7 +51,9 @@ def stop_running(perspective: Perspective, stage: Stage) -> None:
 
 
 def advance(key: str) -> bool:
-    """Take the next step of a perspective's catch-up, unless another process is taking one.
+    """Take the next step of the catch-up of the perspective `key`.
+
+    Nothing happens if no catch-up is in progress, or if another process is taking a step.
 
     Returns:
         True if another step can follow at once.
@@ -91,7 +93,9 @@ def _take_step(perspective: Perspective) -> bool:
 
 
 def _find_end(perspective: Perspective) -> bool:
-    """Set `end_position`, the last position that the catch-up covers (steps 1 and 2 in the module docstring).
+    """Set `perspective.end_position`, the last position in the event store that the catch-up must queue.
+
+    Open transactions may still commit events before that position, so this can take several calls.
 
     Returns:
         True once every event up to that position is visible, or False while older transactions are still open.
@@ -106,14 +110,16 @@ def _find_end(perspective: Perspective) -> bool:
 
 
 def _have_transactions_ended(perspective: Perspective, *, include_snapshots: bool) -> bool:
-    """Return True once the transactions that the catch-up is waiting for have ended.
+    """Return True once the database transactions that could add events to the catch-up have ended.
 
-    The first call saves the open transactions that have appended events in `perspective.awaited_transactions`, which is
-    None until then. Later calls only remove those that have ended, so new transactions cannot prolong the wait.
+    The first call lists the open transactions that have appended events, and saves them in
+    `perspective.awaited_transactions`. Later calls only remove transactions from that list, so new transactions cannot
+    prolong the wait.
 
-    With `include_snapshots`, also wait for transactions that could still append with an old snapshot.
+    With `include_snapshots`, the list also has transactions that have not appended yet, but hold a snapshot. Under
+    REPEATABLE READ, they could append an event without seeing a new subscription.
     """
-    if perspective.awaited_transactions == []:
+    if perspective.awaited_transactions == []:  # None would mean that they have not been listed yet.
         return True
     transactions = events.get_appending_transactions(include_snapshots=include_snapshots)
     if perspective.awaited_transactions is not None:
@@ -124,6 +130,7 @@ def _have_transactions_ended(perspective: Perspective, *, include_snapshots: boo
 
 def _enqueue_batch(perspective: Perspective) -> bool:
     """Queue a batch of the earlier events that the perspective lacks. Return True if more may remain."""
+    # `catch_up_after` is the position up to which a type's events have been queued. It becomes None after the last one.
     for subscription in perspective.subscriptions.filter(catch_up_after__isnull=False).order_by("event_type"):
         params = [perspective.key, subscription.event_type, subscription.catch_up_after, BATCH_SIZE]
         subscription.catch_up_after = fetch_value("SELECT queues_enqueue_earlier_events(%s, %s, %s, %s)", params)
@@ -135,7 +142,8 @@ def _enqueue_batch(perspective: Perspective) -> bool:
 
 def _reorder_batch(perspective: Perspective) -> bool:
     """Move a batch of dead letters or already queued events into event order. Return True if more may remain."""
-    # Letters come first, because recovering one turns it into a queued event.
+    # A recovery can turn a letter into a queued event at any time. Moving the letters first ensures that such an event
+    # is not missed by both steps.
     store = dead_letter_store()
     if store and store.reorder_events(perspective.key, BATCH_SIZE):
         return True
@@ -148,6 +156,7 @@ def _check_added_types(perspective: Perspective) -> None:
     The perspective has already applied other events, so applying the missed events now would break their order.
     """
     assert perspective.end_position is not None
+    # `check_after` is set for a type that was added after the perspective had applied events.
     added = perspective.subscriptions.filter(check_after__isnull=False)
     for event_type, after in added.values_list("event_type", "check_after"):
         if events.has_unqueued(perspective.key, event_type, after=after or 0, end=perspective.end_position):
@@ -159,8 +168,8 @@ def _check_added_types(perspective: Perspective) -> None:
 def _start_running(perspective: Perspective) -> None:
     """Set the perspective's stage to RUNNING, so that drainers can claim its events.
 
-    If the perspective is new while a stored perspective is missing from the code, it may be an undeclared rename. It
-    then waits in the stage POSSIBLE_RENAME instead.
+    There is one exception. If this perspective is new and another has disappeared from the code, a developer may have
+    renamed it without `former_names`. It then waits in the stage POSSIBLE_RENAME.
     """
     if perspective.is_new:
         missing = find_possible_former_names()
@@ -178,14 +187,14 @@ def _start_running(perspective: Perspective) -> None:
 
 
 def _follow_progress(perspective: Perspective) -> None:
-    """Clear the perspective's catch-up fields once the catch-up has finished.
+    """Record the end of a perspective's catch-up, or check that an unfinished rebuild is still valid.
 
-    While events remain, flag the perspective for another rebuild if a different build started the current rebuild. The
-    read model would otherwise mix the results of two versions of the code.
+    A rebuild becomes invalid if a different build is deployed before it finishes, because the read model would mix the
+    results of two versions of the code. The perspective is then flagged for another rebuild.
     """
     if perspective.catch_up_events.exists():
         if perspective.reset_build not in ("", conf().generation):
             perspective.rebuild_reason = RebuildReason.BUILD_CHANGED
-    elif not perspective.catch_up_blocks.exists():
+    elif not perspective.catch_up_blocks.exists():  # No event of the catch-up is a blocking dead letter either.
         perspective.catch_up_total = None
         perspective.reset_build = ""

@@ -58,7 +58,7 @@ class KnownHandlers:
         if include_own:
             reports.append((registry.types(), registry.describe_projections()))
         self.types: set[str] = set()
-        self._event_types: dict[str, set[str]] = defaultdict(set)
+        self._event_types: dict[str, set[str]] = defaultdict(set)  # By the name of the perspective.
         for types, perspectives in reports:
             self.types.update(registry.with_other_names(types or ()))
             for name, event_types in (perspectives or {}).items():
@@ -73,9 +73,10 @@ class KnownHandlers:
 
 
 def find_missing_in_build() -> list[MissingSubscription]:
-    """Return the stored subscriptions that the code of this process lacks.
+    """Return the stored subscriptions that the code of this process no longer declares.
 
-    Several services can share the database, so a subscription is left out if a live worker of another service has it.
+    Several services can share the database. A subscription that a live worker of another service declares does not
+    count as missing.
     """
     return _find_missing(ServiceInstance.objects.live().exclude(service_name=conf().service))
 
@@ -86,8 +87,8 @@ def find_possible_former_names() -> list[str]:
     A new perspective might be one of them, renamed by a developer who forgot to pass `former_names`.
     """
     names = {missing.name for missing in find_missing_in_build() if missing.kind is SubscriptionKind.PERSPECTIVE}
-    # `find_missing_in_build` leaves out the perspectives of other services. Add those that this service also had until
-    # recently, because the other service may simply still be running the old code.
+    # A perspective does not count as missing while another service has it. But that service may just be running the
+    # code from before the rename. So also add the perspectives that this service had recently and has now lost.
     previous = KnownHandlers(heartbeat.get_recent_instances().filter(service_name=conf().service), include_own=False)
     for perspective in Perspective.objects.exclude(stage=Stage.RETIRED):
         was_declared = bool(previous.get_event_types(perspective.names))
@@ -97,7 +98,10 @@ def find_possible_former_names() -> list[str]:
 
 
 def find_missing_everywhere() -> list[MissingSubscription]:
-    """Return the subscriptions that neither this process nor a live worker has. Only these can be retired."""
+    """Return the stored subscriptions that neither this process nor any live worker declares.
+
+    These are the subscriptions that an operator may retire.
+    """
     return _find_missing(ServiceInstance.objects.live())
 
 

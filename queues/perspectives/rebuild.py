@@ -62,8 +62,8 @@ def check_build(projection: Projection, perspective: Perspective) -> None:
     """Check that the code of this process is able to rebuild the perspective.
 
     Raises:
-        RebuildError: The projection lacks an event type that the perspective subscribes to. Or another build has made
-            the perspective sequential, and this projection does not set `independent_streams`.
+        RebuildError: Another build has declared something that this build's projection lacks. That is either an event
+            type or the option `independent_streams=False`.
     """
     if unknown := find_unknown_types(projection, perspective):
         raise RebuildError(
@@ -103,7 +103,8 @@ def reset(projection: Projection, key: str) -> None:
     events.lock_for_rebuild(key, ALL_STREAMS)
     perspective = Perspective.objects.select_for_update().get(key=key)
     check_build(projection, perspective)
-    # Emptying can take long. An event that was claimed meanwhile would be delayed until it reached `max_delays`.
+    # Stop drainers from claiming events, because emptying can take long. They would delay each claimed event again and
+    # again, until it reached its limit, `max_delays`.
     events.lock_claims(key)
     _empty_read_model(projection, perspective)
     perspective.cursors.delete()
@@ -116,15 +117,18 @@ def reset(projection: Projection, key: str) -> None:
     perspective.subscriptions.update(catch_up_after=perspective.start_position, check_after=None)
     catch_up.stop_running(perspective, Stage.PREPARING)
     if is_queued_as_before:
-        # New events are queued in the same way as before, so no open transaction can have missed a change. Skip the
-        # catch-up's first wait, which any long query would prolong.
+        # A catch-up normally starts by waiting for open transactions, which may not know how to queue new events. That
+        # has not changed here, and any long query would prolong the wait. Setting `end_position` skips it.
         perspective.end_position = events.next_position()
         perspective.save()
     wakeups.wake(PERSPECTIVES)
 
 
 def _empty_read_model(projection: Projection, perspective: Perspective) -> None:
-    """Delete the perspective's data with the projection's `reset` function, or else with `rewind` for each stream."""
+    """Delete all the data of a perspective's read model.
+
+    This calls the projection's `reset` function if it has one. Otherwise, it calls `rewind` for each stream.
+    """
     if projection.reset:
         call(projection.reset)
     elif projection.rewind:
@@ -167,21 +171,21 @@ def rebuild_stream(projection: Projection, key: str, stream_id: UUID) -> Rebuilt
     if cursor_version and projection.rewind is None:
         raise RebuildError("Events were already applied. Pass rewind= to @projects so that the stream can be reset.")
 
-    # An event moves from the event store to the queue to the dead letters. Reading them in that order means that a
-    # concurrent append or dead-lettering cannot make an event look as if it had never been queued.
+    # An event is first stored, then queued, and then perhaps dead-lettered. Read those three places in the same order,
+    # so that an event that moves on meanwhile is still found.
     stream_events = get_stream_events(projection, perspective, stream_id)
     last_version = stream_events.aggregate(last=Max("version", default=0))["last"]
     unapplied = stream_events.filter(version__gt=cursor_version, version__lte=last_version)
     queued = perspective.queued_events.filter(stream_id=stream_id)
     is_queued = Q(event_id__in=queued.values("event_id"))
-    # Stop at the first event that is still queued or, in a blocked stream, at the first unapplied dead letter.
+    # Stop before the first event that is still queued. Drainers will apply the events from there on.
     stop_before = unapplied.filter(is_queued).aggregate(first=Min("version", default=last_version + 1))["first"]
     dead_event_ids = get_dead_event_ids(key, stream_events)
     is_dead = Q(event_id__in=dead_event_ids)
     is_blocked = Stream.objects.filter(
         queue=perspective.queue.name, stream_id=stream_id, held_by__isnull=False
     ).exists()
-    if is_blocked:
+    if is_blocked:  # Also stop before the first unapplied dead letter, because later events must wait for it.
         stop_before = min([stop_before, *unapplied.filter(is_dead).values_list("version", flat=True)])
     # An event after that point that is neither queued nor dead-lettered would never be applied.
     if unapplied.filter(version__gt=stop_before).exclude(is_queued | is_dead).exists():

@@ -23,7 +23,8 @@ PROGRESS_CAP = 1_000_000
 # Returns one row for each perspective, with these columns:
 # - lag, oldest_queued_at: The number of queued events, and when the oldest of them was queued.
 # - has_stopped: An operator has stopped one of those events, which schedules it for `queues_never()`.
-# - has_retries: An event has failed, and waits for its next attempt.
+# - has_retries: An event has failed, and waits for its next attempt. `cycle > 0` is always true, and makes
+#   PostgreSQL use a partial index.
 # - blocked_streams: The number of streams that a dead letter blocks (`held_by`).
 # - catch_up_events: The number of events that remain in a catch-up, which queues them at negative positions.
 _COUNTS_SQL = """
@@ -49,7 +50,7 @@ SELECT p.key, queued.lag, queued.oldest_queued_at, queued.has_stopped,
 
 
 class State(StrEnum):
-    """The reasons for which a perspective can be behind, most important first, followed by UP_TO_DATE."""
+    """Whether a perspective is up to date, and if not, why. The most important reasons come first."""
 
     RETIRED = "retired"
     MISSING = "missing"
@@ -73,7 +74,7 @@ class State(StrEnum):
     REBUILDING = "rebuilding"
     CATCHING_UP = "catching_up"
     DEAD_LETTERS = "dead_letters"
-    """The perspective has continued past dead-lettered events that are neither recovered nor given up."""
+    """Some events are dead letters that still wait for a recovery. The perspective has continued without them."""
     APPLYING = "applying"
     """Events are queued, and none of the states above applies."""
     INCOMPLETE = "incomplete"
@@ -157,12 +158,13 @@ def get_statuses(*, now: datetime, missing: Sequence[MissingSubscription]) -> li
         now: The database's time.
         missing: The subscriptions that the running code lacks, from `missing.find_missing_everywhere`.
     """
+    # A retired row without names is a duplicate that was merged into another perspective.
     stored = Perspective.objects.exclude(names=[], stage=Stage.RETIRED)
     perspectives = sorted(stored, key=lambda perspective: perspective.name)
     if not perspectives:
         return []
     counts = {row.key: row for row in fetch_all(_COUNTS_SQL, {"cap": COUNT_CAP, "progress_cap": PROGRESS_CAP})}
-    # An event moves from its queue to the letters, so reading them in that order cannot overlook it.
+    # Read the letters after the queues. An event that is dead-lettered in between is then seen twice, not missed.
     store = dead_letter_store()
     with_letters = store.find_perspectives_with_letters() if store else set()
     given_up = store.count_given_up_events(COUNT_CAP + 1) if store else {}
@@ -197,6 +199,7 @@ def _get_states(perspective: Perspective, counts: Row, missing_types: list[str],
     key, stage = perspective.key, perspective.stage
     if stage == Stage.RETIRED:
         return [State.RETIRED]
+    # `reset_build` is set during a rebuild, which is how a rebuild differs from an ordinary catch-up.
     is_catching_up = stage == Stage.PREPARING or (stage == Stage.RUNNING and counts.catch_up_events)
     conditions = {
         State.MISSING: any(subscription.key == key and not subscription.type for subscription in shared.missing),

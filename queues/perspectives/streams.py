@@ -166,7 +166,7 @@ def build_message(event: StoredEvent, event_type: str) -> Message:
             delays=0,
             cycle=1,
             source=PERSPECTIVES,
-            position=0,
+            position=0,  # The position in a queue, not in the event store.
             stream=metadata.get("stream"),
             stream_id=event.stream_id,
             sent_at=event.created_at,

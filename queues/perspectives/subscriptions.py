@@ -45,7 +45,7 @@ def subscribe() -> None:
     """Create or update the stored perspective of each registered projection.
 
     This also fills `registry.perspective_keys`, which maps each perspective's name to the primary key of its row.
-    Nothing is written to the database unless the declarations have changed.
+    If the declarations have not changed, nothing is written to the database.
 
     Raises:
         OperationalError: A lock was not granted within `LOCK_TIMEOUT_SECONDS`.
@@ -87,7 +87,7 @@ def find_reused_names(stored: Sequence[Perspective]) -> dict[str, str]:
     """
     reused: dict[str, str] = {}
     for perspective in stored:
-        claimants: list[str] = []
+        claimants: list[str] = []  # The projections that use any of this perspective's names.
         for name in perspective.names:
             claimants += [projection.perspective for projection in registry.projections() if name in projection.names]
         if claimants:
@@ -101,9 +101,10 @@ def _find_matches(projection: Projection, stored: Sequence[Perspective]) -> list
 
 
 def _get_names(projection: Projection, stored_names: list[str]) -> list[str]:
-    """Return the names to store for a perspective: the projection's names, followed by the other stored names.
+    """Return the names to store for a perspective, newest first.
 
-    If the projection has no new name, the stored order is kept, so that an older build cannot undo a rename.
+    If the projection has a new name, the projection's names come first. Otherwise, `stored_names` is returned
+    unchanged, so that an older build cannot undo a rename.
     """
     if set(projection.names) <= set(stored_names):
         return stored_names
@@ -159,22 +160,22 @@ def _merge(projection: Projection, matches: list[Perspective]) -> Perspective:
     for duplicate in matches:
         if duplicate is chosen:
             continue
-        # No projection matches a row without names. A duplicate that has run may have dead letters, so it is left for
-        # an operator to retire.
+        # Clear the names, so that no projection matches the duplicate again. Retire it at once if it has never run.
+        # Otherwise, it may have dead letters, so an operator must retire it.
         duplicate.names = []
         stage = Stage.RETIRED if duplicate.is_new else Stage(duplicate.stage)
         catch_up.stop_running(duplicate, stage)
     chosen.names = list(dict.fromkeys(names))
-    if len(started) > 1:
+    if len(started) > 1:  # Events were applied under both names, possibly twice.
         chosen.rebuild_reason = RebuildReason.TWO_NAMES
     return chosen
 
 
 def _prepare(projection: Projection, perspective: Perspective, subscribed: set[str]) -> None:
-    """Stop a new, changed or previously retired perspective, and record which events its catch-up must queue.
+    """Start a catch-up for a perspective that is new, has changed or returns from retirement.
 
-    `subscribed` has the event types that are already stored. This function adds subscriptions for the projection's
-    other types.
+    This stops the perspective, and subscribes it to the projection's new event types. `subscribed` is the set of types
+    to which it already subscribes.
     """
     was_retired = perspective.stage == Stage.RETIRED
     # After this, no drainer can commit another event, so the cursors show whether any has been applied.
@@ -200,9 +201,9 @@ def _prepare(projection: Projection, perspective: Perspective, subscribed: set[s
 
 
 def adopt_subscriptions() -> None:
-    """Create a `Perspective` row for subscriptions that have none, because a SQL client inserted them directly.
+    """Create the missing `Perspective` rows for subscriptions that a SQL client has inserted directly.
 
-    Such a perspective starts at the time of its first subscription. Earlier events are not applied.
+    Each new perspective starts at the time of its first subscription. Earlier events are not applied.
     """
     orphaned = PerspectiveSubscription.objects.exclude(perspective_name__in=Perspective.objects.values("key"))
     for key, subscribed_at in orphaned.values_list("perspective_name").annotate(Min("created_at")):
@@ -219,8 +220,8 @@ def retire(perspective: Perspective, *, event_type: str = "", closed_event_ids: 
         perspective: The perspective, whose row the caller must have locked.
         event_type: The only type to retire, or "" to retire the whole perspective. Drainers discard the events of this
             type that are already queued.
-        closed_event_ids: The dead-lettered events whose letters the caller gives up because of this retirement. Unlike
-            other events that were given up, they can be applied if the subscription is declared again.
+        closed_event_ids: The IDs of the events whose dead letters the caller is giving up as part of this retirement.
+            The perspective forgets that they failed, so it can apply them if the subscription is declared again.
     """
     if event_type:
         perspective.subscriptions.filter(event_type=event_type).delete()
@@ -238,7 +239,10 @@ def retire(perspective: Perspective, *, event_type: str = "", closed_event_ids: 
 
 
 def get_retired_events() -> QuerySet[PerspectiveEvent]:
-    """Return the events that are still queued for retired perspectives, except recoveries of their letters."""
+    """Return the events that are still queued for retired perspectives.
+
+    Events that were queued by the recovery of a dead letter are left out.
+    """
     retired = Perspective.objects.filter(stage=Stage.RETIRED)
     return PerspectiveEvent.objects.filter(
         perspective_name__in=retired.values("key"), processed_at=None, dead_letter_id=None

@@ -19,7 +19,10 @@ def get_body(message: OutgoingMessage) -> bytes:
 
 
 def get_stream(message: OutgoingMessage) -> str:
-    """Return the name of the message's stream, or else its ID, or "" if it has no stream."""
+    """Return the name of the message's stream.
+
+    For a stream without a name, return the stream's ID. For a message without a stream, return "".
+    """
     stream = message.metadata.get("stream") or str(message.stream_id or "")
     return stream if isinstance(stream, str) else json.dumps(stream)
 

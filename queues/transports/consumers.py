@@ -90,7 +90,7 @@ def open_consumer(url: str, queue: str, *, declare: bool = False) -> Consumer:
 
 
 def _queue_exists(connection: Connection, queue: str) -> bool:
-    # A failed passive declaration closes its channel, so the consumer's channel is not used.
+    # A passive declaration only checks for the queue. It closes its channel if it fails, so use a separate channel.
     channel = connection.channel()
     try:
         channel.queue_declare(queue, passive=True)
@@ -102,7 +102,7 @@ def _queue_exists(connection: Connection, queue: str) -> bool:
     except ChannelError:
         if connection.transport.driver_type == "amqp":
             raise
-        return is_declared(channel, queue)
+        return is_declared(channel, queue)  # Redis has no list for an empty queue, so look for its declaration.
     return True
 
 
@@ -192,7 +192,8 @@ class RedisConsumer:
         batch = self._peek()
         if not batch and wait > 0:
             # Wait for a message without removing it. BLMOVE blocks until the list has an item, and moving that item
-            # from the right end to the right end of the same list changes nothing.
+            # from the right end to the right end of the same list changes nothing. The wait must end before
+            # the socket's timeout does, so it is limited to half of that timeout.
             timeout = min(wait, conf().transport_timeout_seconds / 2)
             self._client.blmove(self._keys[0], self._keys[0], timeout, "RIGHT", "RIGHT")
             batch = self._peek()

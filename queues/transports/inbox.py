@@ -17,7 +17,7 @@ class InboxTransport:
     atomic: ClassVar[bool] = True
 
     def publish(self, message: OutgoingMessage) -> None:
-        """Insert the message, unless its id was received before, and wake a drainer on commit."""
+        """Insert the message into the inbox, and wake a drainer on commit. A duplicate ID is ignored."""
         headers = {"ce-id": str(message.message_id), "ce-type": message.message_type, "ce-source": conf().service}
         custom_headers = message.metadata.get("headers")
         if isinstance(custom_headers, Mapping):

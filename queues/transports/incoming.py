@@ -75,7 +75,10 @@ class IncomingMessage:
         return message
 
     def get_type(self) -> str | None:
-        """Return the CloudEvents type, falling back to the `type` header and then the `type` property."""
+        """Return the message's type, or None if it has none.
+
+        The first of these that is set is used: the CloudEvents type, the `type` header, and the AMQP `type` property.
+        """
         value = self._get_attribute("type") or self.headers.get("type") or self.message_type
         return value if isinstance(value, str) and value else None
 

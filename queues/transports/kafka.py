@@ -41,7 +41,7 @@ _DEFAULTS = {
 _PRODUCER_DEFAULTS = {
     "linger.ms": 0,  # Each thread waits for its record's confirmation, so lingering would not fill a batch.
     "message.max.bytes": 100_000_000,  # Leave the limit to the topic. Above 100 MiB, a broker disconnects.
-    "batch.size": 16_384,  # A broker refuses a whole batch for its size, so large records must travel alone.
+    "batch.size": 16_384,  # Small, so that an oversized record is sent alone and cannot make other records fail.
 }
 # Unlike the defaults above, these properties cannot be overridden by the user's configuration.
 _PRODUCER_GUARANTEES = {
@@ -125,6 +125,7 @@ class Producer:
             Unpublishable: The record is too large, or is invalid for the topic.
             PublishUnconfirmed: Kafka may have the record.
         """
+        # Check the topic first. A recent confirmation for the topic makes the check unnecessary.
         if time.monotonic() > self._confirmed_at.get(topic, -TOPIC_CHECK_SECONDS) + TOPIC_CHECK_SECONDS:
             self._check_topic(topic)
         reports: list[KafkaError | None] = []  # The delivery callback appends an error, or None for success.
@@ -163,7 +164,7 @@ class Producer:
             raise NotReady(f'A partition of the topic "{topic}" has no leader.')
 
     def _convert_error(self, topic: str, error: KafkaError, *, default: type[QueuesError]) -> QueuesError:
-        """Return the exception to raise for a Kafka error. An error without a specific exception gets `default`.
+        """Return the exception to raise for a Kafka error. `default` is the class to use for an unrecognised error.
 
         This also makes the next `send` check the topic again, and sets `has_failed` if the error is fatal.
         """

@@ -72,12 +72,12 @@ class KombuTransport:
         if self.exchange:
             self._send_to_exchange(message)
         else:
-            # The default exchange routes to exactly one queue, so a rejection means that no copy was stored.
+            # This message goes to exactly one queue. If the broker rejects it, no copy was stored, so a retry is safe.
             self._send(message, self.queue or message.destination or "")
 
     def _send_to_exchange(self, message: OutgoingMessage) -> None:
         key = message.message_type if self.routing_key is None else self.routing_key
-        # Raise `from None`, because the original exception would make the failure be classified as a broker outage.
+        # Raise `from None`. With the original exception as its cause, the failure would be classified as an outage.
         try:
             self._send(message, key)
         except NotFound:
@@ -138,7 +138,8 @@ def borrow_publisher(key: Hashable, connect: Callable[[], Connection]) -> Iterat
     try:
         yield publisher
     except BaseException:
-        # On a reused connection, a late confirmation would be mistaken for that of the next message.
+        # The broker may still confirm this message. If the connection were reused, that late confirmation would be
+        # mistaken for the confirmation of the next message.
         publisher.close()
         raise
     pool.append(publisher)

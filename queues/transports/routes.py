@@ -33,7 +33,10 @@ def diverted_to(substitute: Transport) -> Iterator[None]:
 
 
 def get_transport(destination: str | None) -> Transport:
-    """Return the transport for a destination. An exact match wins, followed by the longest matching pattern.
+    """Return the transport that the ROUTES setting assigns to a destination.
+
+    A route with the destination's exact name is preferred. Otherwise, the longest matching pattern, such as "orders.*",
+    is used.
 
     Raises:
         NoRoute: `destination` is empty or None.
@@ -45,7 +48,10 @@ def get_transport(destination: str | None) -> Transport:
 
 
 def has_route(destination: str) -> bool:
-    """Return True if the ROUTES setting covers a destination, or its prefix is reserved and so needs no route."""
+    """Return True if a destination has an entry in the ROUTES setting, or does not need an entry.
+
+    Destinations with a reserved prefix need no entry, because Deadletters provides their transport.
+    """
     return destination.startswith((REMOTE_PREFIX, *RESERVED_PREFIXES)) or _find_route(destination) is not None
 
 

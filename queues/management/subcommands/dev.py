@@ -57,8 +57,8 @@ class Command(BaseCommand):
     def check_project(self) -> None:
         """Run Django's system checks, and report unapplied migrations.
 
-        The checks print nothing unless there is an error. Warnings, such as the one about a missing broker, would
-        otherwise be repeated on every reload.
+        The results of the checks are printed when there is an error. Warnings alone are not printed, because they would
+        be repeated on every reload.
         """
         if any(message.is_serious() and not message.is_silenced() for message in checks.run_checks()):
             self.check()
@@ -70,7 +70,8 @@ class Command(BaseCommand):
         wakeups.disable()
         _print_failures()
         self.write_line("Draining all queues and running the periodic jobs. Quit with Ctrl-C.")
-        with suppress(Error):  # Without a heartbeat, the periodic jobs could report that no worker drains the queues.
+        # Send a heartbeat first. Otherwise, the periodic jobs could report that no worker drains the queues.
+        with suppress(Error):
             heartbeat.beat(SOURCES)
         ticker = runner.start_thread(partial(_tick_until_stopped, stop))
         try:

@@ -72,6 +72,7 @@ class Command(BaseCommand):
         if self.options["stream"]:
             self._rebuild_streams(perspective)
             return
+        # A read model that cannot be emptied cannot start over, but its current catch-up can still be finished.
         if perspective.catch_up_events.exists() and not can_be_emptied and not perspective.rebuild_reason:
             self.stdout.write("The perspective is catching up. Nothing is reset.")
         elif not self._should_resume(perspective):
@@ -108,8 +109,8 @@ class Command(BaseCommand):
         deadline = time.monotonic() + PATIENCE_SECONDS
         while True:
             if catch_up.advance(self.key):
-                # Queueing events leaves `Arrival` rows, and a backlog of those would slow the polls of every queue.
-                # Process them after each step, as a drainer does.
+                # Queueing events creates `Arrival` rows, which announce new work to the drainers. A backlog of those
+                # rows would slow the polls of every queue, so process them after each step.
                 claims.admit_streams(Queue(PERSPECTIVES, self.key))
                 deadline = time.monotonic() + PATIENCE_SECONDS
                 continue
@@ -133,7 +134,7 @@ class Command(BaseCommand):
         """
         perspective = self._wait_until_running()
         total = remaining = perspective.catch_up_events.count()
-        blocks = perspective.catch_up_blocks
+        blocks = perspective.catch_up_blocks  # A queryset of the dead letters' blocks. Each `exists()` queries again.
         deadline = time.monotonic() + PATIENCE_SECONDS
         try:
             with tqdm(total=total, desc=perspective.name, unit="event", mininterval=1) as progress:
@@ -151,7 +152,7 @@ class Command(BaseCommand):
         finally:
             heartbeat.report_exit()
             close_threads()
-        catch_up.advance(self.key)
+        catch_up.advance(self.key)  # Records the end of the catch-up, if it has finished.
         if blocks.exists():
             raise CommandError(
                 "A dead letter blocks the perspective. Workers continue once it is recovered or given up."

@@ -67,6 +67,7 @@ def _read_lines(file: IO[bytes], max_bytes: int) -> Iterator[bytes | None]:
         if line.endswith(b"\n") or len(line) <= max_bytes:
             yield line.strip()
             continue
+        # Skip the rest of the long line.
         while line and not line.endswith(b"\n"):
             line = file.readline(max_bytes)
         yield None

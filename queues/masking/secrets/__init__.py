@@ -6,5 +6,6 @@
 - `formats` finds secrets that have no name, such as card numbers and the passwords in URLs.
 
 The rules run on untrusted input, so every regular expression must take linear time. Quantifiers are therefore
-possessive (`++`, `*+`) or bounded. A value without its closing quote still matches, so that it is not scanned again.
+possessive (`++`, `*+`) or bounded. Closing quotes are optional in the patterns, because a failed match would make the
+search read the same text again.
 """

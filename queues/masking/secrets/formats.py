@@ -23,8 +23,8 @@ _ID = "[A-Za-z0-9]"
 _HEX = "[0-9a-f]"
 _URL64 = "[A-Za-z0-9_-]"
 _BASE64 = "[A-Za-z0-9+/=_-]"
-# The random part of a key. It must have a digit or a capital, because many vendor prefixes are also the start of
-# ordinary names, which have neither.
+# The random part of a key, which must have a digit or a capital. That rules out ordinary lower-case names that happen
+# to start with a vendor's prefix.
 _RANDOM = rf"(?=[a-z_-]{{0,30}}+[A-Z0-9]){_URL64}{{20}}"
 
 # Each pattern matches the start of a key, as its vendor publishes it. The rest of the word is masked with it, so a key
@@ -206,8 +206,8 @@ _SYNTAX = {
     trigger: re.compile(pattern, re.IGNORECASE | re.VERBOSE | re.MULTILINE)
     for trigger, pattern in _SYNTAX_PATTERNS.items()
 }
-# Every password hash contains this marker when it is in lower case. The trigger "$" alone would run the hash pattern
-# too often, because most Java stack traces contain it.
+# A second test before the pattern for password hashes runs, because its trigger "$" occurs in most Java stack traces.
+# It matches lower-case text such as "$2" or "$argon2".
 _HASH_MARKER = re.compile(r"\$(?:[1-7y]|apr1|argon2|scrypt|pbkdf2|[phs]\$|(?<=[\d:]\$)|(?<=scrypt\$))")
 # "Bearer <token>". The group `prose` matches if a lower-case word follows, as in "Bearer tokens are required".
 _BEARER = re.compile(
@@ -238,9 +238,11 @@ _AFTER_CUT = re.compile(
 def find_at_cuts(text: str) -> Iterator[Span]:
     """Yield the offsets of possible parts of secrets next to the truncation markers in a text.
 
-    If a text was truncated before it was stored, the other rules may not recognise the remains of a secret. So the word
-    before a marker is masked if it has a digit. If the middle of the text was removed, the text after the marker is
-    masked too, because a secret's name or prefix may have been in the removed part.
+    A text may have been truncated in the middle of a secret before it was stored. The other rules may not recognise the
+    part that is left. So two places are masked:
+
+    - The word before a marker, if it has a digit.
+    - The text after a marker that replaces the middle of a text. The secret's name may have been in the removed part.
     """
     if "… (truncated" not in text:
         return
@@ -256,9 +258,9 @@ def find_at_cuts(text: str) -> Iterator[Span]:
 
 
 def count_triggers(lowercase: str) -> dict[str, int]:
-    """Return how often each trigger occurs in a lower-case text, leaving out those that do not occur.
+    """Count the substrings of a lower-case text that suggest a secret nearby, such as "://" or "mysql".
 
-    A trigger is a key of `_SYNTAX_PATTERNS`, such as "://". Its pattern only needs to run if the text contains it.
+    These *triggers* are the keys of `_SYNTAX_PATTERNS`. The result maps each trigger that occurs to its count.
     """
     return {trigger: count for trigger in _SYNTAX if (count := lowercase.count(trigger))}
 
@@ -269,8 +271,8 @@ def find_keys(text: str) -> Iterator[Span]:
         return
     for word in _LONG_WORD.finditer(text):
         start, end = word.span()
-        # The cached check sees only the word. Skip it for very long words, and after a backslash, where the first
-        # letter may belong to an escape such as \n.
+        # `_has_key` is a cached shortcut that rules out most words. Very long words bypass it. So does a word after a
+        # backslash, because `_has_key` cannot see that its first letter belongs to an escape such as \n.
         if end - start > _MAX_REMEMBERED_LENGTH or text[start - 1 : start] == "\\" or _has_key(word[0]):
             yield from (match.span() for match in _find_vendor_keys(text, start, end))
     if "dlr_" in text or "dls_" in text:
@@ -332,5 +334,6 @@ def _find_basic_credentials(text: str) -> Iterator[Span]:
         encoded = match["secret"][:400]
         # Decode only whole groups of four characters, so that no padding is needed.
         decoded = b64decode(encoded[: len(encoded) // 4 * 4]).decode(errors="replace")
+        # Only the last character may be invalid UTF-8, because the slice can have cut it in two.
         if ":" in decoded and decoded.isprintable() and "\ufffd" not in decoded[:-1]:
             yield match.start("secret"), match.end()

@@ -34,7 +34,7 @@ VALUE_FIELDS = ("value", "values", "id", "parametervalue")
 """In an object such as {"name": "password", "value": "x"}, a name field decides whether the value fields are secret."""
 
 COMMON_FIELDS = ("email", "username", "user", "name", "id", "user_id", "phone", "password_confirmation")
-"""With one of these, a pair such as ["password", "email"] is a list of fields rather than a name and its value."""
+"""Field names that often follow a secret name in a list. In ["password", "email"], "email" is not the password."""
 
 _CONTEXT = 100
 """How many characters are read on each side of a name or value to tell what it is."""
@@ -89,7 +89,8 @@ _AFTER_NAME = re.compile(
     """,
     _FLAGS,
 )
-# Matches the reversed text before a match of `Names.fragment`: the start of the name, and then the previous word.
+# Reads leftwards from the middle of a name, by matching reversed text. From "key" in "bad api_key", the group `name`
+# covers "api_", and `word` covers "bad".
 _BEFORE_FRAGMENT = re.compile(r"(?P<name>[\w.-]*+)(?:[ ](?P<word>[A-Za-z2]++))?")
 # After these, the plain names "key" and "code" may be secret, as in "?key=x" or "invalid code: x".
 _BEFORE_SECRET_KEY = ("?", "&", "invalid ", "incorrect ", "wrong ")
@@ -250,9 +251,9 @@ def find_by_name(text: str, lowercase: str, names: Names) -> Iterator[Span]:
 
 
 def _read_field(text: str, fragment: re.Match[str]) -> _Field:
-    """Return the whole name that contains `fragment`, with the text before that name.
+    """Return the whole field name around `fragment`, together with the text before that name.
 
-    `fragment` is a match of `Names.fragment`, which can start in the middle of a name, such as "key" in "api_key".
+    `fragment` is a regular expression match that may cover only the end of the name, such as "key" in "api_key".
     """
     start, end = fragment.span()
     left = text[max(start - _CONTEXT, 0) : start]
@@ -269,14 +270,17 @@ def _read_field(text: str, fragment: re.Match[str]) -> _Field:
 def _get_kind_in_context(field: _Field, kind: Kind | None, separator: re.Match[str], names: Names) -> Kind | None:
     """Return the kind of secret that a name indicates, taking the text before the name into account.
 
-    `kind` is the result for the name alone. For example, "key" alone is not secret, but it is in "API key: x" and may
-    be in "?key=x". Conversely, "token" is secret, but not in "page token: x".
+    `kind` is the result for the name alone. The preceding text can change that result in either direction:
+
+    - "key" alone is not secret, but it is secret in "API key: x".
+    - "token" alone is secret, but it is not secret in "page token: x".
     """
     if word := field.previous_word:
         phrase = f"{word}_{field.name}"
         if kind in (None, Kind.POSSIBLE) and not names.is_secret(word) and names.is_secret(phrase):
             return names.get_kind(phrase)
-        # Before "=", the word is more likely to be a verb, as in "cannot sync token=x".
+        # "page token: x" is public. In "page token=x", the previous word probably belongs to the surrounding sentence
+        # rather than to the name, so it is ignored.
         if kind and "=" not in separator[0] and word.lower() in _BEFORE_PUBLIC_TOKEN:
             kind = names.get_kind(phrase)
     if kind is None and field.name in ("key", "code") and field.before.lower().endswith(_BEFORE_SECRET_KEY):
@@ -305,9 +309,10 @@ def _find_value(text: str, field: _Field, kind: Kind, separator: re.Match[str]) 
 
 
 def _find_after_label(text: str, field: _Field, kind: Kind, separator: re.Match[str]) -> Span | None:
-    """Return the offsets of the secret in `name: x`, or None.
+    """Return the offsets of the secret in `name: x`, or None if `x` is not a secret.
 
-    Headers and YAML have that form, but so do URLs and error messages such as "invalid token: expired".
+    Headers and YAML put secrets after a colon. But URLs and error messages, such as "invalid token: expired", have the
+    same form and must stay readable.
     """
     start = separator.end()
     has_space = separator["operator"] != ":"
@@ -321,6 +326,7 @@ def _find_after_label(text: str, field: _Field, kind: Kind, separator: re.Match[
     line = _read_line(text, start)
     if _is_source_code(text, field, separator, line):
         return None
+    # An error message may still quote the secret later in its sentence, so search the message as prose.
     if has_space and _is_message(field, kind, line):
         return _find_in_prose(text, field.name, Kind.TOKEN, start)
     if has_space and (error := _match_error(field, kind, line)):
@@ -364,9 +370,11 @@ def _read_line(text: str, start: int) -> str:
 def _is_source_code(text: str, field: _Field, separator: re.Match[str], line: str) -> bool:
     """Return True if the text after a secret name is source code, such as `get_token(user)`, rather than a secret.
 
-    An expression with a literal that could be a secret returns False. `line` is the rest of the line after `separator`.
+    Code that may contain a secret, such as `make_token("x")`, returns False. `line` is the rest of the line after
+    `separator`.
     """
     start = separator.end()
+    # Include the previous character, because the pattern looks behind for a space.
     if _EXPRESSION.match(text[start - 1 : start + _CONTEXT], 1):
         is_statement = separator["operator"].startswith(" ")
         expression = line if is_statement else _NEXT_KEYWORD_ARGUMENT.split(line)[0]
@@ -380,7 +388,7 @@ def _is_source_code(text: str, field: _Field, separator: re.Match[str], line: st
     is_indented = field.before.rpartition("\n")[2].startswith("  ")
     if is_indented and line.startswith((f"{field.name})", f"{field.name}, ")):  # connect(token=token)
         return True
-    # Any other bare word is a variable only if it is in the source lines of a traceback.
+    # In the source lines of a traceback, any other bare word is a variable. Elsewhere, it could be the secret.
     frame_start = text.rfind('", line ', max(start - 5 * _CONTEXT, 0), start)
     return frame_start >= 0 and bool(_SOURCE_LINE.match(text[frame_start:start]))
 
@@ -390,7 +398,9 @@ def _is_message(field: _Field, kind: Kind, line: str) -> bool:
     first_word, _, rest = line.partition(" ")
     first_word = first_word.rstrip(".,:;)]}'\"\r")
     if _SCHEME_WORD.match(line) and not is_diagnosis(rest):
+        # After a word such as "Bearer", the line is a message if it continues with common words.
         return all(is_known_word(word.strip(".,")) for word in rest.split()[:2])
+    # MySQL reports "using password: YES", and `password: str` is a type annotation.
     if is_diagnosis(line) or first_word in ("YES", "NO", "str", "string", "bytes"):
         return True
 
@@ -409,8 +419,7 @@ def _is_message(field: _Field, kind: Kind, line: str) -> bool:
 def _match_error(field: _Field, kind: Kind, line: str) -> re.Match[str] | None:
     """Return a match if `line` starts with an error code or another program's error message, and otherwise None.
 
-    `line` is the text after a secret name and a colon, such as "invalid_grant" in "cannot refresh token:
-    invalid_grant".
+    `line` is the text after a secret name and a colon. In "cannot refresh token: invalid_grant", it is the last word.
     """
     name = field.name.lower()
     if name.endswith("cookie"):
@@ -463,6 +472,8 @@ def _find_whole_value(text: str, field: _Field, kind: Kind, start: int, *, is_la
 
 def _find_end_of_passphrase(text: str, field: _Field, first_word_end: int, *, is_label: bool) -> int | None:
     """Return the offset at which an unquoted password with spaces ends, or None if it has only one word."""
+    # Spaces are part of a password only in some places: on a line of its own (YAML, .env), in a connection string, or
+    # after a name such as "passphrase".
     starts_line = not field.before.rpartition("\n")[2].strip()
     has_own_line = starts_line and (is_label or field.name.isupper())
     is_in_connection_string = field.before.endswith(";")
@@ -552,7 +563,7 @@ def _find_in_objects(text: str, names: Names) -> Iterator[Span]:
 
 
 def _find_value_fields(text: str, names: Names) -> Iterator[int]:
-    """Yield the offset of the value in each object such as `{"name": "password", "value": "x"}` in a text."""
+    """Yield the offset of "x" for each object such as `{"name": "password", "value": "x"}` in a text."""
     offsets: list[int] = []  # The values seen in the current object; its name may come after them.
     has_secret_name = False
     for match in _NAME_OR_VALUE_FIELD.finditer(text):
@@ -586,7 +597,7 @@ def _is_scalar(value: re.Match[str]) -> bool:
 
 
 def _unquote(value: re.Match[str]) -> str:
-    """Return the content of the quoted string that ends a match of `_VALUE`, or else the whole match."""
+    """Return a matched value without its quotes. A value that does not end with a quoted string is returned whole."""
     string = value["string"]
     if not string or not value[0].endswith(string):
         return value[0]

@@ -91,7 +91,8 @@ def is_diagnosis(text: str) -> bool:
 def is_error_code(text: str, kind: Kind, *, is_expected: bool) -> bool:
     """Return True if `text` is an error code, such as `invalid_grant`, `AccessDenied` or `NoCredentialsError`.
 
-    A password such as `bad_wolf` has the same form. So by default, every word must be common in error codes.
+    A password such as `bad_wolf` has the same form. To tell them apart, every word of `text` must normally be one that
+    is common in error codes.
 
     Args:
         text: The value that follows a secret name.
@@ -105,7 +106,7 @@ def is_error_code(text: str, kind: Kind, *, is_expected: bool) -> bool:
     if len(words) < 2 or _PROBLEMS.isdisjoint(words) or not all(map(str.isalpha, words)) or looks_generated(text):
         return False
     if kind is Kind.PASSWORD and not is_expected and words[-1] in ("password", "secret"):
-        return False
+        return False  # A password such as `wrong_password` would otherwise pass as an error code.
     return is_expected or _CODE_WORDS.issuperset(words)
 
 
@@ -132,6 +133,7 @@ def is_secret_string(name: str, kind: Kind, text: str) -> bool:
         return False
     words = text[:200].split()
     if len(words) == 1:
+        # A single word such as "expired" or "basic" is shown in place of a token. But it could be someone's password.
         return kind is Kind.PASSWORD or not (text.lower() in _DIAGNOSES or text.lower() in _SCHEMES)
     is_sentence = len(text) <= 200 and all(is_plain_word(word.strip(".,:;!()")) for word in words)
     return not (is_sentence and is_diagnosis(text))
@@ -144,10 +146,10 @@ def is_secret_value(name: str, kind: Kind, value: Any) -> bool:
     if isinstance(value, Mapping | list | tuple):
         if kind is Kind.POSSIBLE:
             return False
-        # An object is masked unless it is empty or counts tokens. A list is masked if any item is nested or secret, so
-        # a list of validation errors is shown.
         if isinstance(value, Mapping) and not _COUNT_NAME.search(name[-MAX_NAME_LENGTH:]):
             return bool(value)
+        # This is a list, or an object that may count tokens, such as {"tokens": {"input": 12}}. Judge it by its items,
+        # so that counts and validation errors are shown.
         items = value.values() if isinstance(value, Mapping) else value
         return any(isinstance(item, Mapping | list | tuple) or is_secret_value(name, kind, item) for item in items)
     # A `RawJSON` number keeps its exact digits in `text`.
