@@ -66,7 +66,7 @@ class HandlerCounter:
 
     def __init__(self) -> None:
         self.counts: dict[str, dict[str, Counter[str]]] = defaultdict(lambda: defaultdict(Counter))
-        self.started_at: float | None = None
+        self.first_ended_at: float | None = None
         """When the earliest attempt in `counts` ended, in seconds since the epoch."""
 
     def add(self, results: Iterable[Result]) -> None:
@@ -76,7 +76,7 @@ class HandlerCounter:
             for name in _get_count_names(result):
                 self.counts[delivery.lease.queue.source][delivery.row.lane][name] += 1
                 ended_at = (delivery.started_at or time.time()) + (result.duration_ms or 0) / 1000
-                self.started_at = min(self.started_at or ended_at, ended_at)
+                self.first_ended_at = min(self.first_ended_at or ended_at, ended_at)
 
     def save(self) -> None:
         """Pass the counts to the dead-letter store, if it supports them, and reset them.
@@ -84,11 +84,11 @@ class HandlerCounter:
         An error is only logged. The counts are reset even then, because a retry could add them twice.
         """
         try:
-            if self.started_at and (add_counts := getattr(dead_letter_store(), "add_counts", None)):
+            if self.first_ended_at and (add_counts := getattr(dead_letter_store(), "add_counts", None)):
                 for source, counts in self.counts.items():
                     with transaction.atomic():  # An error must not break the transaction of an inline drain.
-                        add_counts(source, counts, time.time() - self.started_at)
+                        add_counts(source, counts, time.time() - self.first_ended_at)
         except Exception as error:
             log.warning("handler_counts_not_saved", error=str(error))
         self.counts.clear()
-        self.started_at = None
+        self.first_ended_at = None

@@ -89,7 +89,8 @@ def recover_journal(directory: Path, stuck: Mapping[UUID, StuckHandler] | None =
         held = lease.get_messages(started)
         _record_held(entry, held, state_counts, counter, stuck or {})
         if lease.queue.source == OUTBOX:
-            _record_late_publishes(entry, lost=set(started) - {row.message_id for row in held})
+            no_longer_held = set(started) - {row.message_id for row in held}
+            _record_late_publishes(entry, lost=no_longer_held)
         lease.release(list(entry.states), entry.stream_ids)
     counter.save()
 

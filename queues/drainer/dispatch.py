@@ -90,16 +90,16 @@ def load_messages(source: str, rows: Sequence[ClaimedMessage]) -> dict[int, Body
     needs no further query.
     """
     bodies = load_bodies(source, [row.message_id for row in rows])
-    cycles = {row.position: (row.dead_letter_id, row.cycle) for row in rows if row.dead_letter_id}
-    if source != OUTBOX or not cycles:
+    cycle_by_position = {row.position: (row.dead_letter_id, row.cycle) for row in rows if row.dead_letter_id}
+    if source != OUTBOX or not cycle_by_position:
         return bodies
     store = dead_letter_store()
     if not store:
         return bodies
     max_bytes = tuning.CLAIM_BYTES // tuning.CLAIM_BATCH
-    recoveries = store.load_recoveries(list(cycles.values()), max_bytes)
-    for position in bodies.keys() & cycles.keys():
-        bodies[position] = bodies[position]._replace(recovery=recoveries.get(cycles[position]))
+    recoveries = store.load_recoveries(list(cycle_by_position.values()), max_bytes)
+    for position in bodies.keys() & cycle_by_position.keys():
+        bodies[position] = bodies[position]._replace(recovery=recoveries.get(cycle_by_position[position]))
     return bodies
 
 
@@ -216,7 +216,8 @@ def _reject_exhausted(delivery: Delivery, body: Body) -> Result:
     """
     result = delivery.rejected(OutcomeKind.FAILURE, Cause.ATTEMPTS_EXHAUSTED)
     result.reason = FailureReason.MAX_ATTEMPTS_EXCEEDED
-    if delivery.row.failure_reason in set(FailureReason) - {FailureReason.UNKNOWN}:
+    specific_reasons = set(FailureReason) - {FailureReason.UNKNOWN}
+    if delivery.row.failure_reason in specific_reasons:
         result.reason = FailureReason(delivery.row.failure_reason)
 
     detail = None

@@ -80,10 +80,10 @@ class Lane:
         previous = self.seconds_per_message or seconds_per_message
         self.seconds_per_message = 0.75 * previous + 0.25 * seconds_per_message
 
-    def get_claim_limit(self, idle_workers: int) -> int:
+    def get_claim_limit(self, new_workers: int) -> int:
         """Return how many messages to claim now, given the number of workers that could be started."""
         # Aim for one message for each new worker, plus the messages that all workers can finish in PREFETCH_SECONDS.
-        target = idle_workers + (len(self.workers) + idle_workers) * self.prefetch_per_worker
+        target = new_workers + (len(self.workers) + new_workers) * self.prefetch_per_worker
         target = min(target, 2 * tuning.CLAIM_BATCH)
         waiting = sum(len(job.deliveries) for job in self.ready.copy())
         # Claim only once the waiting messages have dropped to half the target. Few claims then keep the workers busy.

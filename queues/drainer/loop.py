@@ -33,7 +33,7 @@ from queues.drainer.lanes import Claim, Job, Lane
 from queues.drainer.state import Drain, DrainReport
 from queues.drainer.threads import Threads, get_threads
 from queues.drainer.timer import Timer
-from queues.drainer.worker_threads import Worker, count_idle_workers
+from queues.drainer.worker_threads import Worker, count_startable_workers
 from queues.logs import get_logger
 from queues.store import counters
 from queues.store.workers import RunningMessage
@@ -317,13 +317,13 @@ class ThreadedDrain(Drain):
 
     def schedule_lane(self, lane: Lane) -> None:
         """Claim messages for a lane if `may_claim` allows that, and start workers for its ready jobs."""
-        idle_workers = count_idle_workers(lane, self.lanes.values(), self.pool_size)
+        new_workers = count_startable_workers(lane, self.lanes.values(), self.pool_size)
         # The worker behind each request has a connection and is waiting for a job, so that job needs no new worker.
         job_requests = [lane.job_requests.popleft() for _ in range(len(lane.job_requests))]
-        if self.may_claim(lane) and (limit := lane.get_claim_limit(idle_workers + len(job_requests))):
+        if self.may_claim(lane) and (limit := lane.get_claim_limit(new_workers + len(job_requests))):
             self.fill_lane(lane, limit)
         jobs_without_worker = len(lane.ready) - len(job_requests)
-        for _ in range(min(idle_workers, jobs_without_worker)):
+        for _ in range(min(new_workers, jobs_without_worker)):
             self.start_worker(lane, self.create_worker(lane, lane.ready).run)
         for request in job_requests:
             request.set()

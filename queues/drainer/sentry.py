@@ -127,7 +127,8 @@ def _parse_exception(text: str) -> dict[str, Any]:
 
 def _parse_summary(summary: str) -> dict[str, Any]:
     if match := _SUMMARY.fullmatch(summary):
-        return {"type": match["type"], "value": " ".join(filter(None, [match["code"], match["text"]]))}
+        present_parts = [part for part in (match["code"], match["text"]) if part]
+        return {"type": match["type"], "value": " ".join(present_parts)}
     return {"type": "DeadLetter", "value": summary}  # There was no exception, as when a worker is lost.
 
 

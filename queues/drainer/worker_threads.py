@@ -27,7 +27,7 @@ JOB_REQUEST_SECONDS = 1
 """How long a worker that has a connection waits for the drain loop to claim a message for it."""
 
 
-def count_idle_workers(lane: Lane, all_lanes: Collection[Lane], pool_size: int) -> int:
+def count_startable_workers(lane: Lane, all_lanes: Collection[Lane], pool_size: int) -> int:
     """Return how many more worker threads may be started for a lane.
 
     The limits are the handler's concurrency, the free connections in the pool (for atomic handlers), and
