@@ -23,6 +23,10 @@ Terms:
   only if the message crashes a process again. To find out, the message next *runs alone*, or *in isolation*, as the
   only handler in its process.
 - A handler is *overdue* if it is still running after its time limit.
+- The *crash journal* is a set of local files in which a drain notes how far each claimed message has got.
+- A message *runs once* if its handler is not atomic and has one attempt. It is not repeated, even after a crash.
+- A *recovery* is a message that tries a dead letter again. A *redelivery* is a recovery that the outbox sends back to
+  another system. *Crash recovery* is unrelated: it cleans up after a crashed drain.
 - The *store* is the `DeadLetterStore` that keeps dead letters. `dead_letter_store()` returns None if there is none.
 """
 

@@ -61,6 +61,7 @@ def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, jour
         log.warning("bodies_not_prefetched", queue=lane.queue.name, error=str(error))
         bodies = {}
 
+    # Most messages of a lane have the same retry limits, so compute each combination only once.
     get_limits = cache(partial(conf().get_retry_limits, lane.queue.source, lane.handler))
     deliveries = []
     for index, row in enumerate(rows):
@@ -83,9 +84,9 @@ def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, jour
 
 
 def _report_lost_attempts(deliveries: list[Delivery]) -> None:
-    """Log a failure for each claimed message whose previous attempt was started by a worker that then crashed.
+    """Log a failure for each claimed message whose worker crashed during the previous attempt.
 
-    A message that is about to be dead-lettered is left out, because dead-lettering reports it.
+    Messages that are about to become dead letters are skipped here, because they are reported when that happens.
     """
     results = []
     for delivery in deliveries:

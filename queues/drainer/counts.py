@@ -1,7 +1,9 @@
 """Count the successes and failures of each handler and outbox destination.
 
-A drain counts in memory, and passes the counts to the dead-letter store whenever it sends a heartbeat. A handler that
-logs an error but returns normally is counted separately, so this module also watches the log records.
+A drain counts in memory, and passes the counts to the dead-letter store whenever it sends a heartbeat.
+
+Some handlers log an error and then return normally. These calls have a count of their own. To notice them, this module
+watches Python's log records.
 """
 
 import logging
@@ -42,7 +44,7 @@ def _get_count_names(result: Result) -> Iterator[str]:
     - "failed_attempts": an attempt failed.
     - "failed": the message became a dead letter.
     - "logged_error": the handler returned normally, but logged an error.
-    - "succeeded": any other success, except an event that a perspective skipped.
+    - "succeeded": the handler returned normally, and logged no error. Skipped events are not counted.
     """
     delivery = result.delivery
     if result.kind in _FAILED_ATTEMPTS and (result.has_new_attempt or result.kind is OutcomeKind.WORKER_LOST):

@@ -31,8 +31,10 @@ class State(IntEnum):
     IDLE = ord(".")
     """Not started, or already recorded in the database."""
     STARTING = ord(">")
-    """The attempt has had no effect yet. Either its start is being saved in the database, or the message is a recovery
-    whose connector was not ready to send it."""
+    """The attempt has had no effect yet, because the drainer is still saving its start in the database.
+
+    A redelivery also returns to this state if the other system was not ready, so that nothing was sent.
+    """
     RUNNING = ord("R")
     """The message's own code is running, so the message may be the cause of a crash."""
     UNRECORDED = ord("N")
@@ -94,8 +96,11 @@ def get_boot_id() -> str:
 
 
 def is_from_earlier_boot(directory: Path) -> bool:
-    """Return True if the host has restarted since a journal was created, so that its latest writes may be lost."""
-    return get_boot_id() not in directory.name
+    """Return True if the host has restarted since the journal in `directory` was created.
+
+    A restart can lose the latest writes to the journal.
+    """
+    return get_boot_id() not in directory.name  # `open_journal` puts the boot ID in the name.
 
 
 @contextmanager
@@ -147,9 +152,10 @@ def iter_abandoned(root: Path) -> Iterator[tuple[UUID, Path]]:
 
 @dataclass(frozen=True)
 class JournalEntry:
-    """One claim, as read back from its journal file. The dictionaries are keyed by message ID.
+    """One claim, as read back from its journal file.
 
-    `states` is empty if the process exited before it had written the list of messages.
+    `states` and `attempts` are keyed by message ID. They are empty if the process exited before it had written the list
+    of messages.
     """
 
     lease: Lease
@@ -159,6 +165,7 @@ class JournalEntry:
     attempts: dict[UUID, int]
     """The attempts of each message at the time of the claim."""
     identities: list[MessageIdentity]
+    """The values with which to find each message, even after it has become a dead letter."""
 
 
 def read_entries(directory: Path) -> list[JournalEntry]:
@@ -172,6 +179,7 @@ def read_entries(directory: Path) -> list[JournalEntry]:
 
 def _read_entry(path: Path) -> JournalEntry | None:
     """Return the claim in a journal file, or None if the process exited before it had written the first line."""
+    # The lines are the queue name, the messages and their states. Only the states do not end in a newline.
     *complete_lines, states = path.read_bytes().split(b"\n")
     if not complete_lines:
         return None

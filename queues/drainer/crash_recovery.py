@@ -35,13 +35,18 @@ from queues.store.claims import ClaimedMessage, Lease
 log = get_logger(__name__)
 
 MAX_JOURNAL_AGE_SECONDS = 3600
-"""A journal that cannot be processed is deleted at this age, unless the database is down. Its leases then expire."""
+"""A journal that keeps causing errors is deleted at this age, and its leases are left to expire.
+
+Errors from a database outage do not cause a deletion.
+"""
 
 
 class StuckHandler(NamedTuple):
-    """The details of a handler that exceeded its time limit, which the journal does not hold.
+    """A handler that has exceeded its time limit, with details that the crash journal does not hold.
 
-    The watchdog passes these to `recover_journal` before it ends the process. `failure` has the handler's stack trace.
+    Attributes:
+        failure: The timeout error, with the handler's stack trace.
+        delivery: The message that the handler is processing.
     """
 
     failure: Failure
@@ -73,7 +78,8 @@ def recover_journal(directory: Path, stuck: Mapping[UUID, StuckHandler] | None =
     This can be repeated after an interruption: it only changes messages that are still held under their lease.
 
     Args:
-        stuck: The handlers that exceeded their time limit, by message ID, if the drain's own process is the caller.
+        stuck: The handlers that exceeded their time limit, by message ID. The watchdog passes these when it recovers
+            the journal of its own process, just before it exits.
     """
     entries = read_entries(directory)
     counter = HandlerCounter()
@@ -121,8 +127,9 @@ def _record_held(
         if row.was_started:  # The row already includes this attempt, and the result would count it again.
             row_at_claim = row._replace(attempts=row.attempts - 1)
         delivery = Delivery(lease, row_at_claim, handler, limits, crashed_worker=crashed_worker)
-        # A stream keeps its lease after the result of one message is recorded. So a message that is still held may
-        # already have its result, in which case its attempts differ from those in the journal.
+        # The drain may have recorded a result, and then crashed before it released the message's stream. The message is
+        # then still held, but must not get a second result. Its attempts show this, because they differ from those in
+        # the journal.
         if row_at_claim.attempts == entry.attempts[row.message_id]:
             result = _get_result(delivery, entry.states[row.message_id], state_counts)
             if result.timeout and (stuck_handler := stuck.get(row.message_id)):
@@ -133,17 +140,24 @@ def _record_held(
 
 
 def _record_late_publishes(entry: JournalEntry, lost: set[UUID]) -> None:
-    """Record the successful publishes among `lost`, the outbox messages that the lease no longer covers."""
+    """Record outbox messages that the crashed drain had published, so that they are not published again.
+
+    `lost` has the IDs of the started messages that the drain's lease no longer covers.
+    """
     for message in entry.identities:
         if message.message_id in lost and entry.states[message.message_id] is State.SUCCEEDED:
             record.save_late_publish(message)
 
 
 def release_unknown_claims(directory: Path, known: Collection[Lease]) -> None:
-    """Release the claims that are in a running drain's journal, but not among its `known` leases.
+    """Release the messages that a running drain has claimed without knowing it.
 
-    Such a claim remains when the connection fails after PostgreSQL has committed the claim, but before the drain has
-    received the rows.
+    This happens when PostgreSQL commits a claim, and the connection then fails before the drain has received the rows.
+    The claim's lease is in the crash journal, but the drain has no record of it in memory.
+
+    Args:
+        directory: The drain's crash journal.
+        known: The leases that the drain has in memory. They are kept.
     """
     for entry in read_entries(directory):
         if entry.lease not in known:
@@ -152,10 +166,10 @@ def release_unknown_claims(directory: Path, known: Collection[Lease]) -> None:
 
 
 def _may_have_started_unrecorded(entry: JournalEntry) -> bool:
-    """Return True if a message may have run although the journal shows no start.
+    """Return True if a message of the claim may have started without the journal showing it.
 
-    A restart of the host can lose the latest writes to a journal. Releasing its messages as unstarted could then repeat
-    an attempt that must not be repeated, or leave one uncounted.
+    A restart of the host can lose the latest writes to a journal, so a message that has run looks unstarted. Releasing
+    that message would run it again, without counting the first attempt.
     """
     if not entry.states:  # Even the list of claimed messages may have been lost.
         return True
@@ -189,10 +203,12 @@ def _get_result(delivery: Delivery, state: State, state_counts: Counter[State]) 
     if was_ended_by_watchdog:  # Another message's time limit explains the exit, so this was no crash.
         return delivery.interrupted()
 
-    # The process crashed. This message is blamed only if no other was running, or had ended without a recorded result.
+    # The process crashed. The cause may be any message that was running, or whose result was not recorded yet. This
+    # message gets the blame if it is the only candidate.
     possible_causes = state_counts[State.RUNNING] + state_counts[State.UNRECORDED]
     was_alone = possible_causes == 1
     result = delivery.worker_lost(Event.CRASHED_ALONE if was_alone else Event.CRASHED_AMONG_OTHERS)
+    # The crash has used the last attempt. Give the dead letter the error of an earlier attempt, if there is one.
     if result.cause and result.counters.is_exhausted(delivery.limits):
         row = delivery.row
         body = load_bodies(delivery.lease.queue.source, [row.message_id]).get(row.position)

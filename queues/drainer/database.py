@@ -83,17 +83,18 @@ def get_server_start() -> float:
 
 
 class PauseTimeLimitMixin:
-    """A `DatabaseWrapper` mixin that pauses the running handler's time limit while it waits for a connection.
+    """A `DatabaseWrapper` mixin that pauses a handler's time limit while the handler waits for a pooled connection.
 
-    A non-atomic handler connects at its first query. If that wait exceeded the time limit, the watchdog would end the
-    process, and interrupt the healthy handlers that hold the connections. The pool's timeout limits the wait instead.
+    A non-atomic handler connects at its first query, and has to wait if other handlers hold all connections. Without
+    the pause, the waiting handler could exceed its time limit. The watchdog would then end the process, which
+    interrupts the other handlers too. The pool's own timeout still limits the wait.
     """
 
     def get_new_connection(self, conn_params: dict[str, Any]) -> Any:
         connect = super().get_new_connection  # type: ignore[misc]
         delivery = running_delivery.get()
-        # Only the handler's own thread may pause the limit, while the handler runs. An asyncio task that the handler
-        # started inherits `running_delivery`, but can outlive the handler and can query on another thread.
+        # Only a running handler's own thread may pause the limit. An asyncio task that the handler started also sees
+        # `running_delivery`, but that task may run on another thread, or after the handler has returned.
         if delivery is None or delivery.deadline is None or delivery.thread_id != threading.get_ident():
             return connect(conn_params)
         remaining = delivery.deadline - time.monotonic()
@@ -113,10 +114,10 @@ def _get_wrapper_class(engine: str) -> Any:
 
 
 def create_pooled_connection() -> Any:
-    """Return a new, unopened Django connection to the default database.
+    """Return a new, unopened Django connection to the default database, which uses Django's connection pool.
 
-    Pooled connections share Django's connection pool. If the project configures that pool, its options apply.
-    Otherwise the pool holds the part of MAX_CONNECTIONS that is not reserved.
+    If the project configures that pool, the project's options apply. Otherwise the size of the pool is the
+    MAX_CONNECTIONS setting, minus the connections that are reserved for work other than handlers.
     """
     database = create_connection().settings_dict
     connection = _get_wrapper_class(database["ENGINE"])(database, DEFAULT_DB_ALIAS)
@@ -169,9 +170,9 @@ class Session:
         return bool(stats["pool_size"] >= stats["pool_max"] and not stats["pool_available"])
 
     def release_connection(self) -> None:
-        """Return the connection to the pool without resetting it, unless `keep_open` is set.
+        """Return the connection to the pool without resetting it. With `keep_open`, do nothing.
 
-        Call this only if no handler has used the connection since its last reset.
+        The connection must be clean: no handler may have used it since its last reset.
         """
         if self.pooled and not self.keep_open:
             self.connection.close()
@@ -182,7 +183,7 @@ class Session:
             cursor.execute(f"{_SET_IN_DELIVERY}; {_SET_HANDLER_COMMITTED}")
 
     def has_handler_committed(self) -> bool:
-        """Return True if an atomic handler committed the drainer's transaction before it failed.
+        """Return True if a failed atomic handler had committed the drainer's transaction before it raised its error.
 
         Call this after the drainer has rolled back. Returns False if the connection cannot be queried.
         """
@@ -215,8 +216,8 @@ class Session:
         If this raises, the caller must roll back, because the query may have run.
 
         Args:
-            seconds: The time limit for the deferred triggers that the handler's writes have queued. At least one second
-                is allowed. The limit does not apply to `query`.
+            seconds: The time limit for the checks, which run any deferred triggers on the handler's writes. A value
+                below one second is raised to one second. The limit does not apply to `query`.
         """
         if not _in_transaction(self.connection):
             # The handler has ended the transaction, so `query` would be committed at once. Run the check alone, which

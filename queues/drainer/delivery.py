@@ -61,17 +61,17 @@ class Delivery:
         body: None until the body has been loaded.
         started_at: When the handler was called, in seconds since the epoch, or None if it was not called.
         deadline: While user code is running, the `time.monotonic()` value by which it must return.
-        may_have_secrets: False if `check_for_secrets` has found no secret in the message, so none can be in its error.
+        may_have_secrets: The message may contain secrets that must be masked in its error. See `check_for_secrets`.
         runs_once: The handler is not atomic and has one attempt, so it is not called again after an interruption.
         has_logged_error: An error was logged while the handler was running.
         event_type: The type of a perspective's event, once its body has been read.
-        headers: The headers of the message or, for an `on_dead_letter` hook, of the dead letter. Cleared when the
-            handler starts, to save memory.
+        headers: The message's headers. An `on_dead_letter` hook gets the dead letter's headers instead. Cleared when
+            the handler starts, to save memory.
         hide_secrets: For an `on_dead_letter` hook, a function that masks the dead letter's secrets in an error text.
             The usual masking would miss them, because they are not in the message that calls the hook.
         thread_id: The thread that called the handler.
         scopes: The Sentry scopes in which the handler ran, if the project uses Sentry.
-        crashed_worker: The process that made the attempt, if crash recovery has read the delivery from its journal.
+        crashed_worker: The process that crashed during the attempt. Only crash recovery sets this.
         counters: `row.counters`, built only once because every delivery reads it several times.
     """
 
@@ -106,10 +106,11 @@ class Delivery:
             self.runs_once = self._get_original_limits().max_attempts == 1
 
     def _get_original_limits(self) -> RetryLimits:
-        """Return the retry limits that the message had before a recovery reduced it to one attempt.
+        """Return the message's retry limits, ignoring a reduction that was made for a trial recovery.
 
-        A recovery run first sends a few trial letters (canaries) with one attempt each. If such a message originally
-        had five attempts, its handler is still safe to repeat. For any other message, this returns `limits`.
+        To test whether an error is fixed, a few dead letters (canaries) are queued again with only one attempt each.
+        That limit does not mean that their handler is unsafe to repeat, so the limit from before they failed is looked
+        up.
         """
         letter_id = self.row.dead_letter_id
         if letter_id and self.row.max_attempts == 1 and (store := dead_letter_store()):
@@ -123,7 +124,7 @@ class Delivery:
 
     @property
     def may_repeat(self) -> bool:
-        """True if the message may be attempted again when it is unknown whether the last attempt took effect."""
+        """True if it is safe to retry the message after an attempt that may or may not have taken effect."""
         return not (self.runs_once or self.is_redelivery)
 
     @property
@@ -151,10 +152,12 @@ class Delivery:
         return account(self.counters, event, self.limits, may_repeat=self.may_repeat)
 
     def check_for_secrets(self, body: Body | None) -> None:
-        """Set `may_have_secrets` from the message's body, while the body is still in memory.
+        """Set `may_have_secrets` to whether the message's body appears to contain a secret, such as a password.
 
-        Most messages have no secrets, and their errors can then be masked without loading the body again.
+        Masking an error normally loads the body again, to find the secrets that the error may quote. Checking now,
+        while the body is in memory, saves that query for the many messages without secrets.
         """
+        # Raw bytes and the data of a recovery are not searched, so they are assumed to contain secrets.
         if body and body.envelope_raw is None and body.recovery is None:
             self.may_have_secrets = mentions_secret(body.event_data + body.metadata)
 
@@ -223,13 +226,14 @@ class Delivery:
     def interrupted(self, failed: "Result | None" = None) -> "Result":
         """Return the result of an attempt that was cut short by a database outage or by the exit of the process.
 
-        `account` chooses one of four cases:
+        A message that is unsafe to repeat is dead-lettered as unconfirmed. Other messages are usually not at fault, so
+        they are blamed only gradually:
 
-        - A message that may not be repeated is dead-lettered as unconfirmed.
-        - Otherwise the attempt does not count (it is refunded), up to `MAX_REFUNDS` times. The retry is immediate.
-        - After that, the message is suspected of causing the interruptions. The attempt does not count yet (it is
-          provisional), and the message is retried at once, as the only handler in its process.
-        - If that retry is interrupted too, it counts like any failure.
+        1. The attempt is refunded, until the message has had `MAX_REFUNDS` refunds.
+        2. The next interruption makes the message a suspect, so its next attempt runs alone.
+        3. An interruption while the message runs alone counts like any failure.
+
+        In the first two cases, the retry is immediate.
 
         Args:
             failed: The result to record if the attempt counts.
@@ -251,7 +255,8 @@ class Delivery:
     def worker_lost(self, event: Event) -> "Result":
         """Return the result of an attempt whose process crashed.
 
-        `event` is CRASHED_ALONE, CRASHED_AMONG_OTHERS or CRASH_FOUND.
+        `event` says what is known about the crash. The message was the only one running (CRASHED_ALONE), was one of
+        several (CRASHED_AMONG_OTHERS), or the crash was noticed only at the next claim (CRASH_FOUND).
         """
         verdict = self.account(event)
         result = Result(self, OutcomeKind.WORKER_LOST, verdict.counters)

@@ -55,10 +55,10 @@ def get_lane_names(queue: Queue) -> Sequence[str]:
 
 
 def find_unhandled_lanes(queue: Queue) -> dict[str, list[ClaimKind]]:
-    """Return the inbox message types that no live worker handles, each with the kinds of claim to try.
+    """Return the inbox message types that no live worker handles, so that the drain can dead-letter their messages.
 
-    A type is included only once a message has been due for UNHANDLED_GRACE_SECONDS. The drain then claims those
-    messages in order to dead-letter them.
+    A type is included once one of its messages has been due for UNHANDLED_GRACE_SECONDS. Each type maps to the kinds of
+    claim (streams or unordered messages) that would find those messages.
     """
     unknown = [name for name in claims.list_lanes(queue) if registry.get(name) is None]
     if not unknown:
@@ -86,8 +86,8 @@ def get_time_limit(handler: Handler | None) -> float:
 def load_messages(source: str, rows: Sequence[ClaimedMessage]) -> dict[int, Body]:
     """Return the bodies of claimed messages, keyed by `row.position`.
 
-    For outbox messages that recover dead letters, this also loads `Body.recovery`, so that publishing each of them
-    needs no further query.
+    An outbox message that recovers a dead letter also needs data from that letter. This data is loaded into
+    `Body.recovery` for all messages together, which saves a query for each publish.
     """
     bodies = load_bodies(source, [row.message_id for row in rows])
     cycle_by_position = {row.position: (row.dead_letter_id, row.cycle) for row in rows if row.dead_letter_id}
@@ -104,7 +104,11 @@ def load_messages(source: str, rows: Sequence[ClaimedMessage]) -> dict[int, Body
 
 
 def prepare(delivery: Delivery) -> Callable[[], object] | Result:
-    """Return a function that delivers the message when called, or a `Result` if the handler must not be called."""
+    """Return a function that passes the message to its handler.
+
+    If the handler must not be called, for example because the payload is unreadable, return the message's `Result`
+    instead.
+    """
     row = delivery.row
     handler = delivery.handler
     queue = delivery.lease.queue
@@ -116,8 +120,8 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
         # An attempt that crashed may already have sent this recovery to the other system, so dead-letter the message.
         return delivery.worker_lost(Event.CRASH_FOUND)
     if delivery.is_exhausted:
-        # A message that runs once, and has used its attempt without storing an error, also lost its worker. This
-        # happens when a power failure erases the start of the attempt from the crash journal.
+        # A power failure can erase the start of an attempt from the crash journal, so that the crash goes unnoticed.
+        # For a message that runs once, the row still reveals the crash: the attempt is used, but no error is stored.
         is_lost = delivery.counters.has_crashed or (delivery.runs_once and body.error is None)
         if is_lost:
             return delivery.worker_lost(Event.CRASH_FOUND)
@@ -150,9 +154,10 @@ def _prepare_hook(delivery: Delivery, message: Message) -> DeadLetter:
 
 
 def _prepare_event(delivery: Delivery, perspective: str, body: Body) -> Callable[[], object] | Result:
-    """Return the call that applies an event to a perspective, or skips the event if its type is unsubscribed.
+    """Return a function that applies an event to a perspective.
 
-    If this process cannot apply the event, return a `Result` that postpones or dead-letters it.
+    If the perspective no longer subscribes to the event's type, the function skips the event. If this process cannot
+    apply the event, return a `Result` instead, which postpones or dead-letters it.
     """
     event_type = delivery.event_type = body.message_type
     if event_type is None:
@@ -165,8 +170,9 @@ def _prepare_event(delivery: Delivery, perspective: str, body: Body) -> Callable
         return _with_tracing(partial(perspectives.apply, projection, perspective, event), event)
     if not PerspectiveSubscription.objects.filter(perspective_name=perspective, event_type=event_type).exists():
         return partial(Skipped, f"The perspective no longer subscribes to {event_type}.")
-    # Only another version of the code applies this event type, as happens during a rolling deploy. Leave the event to a
-    # worker with that version, unless none has appeared within the grace period.
+    # The perspective subscribes to this event type, but this build does not apply it, as happens during a rolling
+    # deploy. Leave the event to a worker of another build. If there is still no such worker after the grace period,
+    # dead-letter the event.
     is_recent = body.waited.total_seconds() < conf().unhandled_grace_seconds
     if is_recent or event_type in heartbeat.get_handled_types(perspective):
         return delivery.released(timedelta(seconds=conf().poll_interval_seconds))
@@ -203,16 +209,17 @@ def _reject_unhandled(delivery: Delivery) -> Result:
     """Return a result that dead-letters a message for which no worker has a handler."""
     error = f"No worker handles messages of type {delivery.row.message_type}."
     if delivery.counters.has_crashed:
-        # Avoid the cause NO_HANDLER, whose letters are recovered automatically once a handler is deployed. A handler
-        # has already started this message, and without its options it is unknown whether the message may run twice.
+        # A handler has already started this message, and it may be unsafe to run it twice. So avoid the cause
+        # NO_HANDLER, whose letters are recovered automatically once a handler is deployed.
         return _reject(delivery, Cause.WORKER_LOST, f"{WORKER_LOST_MESSAGE} {error}")
     return _reject(delivery, Cause.NO_HANDLER, error)
 
 
 def _reject_exhausted(delivery: Delivery, body: Body) -> Result:
-    """Return a result that dead-letters a message that was claimed with no attempts left, with its stored error.
+    """Return a result that dead-letters a message which had no attempts left when it was claimed.
 
-    This happens if the message's limit has been lowered, or if an earlier move to the dead letters has failed.
+    The dead letter gets the error that is stored in the message's row. This case arises if the attempt cap has been
+    lowered, or if an earlier move to the dead letters has failed.
     """
     result = delivery.rejected(OutcomeKind.FAILURE, Cause.ATTEMPTS_EXHAUSTED)
     result.reason = FailureReason.MAX_ATTEMPTS_EXCEEDED

@@ -38,9 +38,8 @@ log = get_logger(__name__)
 class JobRunner:
     """Executes the messages of one job in order. The drain loop later releases any messages that were not started.
 
-    An exception from a handler becomes a `Result`. A database error that prevents saving a result is raised instead,
-    and the drain loop then tries to save the result. If the database stays unavailable, crash recovery later derives a
-    result from the crash journal.
+    An exception from a handler becomes a `Result`. If the runner cannot save a result, it raises the database error,
+    and the drain loop tries to save the result instead.
     """
 
     def __init__(self, job: Job, session: Session, should_stop: Callable[[], bool]) -> None:
@@ -58,8 +57,8 @@ class JobRunner:
         """Deliver the job's messages until none is left that may start, or the lease is lost."""
         while not self.job.claim.is_abandoned and (delivery := self.next_delivery()):
             try:
-                # Most starts are recorded only in the crash journal, which is lost if the host is. The attempt of a
-                # message that runs once, or that may have caused a crash, must count even then. So record its start in
+                # Most starts are recorded only in the crash journal, which can be lost together with the host. For
+                # suspects and for messages that run once, the attempt must count even then. So record their start in
                 # the database too.
                 if (delivery.runs_once or delivery.counters.needs_isolation) and not delivery.is_exhausted:
                     self.journal.set_state(delivery.index, State.STARTING)
@@ -104,8 +103,9 @@ class JobRunner:
         delivery = self.pending[0]
         if first_attempt_only and delivery.row.attempts:
             return None
-        # After `start_by`, messages are released to other drainers instead of started. The first message of a claim is
-        # exempt, so that an overloaded drainer still makes progress. So is a message that had to wait to run alone.
+        # After `start_by`, messages are released to other drainers instead of started. Two kinds are exempt:
+        # - The first message of a claim, so that an overloaded drainer still makes progress.
+        # - A message that runs alone, because it had to wait for all other handlers to finish.
         is_exempt = delivery.index == 0 or delivery.counters.needs_isolation
         if is_exempt or time.monotonic() < self.job.claim.start_by:
             return self.pending.popleft()
@@ -132,10 +132,11 @@ class JobRunner:
         self.save([result])
 
     def run_atomic(self, first: Delivery) -> None:
-        """Call the handler and delete the message in one transaction.
+        """Call the handler for the message `first`, and delete that message in the same transaction.
 
-        With `batch_commit`, further messages join the transaction, each in a savepoint, until one fails or the batch is
-        full. Only first attempts share a transaction, so another message's error can roll a message back at most once.
+        With the handler option `batch_commit`, further messages join the transaction until one fails or the batch is
+        full. Each runs in its own savepoint. A retry always gets its own transaction, so that another message's error
+        cannot roll it back again.
         """
         is_shared = self.handler is not None and self.handler.batch_commit and not first.row.attempts
         successes: list[Result] = []
@@ -183,9 +184,11 @@ class JobRunner:
         self.finish_atomic(successes, failures)
 
     def next_in_batch(self, size: int, commit_by: float) -> Delivery | None:
-        """Take the next message for a `batch_commit` transaction that already has `size` messages.
+        """Take the next message for a `batch_commit` transaction, or return None if the transaction should commit now.
 
-        Returns None if the batch is full, the `time.monotonic()` value `commit_by` has passed, or no message may join.
+        Args:
+            size: The number of messages that the transaction already has.
+            commit_by: The `time.monotonic()` value after which no message may join.
         """
         has_room = size < conf().commit_batch_size and time.monotonic() < commit_by
         return self.next_delivery(first_attempt_only=True) if has_room else None
@@ -224,13 +227,14 @@ class JobRunner:
         return result
 
     def check_transaction(self, success: Result, *, is_shared: bool) -> None:
-        """Raise an error unless a successful atomic handler has left its transaction intact.
+        """Check that a successful atomic handler has left its transaction intact, and raise an error if it has not.
 
-        Where possible, the same round trip also deletes the message, and `success.is_deleted` is set.
+        Where possible, the same round trip also deletes the message, and sets `success.is_deleted`. `is_shared` means
+        that other messages share the transaction.
         """
         delivery, row = success.delivery, success.delivery.row
-        # `record.write` deletes the messages of a batch together. It also deletes a recovered message, because the lock
-        # order requires locking the dead letter first.
+        # Leave the delete to `record.write` for a batch, whose messages are deleted together. Do the same for a
+        # recovery, whose dead letter must be locked before its message.
         if is_shared or row.dead_letter_id or delivery.deadline is None:
             self.session.check_transaction(is_shared=is_shared)
             return
@@ -246,8 +250,8 @@ class JobRunner:
     def fail(self, delivery: Delivery, error: BaseException) -> Result:
         """Return the result of an attempt that raised `error`, and update the crash journal.
 
-        Describing an error runs user code, such as `__str__`, properties and classifiers, so this keeps the time limit
-        running. The caller must clear `delivery.deadline` once it no longer references the error.
+        Describing the error runs user code, such as its `__str__`, which could hang. So this sets `delivery.deadline`
+        for the watchdog. The caller must clear the deadline once it has dropped its reference to the error.
         """
         self.journal.set_state(delivery.index, State.RUNNING)
         deadline = delivery.deadline or time.monotonic() + self.time_limit
@@ -269,8 +273,9 @@ class JobRunner:
         code can run.
         """
         self.journal.set_state(delivery.index, State.RUNNING)
-        # The state is set before `is_abandoned` is read. So when the watchdog ends the process, either the journal
-        # shows that the message is running, or the handler is not called.
+        # The order matters. The drain loop first sets `is_abandoned`, and the watchdog then reads the journal. This
+        # thread first writes the journal, and then reads `is_abandoned`. So a handler never starts without the watchdog
+        # seeing it.
         call_or_result = delivery.not_started() if self.job.claim.is_abandoned else dispatch.prepare(delivery)
         body, delivery.body = delivery.body, None  # The claim may stay in memory much longer than this message runs.
         if isinstance(call_or_result, Result):  # The handler must not be called.
@@ -280,8 +285,8 @@ class JobRunner:
 
         headers, delivery.headers = delivery.headers, None
         if self.job.claim.lane.is_atomic and not self.session.is_nested:
-            # on_commit() callbacks run in order, so this one runs just before the handler's own. They therefore see the
-            # headers of this message, even if several messages share the transaction.
+            # Several messages may share the transaction, and each handler's on_commit() callbacks must see the headers
+            # of their own message. Callbacks run in order, so this one restores the headers just before they run.
             transaction.on_commit(partial(calling.current_headers.set, headers))
         delivery.started_at = time.time()
         delivery.deadline = time.monotonic() + self.time_limit
@@ -311,7 +316,8 @@ class JobRunner:
     def save(self, results: list[Result]) -> None:
         """Reset the connection, and record `results` in a new transaction.
 
-        If `should_leave_to_drain_loop` is true, end the job instead, and leave the results in `job.unsaved`.
+        In some cases, such as a possible database outage, the drain loop must save the results instead. They then stay
+        in `job.unsaved`, and the job ends.
         """
         self.session.clean_up()
         self.job.unsaved = results
@@ -327,8 +333,8 @@ class JobRunner:
             return True  # Only the drain loop knows whether there was an outage.
         if self.job.run_alone:  # Save now, or a crash that the next message causes could be blamed on this one.
             return False
-        # Do not wait for a pooled connection. Alerts never take that risk, because a handler could take the last
-        # connection just after `must_wait` is read.
+        # Do not wait for a pooled connection. Even if one is free now, a handler could take it first. Alerts must not
+        # be delayed in that way, so their results always go to the drain loop.
         return self.session.must_wait or self.job.claim.lane.sends_alerts
 
     def finish(self, results: list[Result]) -> None:

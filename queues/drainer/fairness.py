@@ -25,8 +25,8 @@ class _Usage(NamedTuple):
 class RecentUsage:
     """Tracks how many seconds the worker threads of each lane have recently run, with exponential decay.
 
-    A process keeps one instance for all its drains. Otherwise a lane whose handler takes as long as a whole drain could
-    come first in every drain.
+    A process keeps one instance for all its drains. If each drain started from zero, a slow lane could go first and use
+    up the whole drain, again and again.
     """
 
     def __init__(self) -> None:
@@ -46,7 +46,8 @@ class RecentUsage:
     def sort(self, lanes: Iterable[Lane]) -> list[Lane]:
         """Return the lanes, starting with the one that has used the least time."""
         shuffled = list(lanes)
-        # Break ties at random. If Celery replaces the process after each drain, all lanes always start with no usage.
+        # Break ties at random. If Celery replaces the process after each drain, every drain starts with a tie, and a
+        # fixed order would always favour the same lane.
         random.shuffle(shuffled)
         return sorted(shuffled, key=self._get_seconds)
 

@@ -32,10 +32,10 @@ class Lane:
             them. Empty if the lane is not known to have due messages.
         ready: Claimed jobs that no worker thread has taken yet.
         workers: The threads that are executing jobs of this lane, or waiting for a connection to do so.
-        job_requests: An event for each worker that waited so long for a connection that its job was released. The drain
-            loop claims a new message for that worker, and then sets the event.
+        job_requests: One event for each worker that has a connection, but no job. While the worker was waiting for the
+            connection, its job was released. The drain loop claims a new message, and then sets the event.
         seconds_per_message: A moving average of the duration of recent deliveries, or None if there is no estimate.
-        longest_seconds: The longest time for which one of the lane's claims has occupied the process.
+        longest_seconds: The greatest age that one of the lane's claims has reached while the lane had workers.
         last_claimed: The next claim of unordered messages starts after this row, so that it need not scan the index
             entries of deleted rows. None starts at the oldest row.
     """
@@ -81,12 +81,12 @@ class Lane:
         self.seconds_per_message = 0.75 * previous + 0.25 * seconds_per_message
 
     def get_claim_limit(self, new_workers: int) -> int:
-        """Return how many messages to claim now, given the number of workers that could be started."""
+        """Return how many messages to claim now, if `new_workers` more worker threads are ready to take a job."""
         # Aim for one message for each new worker, plus the messages that all workers can finish in PREFETCH_SECONDS.
         target = new_workers + (len(self.workers) + new_workers) * self.prefetch_per_worker
         target = min(target, 2 * tuning.CLAIM_BATCH)
-        waiting = sum(len(job.deliveries) for job in self.ready.copy())
-        # Claim only once the waiting messages have dropped to half the target. Few claims then keep the workers busy.
+        waiting = sum(len(job.deliveries) for job in self.ready.copy())  # A copy, because workers remove jobs.
+        # Claim only once the waiting messages have dropped to half the target, so that claims are few and large.
         return min(target - waiting, tuning.CLAIM_BATCH) if waiting <= target // 2 else 0
 
 
@@ -119,8 +119,8 @@ class Job:
     Attributes:
         run_alone: No other job may run in the process meanwhile, because one of the messages may have caused a crash.
         recorded: Results that have been saved.
-        unsaved: Results that the worker leaves to the drain loop: the success of a non-atomic handler, which is saved
-            together with others, and anything that the worker could not save.
+        unsaved: Results that the drain loop must save. These are successes of non-atomic handlers, which it saves in
+            batches, and results that the worker could not save.
     """
 
     claim: Claim

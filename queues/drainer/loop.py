@@ -3,8 +3,11 @@
 `drain` is the entry point for workers, and `drain_inline` is a single-threaded version for tests. To follow the loop,
 read `ThreadedDrain.step`.
 
-Three situations require all running handlers to finish, so the loop *winds down* (see `may_claim`): the drain's time is
-up, a message that may have caused a crash must run alone, or a handler is overdue and the process must exit.
+In three situations the loop *winds down*: it restricts its claims (see `may_claim`), so that all handlers finish.
+
+- The drain's time is up.
+- A message that may have caused a crash must run alone.
+- A handler has exceeded its time limit, so the process must exit.
 """
 
 import math
@@ -51,7 +54,7 @@ POOL_CLOSE_DELAY_SECONDS = 5
 RESUME_SECONDS = 2
 """After an error, a drain that still has running handlers resumes claiming once this time passes without errors."""
 OCCUPIED_SECONDS = 1
-"""While a drain winds down, it keeps claiming for quick lanes only if a busy lane's claims last longer than this."""
+"""While a drain winds down, `may_claim` assumes that a new claim takes at least this long to finish."""
 
 
 def drain(
@@ -98,7 +101,7 @@ def drain_inline(
     """Deliver due messages one at a time, on the caller's thread and connection. Never exits the process.
 
     This is meant for tests: it works inside a transaction, but it neither renews leases nor interrupts sync handlers.
-    It stops polling once it has more than `limit` results.
+    It stops polling once it has delivered more than `limit` messages.
     """
     _prepare(sources)
     heartbeat.beat(sources)
@@ -137,8 +140,8 @@ def _prepare(sources: Sequence[str]) -> None:
 class ThreadedDrain(Drain):
     """A drain that executes each lane on its own worker threads.
 
-    `step` is one iteration of the loop. All methods run on the drain loop's thread, but worker threads also call
-    `should_stop_job` and the two checks that it uses. The arguments are described in `drain`.
+    `step` is one iteration of the loop. The methods run on the drain loop's thread, but worker threads also call
+    `should_stop_job`. See the function `drain` for the arguments.
     """
 
     def __init__(
@@ -172,6 +175,7 @@ class ThreadedDrain(Drain):
         self.queues_to_poll: list[Queue] = []
         """The queues that the next iteration polls, even if no poll is due."""
         self.is_full_poll = False
+        """True if the latest poll was a thorough one. See `Drain.poll`."""
         self.poll_timer = Timer(POLL_SECONDS)
         self.full_poll_timer = Timer(1)
         self.backlog_timer = Timer(1, first=POLL_SECONDS)
@@ -198,8 +202,8 @@ class ThreadedDrain(Drain):
         """Return True if the remaining messages of a job must be released instead of started."""
         if self.is_stopping():
             return True
-        # The memory limit stops neither alerts nor jobs that run alone. Such a job starts after all others, when the
-        # limit may already be exceeded, so it might otherwise never run.
+        # The memory limit does not stop alerts. Nor does it stop a job that runs alone: that job starts after all
+        # others, when the limit may already be exceeded, so it might never get to run.
         return self.must_replace_process() and not job.run_alone and not job.claim.lane.sends_alerts
 
     def run(self) -> DrainReport:
@@ -250,7 +254,11 @@ class ThreadedDrain(Drain):
         return True
 
     def poll_queues(self, *, is_idle: bool) -> None:
-        """Poll all queues if a poll timer is due or no work is left, and otherwise only those in `queues_to_poll`."""
+        """Poll for due messages. `is_idle` means that the drain has no claims and no running workers.
+
+        All queues are polled when a poll timer is due, or when the drain has run out of work. At other times, only the
+        queues in `queues_to_poll` are polled.
+        """
         is_out_of_work = is_idle and not self.queues_to_poll and not any(lane.due for lane in self.lanes.values())
         self.is_full_poll = is_out_of_work or self.full_poll_timer.is_due()
         queues = self.queues_to_poll
@@ -261,7 +269,8 @@ class ThreadedDrain(Drain):
     def fail(self, error: BaseException) -> None:
         """Handle an error from the loop or a worker thread: stop claiming, and reconnect to the database.
 
-        `run` raises the error once the running handlers have finished, unless `resume` has cleared it by then.
+        If handlers are still running and no further error occurs, `resume` soon restarts the claiming. Otherwise `run`
+        raises the error once the handlers have finished.
         """
         if self.error is None:
             self.error = error
@@ -280,8 +289,9 @@ class ThreadedDrain(Drain):
         try:
             connection.ensure_connection()
         except Error:
-            # Closing the pool wakes the workers that are waiting for a connection. It must not happen at once: a worker
-            # that is backing off after a failed health check would then wait on the closed pool until its timeout.
+            # The database is still down. Closing the pool wakes the workers that are waiting for a connection. But a
+            # worker may be sleeping after a failed health check. If the pool closed meanwhile, that worker would wake
+            # up and wait on the closed pool until its timeout. So close the pool only after a delay.
             if time.monotonic() >= self.failed_at + POOL_CLOSE_DELAY_SECONDS:
                 self.threads.disconnect()
 
@@ -341,12 +351,12 @@ class ThreadedDrain(Drain):
     def may_claim(self, lane: Lane) -> bool:
         """Return True if the drain may claim more messages for a lane.
 
-        Normally it may. But the process must become idle when the drain's time is up, before a job runs alone, and when
-        a handler is overdue. The drain then has to wait for its slowest busy lane anyway, so meanwhile it keeps
-        claiming for quicker lanes. For example, while a 60-second report is running, a lane of 1-second emails still
-        gets messages, but the report's lane does not.
+        Claims are restricted in two cases:
 
-        Above the memory limit, only alerts are claimed, because any handler could be the one that leaks memory.
+        - The process is above its memory limit. Only alerts are claimed, because any handler could be leaking memory.
+        - The drain is waiting for its handlers to finish, for example because its time is up. It has to wait for its
+          slowest lane anyway, so it keeps claiming for quicker lanes. While a 60-second report is running, a lane of
+          1-second emails still gets messages, but the report's lane does not.
         """
         if self.must_replace_process() and not lane.sends_alerts:
             return False
@@ -358,6 +368,7 @@ class ThreadedDrain(Drain):
         # Overdue handlers do not make a lane busy, because the process will not wait for them.
         busy_lanes = [other for other in self.lanes.values() if len(other.workers) > self.overdue_counts[other]]
         slowest_seconds = max((other.longest_seconds for other in busy_lanes), default=0)
+        # Claim if this lane is likely to finish sooner than the slowest busy lane, and before the process exits.
         seconds_needed = max(lane.longest_seconds, OCCUPIED_SECONDS)
         seconds_available = min(slowest_seconds, self.exit_at - time.monotonic())
         return seconds_needed < seconds_available
@@ -386,9 +397,10 @@ class ThreadedDrain(Drain):
                     self.fail(error)
 
     def release_waiting_jobs(self) -> None:
-        """Move waiting jobs that have missed their claim's `start_by` to `finished`, so that `collect` releases them.
+        """Give up the jobs that have waited too long for a worker thread, so that other drainers can claim them.
 
-        If the drain is stopping, this moves all waiting jobs in `lane.ready`.
+        If the drain is stopping, give up every job in `lane.ready`. The jobs move to `finished`, and `collect` then
+        releases their messages.
         """
         cutoff = math.inf if self.is_stopping() else time.monotonic()
         for lane in {claim.lane for claim in self.claims if claim.start_by < cutoff}:
@@ -399,8 +411,8 @@ class ThreadedDrain(Drain):
 
     def renew_leases(self) -> None:
         """Renew the lease of each claim that has reached its `renew_at`."""
-        # A renewal updates the leased rows, which would abort a handler that uses REPEATABLE READ or SERIALIZABLE.
-        # Timing each claim separately spares the handlers that finish within RENEWAL_SECONDS.
+        # A renewal updates the leased rows, which would abort a handler that uses REPEATABLE READ or SERIALIZABLE. So
+        # each claim has its own timer, and a claim that finishes within RENEWAL_SECONDS is never renewed.
         for claim in self.claims:
             if time.monotonic() >= claim.renew_at:
                 claim.lease.renew([delivery.row for job in claim.jobs for delivery in job.deliveries])
@@ -420,6 +432,7 @@ class ThreadedDrain(Drain):
             self.exit_at = math.inf
             return
         self.exit_at = min(self.exit_at, time.monotonic() + conf().shutdown_grace_seconds)
+        # Exit once only overdue handlers are left, or the grace period is over.
         if self.worker_count <= len(overdue) or time.monotonic() >= self.exit_at:
             for claim in self.claims:
                 claim.is_abandoned = True

@@ -31,7 +31,10 @@ _FAILED = (OutcomeKind.FAILURE, OutcomeKind.TERMINAL, OutcomeKind.UNCONFIRMED, O
 
 @dataclass(frozen=True)
 class Report:
-    """A failed attempt and its masked error. In production, only the last attempt of a message has a trace."""
+    """A failed attempt and its masked error.
+
+    In production, the error has a traceback only if the message becomes a dead letter.
+    """
 
     result: Result
     failure: Failure

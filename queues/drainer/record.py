@@ -37,8 +37,8 @@ log = get_logger(__name__)
 def write(results: Sequence[Result]) -> None:
     """Write the results of messages that share a lease, in the current transaction.
 
-    If a message is the recovery of a dead letter, the letter is also updated with the result (*settled*). The lock
-    order is dead letters, then streams, then messages.
+    If a message is the recovery of a dead letter, that letter is updated with the result too (`store.settle`). Locks
+    are taken in this order: dead letters, streams, messages.
 
     Raises:
         LeaseLost: A message is no longer held under the lease. The caller must roll back.
@@ -49,11 +49,12 @@ def write(results: Sequence[Result]) -> None:
     if store and (letter_ids := sorted(row.dead_letter_id for row in rows if row.dead_letter_id)):
         store.lock(letter_ids)
     stream_ids = {row.stream_id for row in rows if row.stream_id}
-    if any(result.kind is not OutcomeKind.SUCCESS for result in results):  # `lease.record` locks them for successes.
+    # If all results are successes, it is enough that `lease.record` locks the streams below.
+    if any(result.kind is not OutcomeKind.SUCCESS for result in results):
         lease.lock_streams(stream_ids)
 
-    # Unconfirmed recoveries are settled before their messages are dead-lettered again, because a letter's next state
-    # depends on whether its message may have been sent.
+    # An unconfirmed recovery may have been sent, and that affects the next state of its letter. So update the letter
+    # now, before the message is dead-lettered again. Other letters are updated at the end.
     recoveries = [_describe_recovery(result) for result in results if result.delivery.row.dead_letter_id]
     unconfirmed = [attempt for attempt in recoveries if attempt.outcome is OutcomeKind.UNCONFIRMED]
     if store and unconfirmed:
@@ -95,11 +96,11 @@ def save(results: list[Result]) -> list[Result]:
     If the write fails, each result is tried separately, so that one rejected result does not affect the others.
 
     Returns:
-        The results as they were recorded, which can differ from `results`:
+        The results as they were recorded. A result changes in three cases:
 
-        - LATE, if the lease was lost;
-        - UNCONFIRMED, if a successful message could not be deleted;
-        - without a `cause`, if a message could not be dead-lettered and stays in its queue.
+        - If the lease was lost, its `kind` becomes LATE.
+        - If a successful message could not be deleted, its `kind` becomes UNCONFIRMED.
+        - If a message could not be dead-lettered, the message stays in its queue, and `cause` becomes None.
 
     Raises:
         django.db.Error: The database is unavailable, or it rejects even the update that schedules a retry.
@@ -133,7 +134,8 @@ def save(results: list[Result]) -> list[Result]:
 def _save_late(result: Result, error: LeaseLost) -> Result:
     """Handle a result that arrived after its lease was lost: log it, and return a copy with the outcome LATE.
 
-    The result is otherwise discarded, unless it is a successful publish that cannot be rolled back.
+    The message is normally left unchanged. But a successful non-atomic publish cannot be undone, so it is recorded, to
+    keep the message from being published again.
     """
     delivery, row = result.delivery, result.delivery.row
     log.warning("lease_lost", message_id=str(row.message_id), outcome=str(result.kind))
@@ -300,7 +302,7 @@ def _build_log_entry(source: str, result: Result) -> dict[str, Any]:
     started_at = result.delivery.started_at
     failure = result.failure
     if failure and result.delivery.may_have_secrets and (store := dead_letter_store()):
-        # Secrets can be recognised only while the message exists, and the log outlives the message.
+        # Mask the error now. Masking looks up the secrets in the message, and the log entry outlives that message.
         failure = replace(failure, message=store.hide_secrets(source, [(row.message_id, failure.message)])[0])
     worker = result.delivery.crashed_worker or WorkerIdentity(heartbeat.get_instance_id(), conf().generation)
     return {

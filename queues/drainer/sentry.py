@@ -41,7 +41,10 @@ def _get_sdk() -> Any:
 
 
 def fork_scopes(parent: Scopes | None = None) -> Scopes | None:
-    """Return a copy of `parent`, or of the active Sentry scopes, without breadcrumbs. Return None without Sentry."""
+    """Return a copy of the Sentry scopes `parent`, without breadcrumbs. By default, copy the active scopes.
+
+    Returns None if the project does not use Sentry.
+    """
     try:
         if (sdk := _get_sdk()) is None:
             return None
@@ -54,9 +57,10 @@ def fork_scopes(parent: Scopes | None = None) -> Scopes | None:
 
 
 def isolate(function: Callable[[], object], scopes: Scopes | None) -> Callable[[], object]:
-    """Wrap `function` so that it runs with `scopes` as the active Sentry scopes. If `scopes` is None, do not wrap it.
+    """Wrap `function` so that it runs with `scopes` as the active Sentry scopes.
 
-    Copying the context variables would not isolate the function, because the copy refers to the same mutable scopes.
+    Sentry's scopes are mutable, so running the function in a copy of the context variables would not be enough. If
+    `scopes` is None, `function` is returned unchanged.
     """
     if scopes is None:
         return function

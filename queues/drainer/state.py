@@ -69,17 +69,17 @@ class Drain:
         """When the drain loop last found the database unavailable, in seconds since the epoch."""
 
     def poll(self, queue: Queue, *, full: bool) -> bool:
-        """Find the lanes of a queue that have due messages, and note that in each `Lane.due`.
+        """Find the lanes of a queue that have due messages, and mark them as due in `Lane.due`.
 
-        Before that, advance a perspective's catch-up by one step, and make one batch of new and changed streams
-        claimable.
+        Two steps come first, because they can make more messages due: `advance_catch_up` queues old events for a
+        perspective, and `claims.admit_streams` makes streams with new messages claimable. Each does one batch.
 
         Args:
-            full: Also find the message types that no worker handles, and make each due lane's next claim start at its
-                oldest row again.
+            full: Make a thorough poll. It also finds the message types that no worker handles, and makes the next claim
+                of each due lane start at the oldest row again.
 
         Returns:
-            True if the queue needs another poll at once, because more streams or catch-up steps may remain.
+            True if one of the two steps may have more to do, so that the queue needs another poll at once.
         """
         has_more = self.advance_catch_up(queue, full=full)
         has_more |= claims.admit_streams(queue)
@@ -154,7 +154,10 @@ class Drain:
             job.unsaved = []
 
     def release_jobs(self, claim: Claim, jobs: list[Job], results: list[Result]) -> None:
-        """Give up the lease on the streams of finished jobs, and on the jobs' messages that are not in `results`."""
+        """Release the streams and the unstarted messages of finished jobs, so that they can be claimed again.
+
+        A message counts as unstarted if it has no result in `results`.
+        """
         deliveries = {delivery for job in jobs for delivery in job.deliveries}
         unstarted = deliveries - {result.delivery for result in results}
         stream_ids = {delivery.row.stream_id for delivery in deliveries if delivery.row.stream_id}
@@ -165,16 +168,15 @@ class Drain:
             claim.lane.due.append(claims.ClaimKind.STREAMS)  # The released streams may have more messages.
 
     def excuse_outage(self, result: Result) -> Result:
-        """Return an interrupted result if a database outage explains a failed attempt, and otherwise `result`.
+        """Turn a failure into an interruption if a database outage explains it. Return other results unchanged.
 
-        An outage explains a timeout or a lost connection if it occurred after the attempt started. An interrupted
-        attempt usually does not count towards the attempt cap.
-
-        Behind a connection pooler, the drain loop may not notice a restart of PostgreSQL. So the time at which the
-        server started also counts as an outage.
+        An outage explains a timeout or a lost connection if the database was down at some time after the attempt
+        started. Unlike a failure, an interruption usually does not count towards the attempt cap.
         """
         if not result.may_be_outage:
             return result
+        # Behind a connection pooler, the drain loop may not notice a restart of PostgreSQL. So the time at which the
+        # server started also counts as an outage.
         last_outage_at = max(get_server_start(), self.outage_at)
         if last_outage_at >= (result.delivery.started_at or 0):
             return result.delivery.interrupted(result)

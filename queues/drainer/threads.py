@@ -60,10 +60,11 @@ class Threads:
                 return
 
     def start_worker(self, function: Callable[[], object]) -> Future[object]:
-        """Run `function` on a worker thread.
+        """Run `function` on a worker thread, and return its future.
 
-        The thread is started through `sync_to_async`, like a synchronous view under ASGI. `async_to_sync` then runs
-        all async handlers on the one event loop, so they can share clients, and sends ORM calls back to the worker.
+        The thread is started through `sync_to_async`, like a synchronous view under ASGI. As a result, all async
+        handlers run on this process's one event loop, so they can share clients. Their ORM calls run on the worker
+        thread.
         """
         coroutine = sync_to_async(function, thread_sensitive=False, executor=self._workers)()
         return asyncio.run_coroutine_threadsafe(coroutine, self._event_loop)
@@ -79,7 +80,10 @@ class Threads:
         return not responded.wait(1)
 
     def call_on_drain_loop(self, function: Callable[[], T]) -> T:
-        """Call a function on the drain loop's thread and connection, after any running drain, and return its result."""
+        """Call `function` on the drain loop's thread, and return its result.
+
+        If a drain is running on that thread, the call waits for the drain to end.
+        """
 
         def call() -> T:
             try:

@@ -44,26 +44,30 @@ def find_overdue(claims: Iterable[Claim]) -> list[tuple[Claim, Delivery]]:
 def exit_process(
     overdue: list[tuple[Claim, Delivery]], journal_directory: Path, *, running_alone: bool, outage_at: float
 ) -> NoReturn:
-    """Record the results of all claimed messages, as after a crash, and exit with status EX_TEMPFAIL.
+    """End this process because handlers have exceeded their time limit. The exit status is EX_TEMPFAIL.
 
-    - An overdue attempt fails with `TimeLimitExceeded`. If it started before `outage_at`, it may only have been waiting
-      for the database, so it is recorded as interrupted instead.
-    - If an attempt has timed out, the other running attempts are interrupted. `Delivery.interrupted` usually refunds
-      them, but it can also count an attempt or dead-letter its message. Without a timeout, they count as crashed.
+    Before the exit, the claimed messages are dealt with as after a crash:
+
+    - An overdue attempt fails with `TimeLimitExceeded`.
+    - Other running attempts are recorded as interrupted, which usually refunds them.
     - Messages that have not started are released.
+
+    If no overdue attempt can be blamed, none gets the timeout error, and attempts that are still running count as
+    crashed.
 
     Args:
         overdue: The result of `find_overdue`.
         journal_directory: The drain's crash journal, from which the results are derived.
         running_alone: Only one worker thread is running.
-        outage_at: When the drain last found the database unavailable, in seconds since the epoch.
+        outage_at: When the drain last found the database unavailable, in seconds since the epoch. An overdue attempt
+            that started earlier may just have been waiting for the database, so it counts as interrupted.
     """
     try:
         log.warning("time_limit_exceeded", message_ids=[str(delivery.row.message_id) for _, delivery in overdue])
         faulthandler.dump_traceback(STDERR)
         is_loop_blocked = get_threads().is_event_loop_blocked()
-        # A blocking call in one async handler delays all of them, so an overdue handler may be innocent. In that case
-        # their journal states stay as they are, and `recover_journal` treats the exit as a crash.
+        # A blocking call in one async handler delays all of them, so an overdue handler may be innocent. If the culprit
+        # is unknown, the journal stays as it is, and `recover_journal` treats the exit as a crash.
         is_culprit_known = running_alone or not is_loop_blocked
         stuck = {}
         if is_culprit_known:
@@ -99,6 +103,7 @@ def arm_backstop(claims: Iterable[Claim]) -> None:
     """
     time_limits = [dispatch.get_time_limit(claim.lane.handler) for claim in claims]
     if time_limits:
+        # Fire later than the drain loop would have ended the process. The second CANCELLATION_SECONDS is a margin.
         seconds = max(time_limits) + 2 * CANCELLATION_SECONDS + conf().shutdown_grace_seconds
         faulthandler.dump_traceback_later(seconds, exit=True, file=STDERR)
     else:

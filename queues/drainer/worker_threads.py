@@ -81,9 +81,10 @@ class Worker:
             session.connection.close()
 
     def run_alone(self) -> None:
-        """Execute jobs that must run alone, for one turn.
+        """Execute jobs that must run alone, for up to TURN_SECONDS.
 
-        The jobs that remain are handed back for release, so that other lanes and drainers need not wait for them.
+        The remaining jobs are passed to the drain loop, which releases them. Other lanes and drainers then need not
+        wait for them.
         """
         try:
             self.run()
@@ -93,12 +94,14 @@ class Worker:
     def connect_and_request_job(self, session: Session) -> None:
         """Wait for a pooled connection. If the lane's jobs were released meanwhile, ask the drain loop for a new job.
 
-        Non-atomic handlers can occupy the whole pool for minutes. The worker therefore connects before it takes a job,
-        so that the drain loop can release the waiting job to other processes. If the worker then gave up its connection
-        for lack of a job, its lane might never get to run.
+        Non-atomic handlers can occupy the whole pool for minutes. During that wait, the drain loop releases the lane's
+        jobs to other processes. So when the worker finally gets a connection, it may have no job. If it then returned
+        the connection, the same could happen every time, and the lane would never run.
         """
         started = time.monotonic()
         session.connection.ensure_connection()
+        # Jobs are released RELEASE_UNSTARTED_SECONDS after their claim, which was made before this wait began. So a
+        # shorter wait can be enough to lose them.
         has_waited = time.monotonic() - started >= tuning.RELEASE_UNSTARTED_SECONDS / 2
         if has_waited and not self.jobs:
             request = threading.Event()

@@ -34,6 +34,7 @@ def delete_expired() -> int:
         ids = [message_id for _, message_id in page]
         deletable_ids = set(ids)
         if store:
+            # BROKER is the source of messages that became dead letters on receipt, before they reached the inbox.
             deletable_ids -= store.find_unrecovered(INBOX, ids) | store.find_unrecovered(BROKER, ids)
         count, _by_model = SeenMessage.objects.filter(~is_queued, pk__in=deletable_ids).delete()
         deleted += count

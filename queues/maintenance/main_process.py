@@ -4,7 +4,8 @@ Beat's periodic task, the *tick*, reaches only one worker, and stops when beat s
 
 - does the part of the worker's start-up that needs the database, and retries until that succeeds;
 - recovers the messages of crashed drainers, whose crash journals are files on this host;
-- sends ticks if beat has stopped or, on a worker that receives no ticks, polls for the worker's due messages.
+- sends ticks in beat's place when beat's ticks are late;
+- polls for due messages, if this worker does not consume the Celery queue of the ticks.
 """
 
 import time
@@ -23,7 +24,10 @@ BEAT_CHECK_SECONDS = 30
 
 
 def start_watching(celery_queues: Collection[str]) -> None:
-    """Start the background thread, unless neither drain tasks nor beat's ticks are sent to `celery_queues`."""
+    """Start the background thread of a worker that consumes `celery_queues`.
+
+    A worker needs the thread if it receives drain tasks or beat's ticks. For other workers, this does nothing.
+    """
     sources = poller.get_sources(celery_queues)
     receives_ticks = schedule.get_tick().queue in celery_queues
     if sources or receives_ticks:
@@ -40,7 +44,7 @@ def _watch(sources: Collection[str], *, receives_ticks: bool) -> None:
                 _prepare_worker(sources)
                 is_starting = False
             recover_crashed_drains()  # Workers on other hosts cannot read this host's crash journals.
-            if not receives_ticks:  # The worker that receives the ticks may be stopped, or may not exist.
+            if not receives_ticks:  # Do not rely on another worker to receive the ticks and poll.
                 polling.wake_due_sources(sources)
             elif time.monotonic() >= check_beat_at:
                 is_beat_late = _stand_in_for_beat()

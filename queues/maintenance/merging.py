@@ -18,7 +18,7 @@ from queues.workers import schedule, wakeups
 MAX_EMPTY_DRAINS = 10
 """After this many drains in a row have found nothing, the process is working through a backlog of wake-ups."""
 MERGE_SECONDS = 0.25
-"""Wake-ups are merged for this long after a poll, or after an empty drain once MAX_EMPTY_DRAINS is reached."""
+"""A wake-up that comes within this time after a poll or a drain may be merged."""
 
 
 @dataclass
@@ -53,7 +53,10 @@ def record_drain(source: str, *, was_empty: bool) -> None:
 
 
 def should_merge_drain(source: str) -> bool:
-    """Return True if a drain can be postponed, because the latest drains of `source` were empty and one just ended."""
+    """Return True if a drain of `source` would probably find nothing, so that it can be postponed.
+
+    That is assumed for MERGE_SECONDS after a drain, if the last MAX_EMPTY_DRAINS drains were all empty.
+    """
     return _empty_drains[source] >= MAX_EMPTY_DRAINS and _since_drain[source].seconds < MERGE_SECONDS
 
 
@@ -63,7 +66,10 @@ def drain_later(source: str) -> None:
 
 
 def should_record_tick() -> bool:
-    """Return True if a tick from Celery beat should be saved. A process saves at most one per TICK_PRECISION."""
+    """Return True if the arrival of a tick should be saved in the database, as evidence that beat is running.
+
+    A process saves at most one tick in each TICK_PRECISION interval.
+    """
     return since_recorded_tick.seconds >= TICK_PRECISION.total_seconds()
 
 

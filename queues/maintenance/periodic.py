@@ -38,8 +38,8 @@ class PeriodicJob:
             condition is true, the job is due at every poll, without waiting for its interval.
         only_if_needed: The job has nothing to do while `is_needed` is false. A scheduled run is then recorded as a
             success without calling `function`.
-        is_urgent: Alerts depend on the job. If slow jobs occupy all the database connections for periodic jobs, this
-            job runs on the connection for short queries, so it must never wait for another service.
+        is_urgent: Alerts depend on the job, so it runs even while slow jobs occupy all connections for periodic jobs.
+            It then borrows the connection that renews leases, so `function` must never wait for another service.
     """
 
     name: str
@@ -100,12 +100,15 @@ class PeriodicJobState:
 
     @property
     def overdue(self) -> timedelta:
-        """How long ago the job should have succeeded again, or zero. Runs that fail or hang do not reset this."""
+        """The time by which the job's next successful run is late, or zero if it is not late.
+
+        This is measured from the schedule and the last success, so it keeps growing while runs fail or hang.
+        """
         expected_at = self._get_time_after(self.row.succeeded_at)
         return max(self.now - expected_at, timedelta(0)) if expected_at else timedelta(0)
 
     def _get_time_after(self, last_run_at: datetime | None) -> datetime | None:
-        """Return the job's next scheduled time after `last_run_at`, or its first one if `last_run_at` is None."""
+        """Return the job's next scheduled time after `last_run_at`. For None, return the job's first scheduled time."""
         if self.timetable:
             return self.timetable.get_next_time(last_run_at, since=self.row.created_at, now=self.now)
         if last_run_at is None:
@@ -119,7 +122,10 @@ def get_periodic_jobs() -> list[PeriodicJob]:
 
 
 def create_rows() -> None:
-    """Create the missing `DueWork` rows. A new job is due at once, unless its beat entry has a crontab schedule."""
+    """Create a `DueWork` row for each periodic job that has none.
+
+    A new job is normally due at once. A job with a crontab schedule waits for its first scheduled time.
+    """
     DueWork.objects.bulk_create([DueWork(name=job.name) for job in get_periodic_jobs()], ignore_conflicts=True)
 
 

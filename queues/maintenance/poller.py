@@ -41,7 +41,10 @@ def get_sources(celery_queues: Collection[str]) -> list[str]:
 
 
 def poll_or_merge(task: Task) -> None:
-    """Poll, and wait for the periodic jobs that start. If this worker process has just polled, poll later instead."""
+    """Poll, and wait for the periodic jobs that the poll starts.
+
+    If this worker process has only just polled, request a later poll instead (see `merging`).
+    """
     if not _is_outside_worker(task) and merging.should_merge_poll():
         merging.poll_later()
     else:
@@ -49,7 +52,7 @@ def poll_or_merge(task: Task) -> None:
 
 
 def poll_if_due(task: Task) -> None:
-    """Poll and wait for the periodic jobs that start, unless this process has polled within POLL_INTERVAL_SECONDS."""
+    """Poll if this process's last poll was at least POLL_INTERVAL_SECONDS ago, and then wait for its periodic jobs."""
     if _is_poll_due():
         _poll_and_wait(task)
 
@@ -83,7 +86,7 @@ def finish_background_polls(thread: Future[None], celery_queues: Collection[str]
     wait([thread], timeout=conf().drain_seconds)
     receives_ticks = schedule.get_tick().queue in celery_queues
     if not receives_ticks and _is_poll_due():
-        _poll(celery_queues)  # There may be no worker that receives the ticks.
+        _poll(celery_queues)  # Do not rely on another worker to receive the ticks and poll.
     _wait_for_periodic_jobs(celery_queues)
 
 

@@ -23,9 +23,10 @@ from queues.workers import heartbeat, wakeups
 MAX_RESEND_DELAY = timedelta(minutes=5)
 
 # Returns (queue name, lane, is_overdue) for each lane that has due messages. A lane is a message type, destination or
-# perspective, and is NULL for streams that have no lane yet. `is_overdue` means due for longer than `grace`.
-# The last SELECT adds the perspectives that need a drain even without due events: those that are preparing a catch-up,
-# and retired ones that this process declares again.
+# perspective. It is NULL for a stream that no drainer has seen yet. `is_overdue` means due for longer than `grace`.
+# The last SELECT adds two kinds of perspective that need a drain even without due events:
+# - "preparing": older events still have to be queued for the perspective.
+# - "retired": the perspective was taken out of use, but this process's code declares it again.
 _WAITING_LANES = """
 SELECT 'wh_inbox', * FROM queues_waiting_lanes_wh_inbox('wh_inbox', %(grace)s)
 UNION ALL
@@ -41,8 +42,8 @@ SELECT 'wh_perspective_events:' || key, NULL, false FROM queues_perspectives
  WHERE stage = 'preparing' OR stage = 'retired' AND names ?| %(perspectives)s::text[]
 """
 
-# Writes a row only if a wake-up should be sent now: none is pending, or the pending one has reached `resend_at`.
-# `excluded.resend_at` is the current time, which is the column's default.
+# Writes a row if a wake-up should be sent now: none is pending, or the pending one has reached its `resend_at`.
+# `excluded.resend_at` is the current time, which is the column's default. `wake` explains the new `resend_at`.
 _RECORD_WAKEUP = """
 INSERT INTO queues_pending_wakeups AS w (name) VALUES (%s)
 ON CONFLICT (name) DO UPDATE SET resend_at = excluded.resend_at + least((excluded.resend_at - w.first_sent_at) / 2, %s)
@@ -80,10 +81,11 @@ def wake_due_sources(sources: Collection[str]) -> None:
 
 
 def wake(source: str) -> None:
-    """Send a wake-up that requests a drain of `source`, unless the previous wake-up is still waiting for a worker.
+    """Send a wake-up that requests a drain of `source`.
 
-    The previous wake-up may have been lost, so it is repeated at growing intervals. Each interval is half of the total
-    wait so far, up to MAX_RESEND_DELAY.
+    While an earlier wake-up is still waiting for a worker, most calls send nothing. But that wake-up may have been
+    lost, so it is repeated at growing intervals. Each interval is half of the total wait so far, up to
+    MAX_RESEND_DELAY.
     """
     if execute(_RECORD_WAKEUP, [_get_wakeup_name(source), MAX_RESEND_DELAY]):
         # The second argument is the drain task's `is_from_poll`, which makes the task call `acknowledge`.

@@ -5,7 +5,8 @@ crashes, the lease expires and another process takes over. The lease is stored i
 session lock would not work behind PgBouncer.
 
 A worker process reserves one or two database connections for periodic jobs, and one for short queries such as lease
-renewals (see `queues.workers.connections`). When slow jobs occupy the former, urgent jobs borrow the latter.
+renewals (see `queues.workers.connections`). When slow jobs occupy all connections for periodic jobs, urgent jobs borrow
+the connection for short queries.
 
 Start reading at `start_runs`, which starts the threads. `_run` runs one job.
 """
@@ -96,8 +97,8 @@ def start_runs(
 
     Args:
         states: The jobs to run, in order.
-        ignore_connection_limit: Run every job, even if that exceeds the process's connections for periodic jobs. This
-            is for a management command, which has no next poll. Otherwise a job that gets no connection stays due.
+        ignore_connection_limit: Run every job, even if that exceeds the process's connections for periodic jobs.
+            Normally a job that gets no connection is left to the next poll, but a management command has no next poll.
         patience: How many seconds to wait for each job. A slower job continues in the background, and the remaining
             jobs move to a new thread.
     """
@@ -119,9 +120,11 @@ def start_runs(
 def wait_for_takeover() -> None:
     """Wait for the leases of crashed processes to expire, so that the caller can run their periodic jobs.
 
-    This takes at most LEASE. A lease stops delaying the caller as soon as it is renewed or its run ends.
+    This takes at most LEASE. A live process renews or ends its lease sooner than that, and is then no longer waited
+    for.
     """
     leased = DueWork.objects.filter(lease_expiry__gt=Now(), lease_expiry__lte=Now() + LEASE)
+    # A renewal changes `lease_expiry`, so a lease that keeps one of these values has not been renewed.
     expiries = list(leased.values_list("lease_expiry", flat=True))
     while leased.filter(lease_expiry__in=expiries).exists():
         time.sleep(0.1)
@@ -191,10 +194,10 @@ def _run_within_connection_limit(waiting: deque[PeriodicJobState], runs: Runs) -
 
 
 def _run_without_renewals(waiting: deque[PeriodicJobState], runs: Runs) -> None:
-    """Run urgent jobs on the connection for short queries, which normally renews the leases.
+    """Run urgent jobs on the connection for short queries.
 
-    Renewals may be blocked meanwhile. So all of this process's jobs get the longer UNRENEWED_LEASE, which keeps other
-    processes from taking them over.
+    That connection normally renews the leases of running jobs, and may be unable to do so meanwhile. So all of this
+    process's jobs get the longer UNRENEWED_LEASE, which keeps other processes from taking them over.
     """
     running_jobs = DueWork.objects.filter(name__in=list(_running), lease_expiry__gt=Now())
     running_jobs.update(lease_expiry=Now() + UNRENEWED_LEASE)
@@ -239,6 +242,7 @@ def _run(state: PeriodicJobState, lease: timedelta) -> RunResult:
     next_at = None if job.entry else started_at + timedelta(seconds=job.seconds)
     end_fields = {"lease_expiry": None, "interruptions": 0}
     success_fields = {"error": "", "succeeded_at": Now()}
+    # If the job has nothing to do, record a success without taking the lease or calling the function.
     if job.only_if_needed and not state.is_needed:
         if unchanged.update(started_at=started_at, due_at=next_at, **end_fields, **success_fields):
             return RunResult(Outcome.SUCCEEDED)
@@ -250,6 +254,7 @@ def _run(state: PeriodicJobState, lease: timedelta) -> RunResult:
     )
     if not has_lease:
         return RunResult(Outcome.ALREADY_STARTED)
+    # An update of `leased` matches no row once this run has ended, or another process has taken the job over.
     leased = rows.filter(started_at=started_at, lease_expiry__isnull=False)
     has_ended = threading.Event()
     start_thread(partial(_renew_lease, leased, has_ended))
@@ -280,6 +285,7 @@ def _run(state: PeriodicJobState, lease: timedelta) -> RunResult:
 def _renew_lease(leased: QuerySet[DueWork], has_ended: threading.Event) -> None:
     """Renew the lease of a run until `has_ended` is set. Stop after MAX_RUN_SECONDS, when the run counts as hanging."""
     deadline = time.monotonic() + MAX_RUN_SECONDS
+    # Renew three times per lease, so that one failed renewal does not lose it.
     while not has_ended.wait(LEASE.total_seconds() / 3) and time.monotonic() < deadline:
         with suppress(Error), connect_for_short_queries():
             leased.update(lease_expiry=Greatest("lease_expiry", Now() + LEASE))

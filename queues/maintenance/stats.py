@@ -39,7 +39,7 @@ class StateCounts:
         blocked: In a stream that a dead letter blocks.
         stopped: Stopped by an operator.
         in_flight: Leased by a drainer. In a leased stream, only the first message counts.
-        processed: Marked as processed, but not deleted, by a drainer from another library.
+        processed: Finished by another library that shares the table, and marks rows instead of deleting them.
     """
 
     waiting: int = 0

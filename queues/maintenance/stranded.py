@@ -38,16 +38,21 @@ def find_missing_routes() -> list[str]:
 
 
 def find_missing_handlers() -> list[str]:
-    """Return the types of queued inbox messages that have no handler in this code or in another service's workers."""
+    """Return the types of queued inbox messages that nothing handles.
+
+    A type counts as handled if this process has a handler for it, or if a live worker of another service has one.
+    """
     renames.load()
     handlers = KnownHandlers(ServiceInstance.objects.live().exclude(service_name=conf().service), include_own=True)
     return [message_type for message_type in _list_lanes(INBOX, "message_type") if message_type not in handlers.types]
 
 
 def delete_unused_circuits() -> None:
-    """Delete the circuit breakers of destinations that have neither a route nor queued messages.
+    """Delete the circuit breakers of outbox destinations that are no longer used.
 
-    Only a successful publish closes a circuit, so an open circuit of such a destination would stay open forever.
+    A destination is unused if it has no route (the configuration for publishing to it) and no queued messages. Only a
+    successful publish closes a circuit, so the open circuit of an unused destination would stay open forever.
     """
+    # Each `Destination` row is a circuit breaker. `find_missing_routes` lists those that still have queued messages.
     names = Destination.objects.exclude(name__in=find_missing_routes()).values_list("name", flat=True)[:MAX_LANES]
     Destination.objects.filter(name__in=[name for name in names if not has_route(name)]).delete()

@@ -44,6 +44,7 @@ class BeatState:
 
     @property
     def is_late(self) -> bool:
+        # With a long poll interval, allow three intervals instead of BEAT_PATIENCE.
         patience = max(BEAT_PATIENCE, timedelta(seconds=3 * conf().poll_interval_seconds))
         return self.last_tick_at is not None and self.last_tick_at < self.now - patience
 
@@ -67,10 +68,10 @@ def record_tick() -> None:
 
 
 def record_stand_in() -> None:
-    """Record the arrival of a tick that a worker sent because the ticks from beat were late.
+    """Record the arrival of a stand-in tick, which a worker sends when the ticks from Celery beat are late.
 
-    Both kinds of tick use the same Celery queue. So if beat's ticks are still late now, they were not merely waiting in
-    that queue.
+    Both kinds of tick use the same Celery queue. If beat's ticks had only been waiting there, they would have arrived
+    before this one. So if they are still late, beat has probably stopped.
     """
     beat = _get_beat_state()
     if beat is not None and beat.is_late and beat.standing_in_since is None:
@@ -85,7 +86,11 @@ def is_tick_late() -> bool:
 
 
 def is_beat_stopped() -> bool:
-    """Return True if workers have sent their own ticks for STAND_IN_GRACE, and no tick from beat has arrived since."""
+    """Return True if Celery beat counts as stopped.
+
+    When beat's ticks are late, workers send ticks of their own. Beat counts as stopped if it has still sent no tick
+    STAND_IN_GRACE after the first of those arrived.
+    """
     beat = _get_beat_state()
     return beat is not None and beat.is_stopped
 

@@ -20,11 +20,11 @@ class Body(NamedTuple):
         event_data: The payload, as JSON text.
         envelope_raw: The exact bytes of the payload, if they were stored.
         message_type: None if a perspective's row refers to an event that is not in the event store.
-        waited: How long an event has been queued. For an outbox message, the time since it was created or since its
-            destination's circuit breaker opened, whichever is later.
-        event_id, stream_id, version: Set for a perspective's events. `stream_id` is the stream in the event store,
-            which differs from the queued row's if the perspective is sequential (applies all streams in one order).
-        is_replay: The event was queued by a catch-up, which gives a perspective the events from before it subscribed.
+        waited: How long an event or an outbox message has been queued. For an outbox message, this time starts again
+            when the circuit breaker of its destination opens.
+        event_id, stream_id, version: For a perspective's event, its values in the event store. The queued row can have
+            a different stream, because a sequential perspective queues all its events in a single stream.
+        is_replay: The event is older than the perspective's subscription, and was queued later by a catch-up.
         destination, scope, is_event, flags: Set for outbox messages.
         recovery: For an outbox message that recovers a dead letter, the data needed to publish it.
             `queues.drainer.dispatch.load_messages` fills this in.

@@ -48,7 +48,7 @@ class ClaimedMessage(NamedTuple):
     Attributes:
         lane: The message type (inbox), destination (outbox) or perspective.
         attempts, delays, releases: The attempt counts. See `AttemptCounters`.
-        cycle: The number of the message's stay in its queue. Each recovery of its dead letter starts a new cycle.
+        cycle: Increases by one each time that the message is queued again after it has become a dead letter.
         suspect: The message may have caused a crash. `attempts` then includes one attempt that does not count yet.
         max_attempts, max_delays: The message's own limits, or None if the defaults apply.
         dead_letter_id: Set if the message is the recovery of a dead letter.
@@ -81,9 +81,13 @@ class ClaimedMessage(NamedTuple):
 
 
 def admit_streams(queue: Queue) -> bool:
-    """Make one batch of streams with new or changed messages claimable. Return True if more streams may be waiting.
+    """Make the streams that have new or changed messages claimable, up to ADMISSION_BATCH_SIZE at a time.
 
-    Senders only add a row to `wh_arrivals`. This creates or updates the `wh_streams` row that a claim leases.
+    Sending a message only notes its stream in `wh_arrivals`. A drainer can claim the stream once this function has
+    created or updated the stream's row in `wh_streams`.
+
+    Returns:
+        True if more streams may be waiting.
     """
     return bool(fetch_value(f"SELECT queues_admit_streams_{queue.source}(%s, %s)", [queue.name, ADMISSION_BATCH_SIZE]))
 
@@ -105,7 +109,10 @@ def list_lanes(queue: Queue) -> list[str]:
 def find_due_lanes(
     queue: Queue, lanes: Sequence[str], *, min_overdue: timedelta = timedelta(0)
 ) -> dict[str, list[ClaimKind]]:
-    """Return the lanes that have unclaimed messages due for at least `min_overdue`, with the kinds of claim to try."""
+    """Return those of `lanes` that have unclaimed messages which have been due for at least `min_overdue`.
+
+    Each lane maps to the kinds of claim (streams or unordered messages) that would find its messages.
+    """
     due: dict[str, list[ClaimKind]] = {}
     if lanes:
         statement = f"SELECT * FROM queues_due_lanes_{queue.source}(%s, %s, %s)"
@@ -115,7 +122,10 @@ def find_due_lanes(
 
 
 def find_outgoing(message: MessageIdentity) -> ClaimedMessage | None:
-    """Return the current outbox row of a message, even if it has since been dead-lettered and recovered, or None."""
+    """Return the current outbox row of a message, or None if the message is not in the outbox.
+
+    This also finds a message that has become a dead letter, and has since been queued again.
+    """
     statement = "SELECT * FROM queues_claimed_wh_outbox WHERE message_id = %s AND position = %s"
     rows = fetch_all(statement, [message.message_id, message.position])
     return ClaimedMessage(**rows[0]._asdict()) if rows else None
@@ -126,8 +136,8 @@ def delete_outgoing(message_id: UUID) -> bool:
 
     Must be called in a transaction. Returns False if the message no longer exists.
     """
-    # Making the message due locks its stream before the message, as the lock order requires. It also stops the stream
-    # from waiting for the message's next attempt.
+    # This call is made for its side effects. It locks the stream before the message, as the lock order requires. It
+    # also makes the stream due, so that the stream does not wait for a retry of the deleted message.
     execute("SELECT queues_run_now_wh_outbox(%s)", [message_id])
     return bool(fetch_value("SELECT queues_record_wh_outbox(%s, '[]')", [uuid_array([message_id])]))
 

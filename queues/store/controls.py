@@ -15,8 +15,9 @@ from queues.db import execute, fetch_all, fetch_value, uuid_array
 class StopResult(StrEnum):
     """The result of `stop`.
 
-    REVOKED means that the message was stopped and a drainer's lease on it was revoked. ALREADY means that the message
-    had been stopped before.
+    - STOPPED: The message has been stopped.
+    - REVOKED: The message has been stopped, and a drainer's lease on it has been revoked.
+    - ALREADY: The message had been stopped before.
     """
 
     STOPPED = "stopped"
@@ -27,8 +28,9 @@ class StopResult(StrEnum):
 class RunNowResult(StrEnum):
     """The result of `run_now`.
 
-    DUE means that the message was made due. It is unchanged if it was already due (WAITING) or being processed
-    (IN_FLIGHT).
+    - DUE: The message has been made due.
+    - WAITING: The message was already due, and is unchanged.
+    - IN_FLIGHT: The message is being processed, and is unchanged.
     """
 
     DUE = "due"

@@ -51,15 +51,16 @@ def get_counters() -> Mapping[str, Counters]:
 
 
 def roll_up(limit: int = 1_000_000) -> int:
-    """Move pending deltas into the counter totals, in batches. Return the number of deltas moved.
+    """Add the pending increments (deltas) to the counter totals, in batches. Return the number of deltas processed.
 
-    Stops once `limit` is reached or a batch is not full. Waiting for an empty batch might never end: during a backup,
-    PostgreSQL cannot vacuum the deleted deltas, so each batch is slow enough for new deltas to arrive.
+    Stops once `limit` is reached or a batch is not full.
     """
     total = 0
     while total < limit:
         count = fetch_value("SELECT queues_roll_up_counters(%s)", [ROLL_UP_BATCH_SIZE])
         total += count
+        # Do not wait for an empty batch. During a backup, PostgreSQL cannot vacuum the deleted deltas, so the batches
+        # become slow. New deltas then arrive during each batch, and no batch would ever be empty.
         if count < ROLL_UP_BATCH_SIZE:
             break
     return total

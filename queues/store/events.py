@@ -56,14 +56,17 @@ def iter_events(events: QuerySet[StoredEvent]) -> Iterator[StoredEvent]:
 
 
 def next_position() -> int:
-    """Reserve and return an event position that separates all existing events, even uncommitted, from future ones."""
+    """Reserve and return a position in the event store, as a boundary between existing and future events.
+
+    All existing events have lower positions, even those that are not committed yet.
+    """
     return int(fetch_value("SELECT nextval(pg_get_serial_sequence('wh_event_store', 'position'))"))
 
 
 def start_applying(perspective: str, stream_id: UUID) -> int | None:
-    """Return the version of a perspective's cursor for a stream, or None if a rebuild is in progress.
+    """Lock out rebuilds for this transaction, and return the last version of a stream that a perspective has applied.
 
-    Takes a shared lock that keeps a rebuild from starting until the transaction ends.
+    Returns None if the perspective is already being rebuilt. The lock is shared, so drainers do not block each other.
     """
     version: int | None = fetch_value("SELECT queues_start_applying(%s, %s)", [perspective, stream_id])
     return version
@@ -105,9 +108,13 @@ def advance_cursor(perspective: str, stream_id: UUID, event_id: UUID, version: i
 
 
 def is_any_queued_after(perspective: str, stream_id: UUID, versions: range, position: int) -> bool:
-    """Return True if a stream's event with one of `versions` is in the perspective's queue, behind `position`.
+    """Return True if certain events of a stream are waiting in a perspective's queue, behind a given position.
 
-    `position` is a position in the queue. Events that were queued again by the recovery of a dead letter are ignored.
+    This detects events that are queued out of order. Recoveries of dead letters are ignored.
+
+    Args:
+        versions: The versions of the events to look for.
+        position: A position in the perspective's queue, not in the event store.
     """
     sql = """
         SELECT EXISTS (
@@ -116,13 +123,14 @@ def is_any_queued_after(perspective: str, stream_id: UUID, versions: range, posi
              WHERE w.perspective_name = %s AND e.stream_id = %s AND e.version >= %s AND e.version < %s
                AND w.position > %s AND w.processed_at IS NULL AND w.dead_letter_id IS NULL)
     """
+    # A perspective that applies all events in one order queues them under the stream ID ALL_STREAMS.
     return bool(fetch_value(sql, [ALL_STREAMS, perspective, stream_id, versions.start, versions.stop, position]))
 
 
 def has_applied(perspective: str, event_type: str, *, after: int) -> bool:
     """Return True if the perspective has applied an event of `event_type` whose position is greater than `after`.
 
-    An event counts as applied if its stream's cursor has reached it, unless the event is dead-lettered.
+    An event counts as applied if the perspective has reached its version in its stream, and it is not a dead letter.
     """
     sql = "SELECT true FROM queues_list_events(%s, %s, %s, %s, NULL) WHERE is_passed AND NOT is_dead LIMIT 1"
     return bool(fetch_value(sql, [perspective, event_type, after, next_position()]))
@@ -141,8 +149,9 @@ def get_appending_transactions(*, include_snapshots: bool) -> set[str]:
     """Return the virtual transaction IDs of other sessions' open transactions that have written to the event store.
 
     Args:
-        include_snapshots: Also return the transactions that hold a snapshot and have permission to append events. Under
-            REPEATABLE READ, their appends would not see a subscription that was stored after the snapshot.
+        include_snapshots: Also return transactions that could still append events, and that hold a PostgreSQL snapshot.
+            Under REPEATABLE READ, such a transaction cannot see that a perspective has just subscribed to an event
+            type. It would therefore append events without queuing them for that perspective.
     """
     execute("SELECT pg_stat_clear_snapshot()")  # PostgreSQL caches `pg_stat_activity` until the transaction ends.
     rows = fetch_all(

@@ -87,8 +87,10 @@ def insert(rows: Sequence[MessageRow]) -> set[UUID]:
 def delete_unclaimed(message_id: UUID) -> bool:
     """Cancel an inbox message by deleting it and its deduplication ID. Return True if the message was deleted.
 
-    A message cannot be cancelled once it has been claimed, attempted or stopped, or if it is a recovery or a call of a
-    dead-letter hook. See `sql/cancel.sql`.
+    These messages cannot be cancelled (see `sql/cancel.sql`):
+
+    - messages that a drainer has claimed or attempted, or that an operator has stopped;
+    - recoveries of dead letters, and messages that call an `on_dead_letter` hook.
     """
     return bool(fetch_value("SELECT queues_cancel(%s)", [message_id]))
 

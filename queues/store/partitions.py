@@ -1,6 +1,7 @@
 """Create and drop the monthly partitions of the delivery log.
 
-Neither operation blocks writers for long. A step that times out waiting for a lock is retried by the next call.
+The delivery log is a PostgreSQL table that records the attempts to deliver messages. Changing its partitions needs
+locks, which could hold up the drainers. So each wait for a lock has a timeout, and the next call tries again.
 """
 
 from collections.abc import Sequence

@@ -55,7 +55,7 @@ class WorkerIdentity(NamedTuple):
 
 
 def load_identity(instance_id: UUID) -> WorkerIdentity:
-    """Return the identity of a worker process, with the build that its last heartbeat reported, or "" if none did."""
+    """Return a worker process's ID together with the build from its last heartbeat. An unknown build is ""."""
     statement = "SELECT (SELECT metadata ->> 'generation' FROM wh_service_instances WHERE instance_id = %s)"
     return WorkerIdentity(instance_id, fetch_value(statement, [instance_id]) or "")
 
