@@ -85,9 +85,9 @@ def check() -> int:
     if not is_recovery_enabled():  # The build retries stay pending.
         return 0
 
-    named = current.filter(deployed_at__isnull=False).exclude(build=UNVERSIONED)
+    named_builds = current.filter(deployed_at__isnull=False).exclude(build=UNVERSIONED)
     started = 0
-    for source, name in named.order_by("source", "build").values_list("source", "build").distinct():
+    for source, name in named_builds.order_by("source", "build").values_list("source", "build").distinct():
         started += _retry_by_policy(name, source)
     if missing_handlers.start_recovery():
         started += 1
@@ -183,10 +183,10 @@ def _mark_deployed(current: QuerySet[Generation]) -> None:
 
     Rows that another transaction has locked are left for the next check.
     """
-    successors = current.filter(
+    same_or_newer = current.filter(
         source=OuterRef("source"), service=OuterRef("service"), first_seen_at__gte=OuterRef("first_seen_at")
     )
-    due = Generation.objects.filter(Exists(successors), deployed_at=None).select_for_update(skip_locked=True)
+    due = Generation.objects.filter(Exists(same_or_newer), deployed_at=None).select_for_update(skip_locked=True)
     if ids := list(due.values_list("pk", flat=True)):
         Generation.objects.filter(pk__in=ids).update(deployed_at=Now())
 

@@ -251,7 +251,7 @@ def _step_without_gate(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool
     if not counts.waiting:
         return _finish_run(run, counts)
     if counts.can_judge_canaries(run, plan):
-        if not _finish_observation(run, plan):
+        if not _check_observation(run, plan):
             return False
         end_canary(run)
         return True
@@ -299,7 +299,7 @@ def end_canary(run: RecoveryRun) -> None:
     log.warning("recovery_run_paused", run_id=str(run.pk))
 
 
-def _finish_observation(run: RecoveryRun, plan: Plan) -> bool:
+def _check_observation(run: RecoveryRun, plan: Plan) -> bool:
     """Return True if the run has waited long enough to see whether its unconfirmed canaries fail again.
 
     A connector that polls must also have imported the failures of that period. If it has not done so within the plan's

@@ -101,7 +101,8 @@ def pause(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Result
     for name in sources:
         check_source(name)
     lock_pauses()
-    added = source_tables - set(get_recovery_pauses().filter(paused_by=actor.name).values_list("value", flat=True))
+    paused_by_actor = set(get_recovery_pauses().filter(paused_by=actor.name).values_list("value", flat=True))
+    added = source_tables - paused_by_actor
     fields = {"paused_at": database_now(), "reason": clean_reason(reason), "until": None}
     for value in added:
         SourcePause.with_recovery.update_or_create(

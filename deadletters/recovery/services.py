@@ -363,7 +363,8 @@ def describe_unconfirmed_calls(run: RecoveryRun) -> str:
     """
     calls = run.items.filter(state=ItemState.WAITING, call_id__isnull=False).values("dead_letter_id")
     with_receipts = {name for name, connector in load_all_connectors().items() if connector.sends_receipts}
-    unconfirmed = set(run.sources or ()) - with_receipts - {INBOX, BROKER, PERSPECTIVES}
+    confirming_sources = with_receipts | {INBOX, BROKER, PERSPECTIVES}
+    unconfirmed = set(run.sources or ()) - confirming_sources
     letters = DeadLetter.objects.filter(pk__in=calls, source_table__in=unconfirmed)
     sources = sorted(letters.values_list("source_table", flat=True).order_by().distinct())
     return describe_sources(sources) if sources else ""

@@ -131,10 +131,10 @@ def place(policy: RecoveryPolicy, policies: Sequence[RecoveryPolicy]) -> list[Re
     index = 0
     if policy.can_send:
         end_index = len([stored for stored in policies if not stored.is_default])
-        ordinary = copy(policy)
+        without_repeat = copy(policy)
         # Ignore the repeat mode: the policy counts as hidden even if it would still get the tasks of crashed workers.
-        ordinary.mode = PolicyMode.RECOVER
-        with_policy_last = assign_positions([*policies[:end_index], ordinary])
+        without_repeat.mode = PolicyMode.RECOVER
+        with_policy_last = assign_positions([*policies[:end_index], without_repeat])
         hidden_by = find_hidden(with_policy_last).get(policy.pk, [])
         automatic_indexes = [policies.index(earlier) for earlier in hidden_by if earlier.is_automatic]
         index = min(automatic_indexes, default=end_index)

@@ -215,7 +215,7 @@ class Preview:
 
     def _describe_retries(self, sends: int) -> str:
         """Say how many attempts `sends` recoveries could cause, given that the task also retries by itself."""
-        failures = load_section("policy attempts", self._list_matches).value or {}
+        failures = load_section("policy attempts", self._find_matching_failures).value or {}
         attempts = max(failures.values(), default=0)
         if not attempts:
             return _("A recovery can use the task's own retries.")
@@ -254,7 +254,7 @@ class Preview:
         policy_ids = choose_policies(failures, policies)
         return [failure for failure, pk in zip(failures, policy_ids, strict=True) if pk == self.policy.pk]
 
-    def _list_matches(self) -> dict[LetterFacts, int]:
+    def _find_matching_failures(self) -> dict[LetterFacts, int]:
         """Return the failures of recent letters that the policy would match if it were first in the list.
 
         Each failure is mapped to the highest number of attempts that any of its letters has had.
@@ -282,7 +282,7 @@ class Preview:
         error_filter = {name: value for name, value in selectors.items() if value}
         if error_filter and not known.list_errors(letters.filter(**error_filter)):
             return _describe_unseen_error(policy, known.list_errors(letters))
-        matches = list(self._list_matches())
+        matches = list(self._find_matching_failures())
         if not matches and (error_filter or policy.cause or policy.failure_reason is not None):
             return _("No letter matches both the “Advanced” fields and the other fields.")
         chosen_ids = choose_policies(matches, self.policies)
@@ -321,6 +321,7 @@ def _describe_deploy_retries(change: PolicyChange, policies: Sequence[RecoveryPo
         return
     before, after = retries  # Each maps the ID of a letter that would be retried to the ID of its policy.
     own_id = change.after.pk if change.after else None
+    # Count the letters that the changed policy retries, and those that another policy starts to retry.
     ids = [letter_id for letter_id, policy_id in after.items() if policy_id == own_id or letter_id not in before]
     if any(policy and policy.message_type for policy in (change.before, change.after)):
         ids = exclude_masked_types(ids)  # The count must not reveal whether a masked name matches the pattern.

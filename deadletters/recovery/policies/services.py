@@ -212,6 +212,7 @@ def move_policy(policy_id: int, *, is_up: bool, user: Any, seen_ids: Sequence[in
     actor = authorize(user, CHANGE_POLICY, policy)
     policies = list(RecoveryPolicy.objects.filter(is_default=False))
     current_ids = [stored.pk for stored in policies]
+    # Drop the policies that cannot move: the default policies, and any that have been deleted since.
     seen_ids = [pk for pk in seen_ids if pk in current_ids] if policy_id in seen_ids else current_ids
     if policy_id not in seen_ids:  # It is a default policy.
         return None
