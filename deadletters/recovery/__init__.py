@@ -1,6 +1,6 @@
 """Bulk and automatic recovery of dead letters.
 
-To follow an automatic recovery from beat's task (`deadletters/tasks.py`, then `periodic_work.py`), read:
+To follow an automatic recovery from its Celery beat task (`deadletters/tasks.py`, then `periodic_work.py`), read:
 
 1. `scheduler` finds the letters that are due, and adds them to runs.
 2. `dispatcher` advances each run, one transaction at a time.
@@ -32,6 +32,8 @@ Terms:
 - The *window* is the number of items that a run may have in flight. It grows with each success.
 - The *stop rule* is the plan's limit on failures (`stop_failures` and `stop_share`). It stops a run, or closes a gate.
 - A *call* is a task with its arguments. Letters that would make identical calls have the same `call_id`.
+- A *stream* is a sequence of messages that are handled in order, so a letter may have to wait for an earlier letter.
+- A run's *patch* is a JSON Patch that the run applies to the payload of each letter before sending it.
 - To *withdraw* a recovery is to remove its message from the queue before it is handled. The pages say "cancel".
 - A letter's *warnings* are reasons why recovering it could do harm. An operator must acknowledge them, except for
   those that are only *notices*.

@@ -54,10 +54,10 @@ STAGGER_SECONDS = 5.0
 MAX_STAGGER_SECONDS = 3600.0
 SLOW_SCAN_SECONDS = 2.0
 SLOW_SCAN_PAUSE = 20
-"""If a search for letters takes over `SLOW_SCAN_SECONDS`, the next waits for this multiple of the search's duration."""
+"""After a slow scan for letters to retry, the next scan waits this many times as long as the slow scan took."""
 MAX_NAME_LENGTH = 200
 MAX_SOURCE_BUILDS = 50
-"""The maximum number of builds of one source that `check` registers. New builds go first, then the least recent."""
+"""The maximum number of builds of one source that one call of `check` registers."""
 MAX_RELEASE_BATCHES = 100
 
 
@@ -67,7 +67,7 @@ def check() -> int:
     Safe to call concurrently. If a check is interrupted, the next one continues its work.
 
     Returns:
-        The number of build retries started, plus 1 if any letters are recovered because they now have a handler.
+        The number of build retries started. It is 1 higher if `missing_handlers` has also scheduled any letters.
     """
     live: dict[int, Build] = {}
     for build in heartbeat.get_live_builds():
@@ -110,6 +110,8 @@ def register(*, service: str, build: str | None, types: Sequence[str], perspecti
 
 def _register_source_builds() -> None:
     """Create or refresh the `Generation` rows of the builds that the live workers of sources report."""
+    # Number the builds of each source, so that they take turns if there are too many. Unregistered builds come first,
+    # followed by the builds whose rows have gone longest without a refresh.
     sql = f"""
         SELECT source, build FROM (
             SELECT *, row_number() OVER (PARTITION BY source ORDER BY (
@@ -141,9 +143,10 @@ def _get_unsettled_sources() -> set[str]:
 
 
 def _release_refused(unsettled: Collection[str]) -> None:
-    """Release the letters that a worker refused to run, if their source has since deployed another build.
+    """Release the held letters that a worker refused to run, if their source has since deployed another build.
 
-    Sources in `unsettled` are left out. Call this before starting the build retries, so that those include the letters.
+    Call this before starting the build retries, so that they include the released letters. `unsettled` names the
+    sources to leave out, because their current build is uncertain.
     """
     try:
         for _ in range(MAX_RELEASE_BATCHES):
@@ -156,9 +159,10 @@ def _release_refused(unsettled: Collection[str]) -> None:
 
 
 def _list_project_builds(live: Mapping[int, Build]) -> list[int]:
-    """Return the ids of this project's live builds whose rollout is complete. `live` maps ids to builds.
+    """Return the `Generation` ids of this project's builds whose rollout is complete.
 
-    A rollout is incomplete while any service runs that build alongside another build.
+    `live` has the builds that live workers report, by id. A build is still rolling out while any service runs it
+    alongside another build.
     """
     builds_per_service = Counter(build.service for build in live.values())
     # Compare names across services, because a build retry is for a build name, whichever service handles its letters.
@@ -167,7 +171,10 @@ def _list_project_builds(live: Mapping[int, Build]) -> list[int]:
 
 
 def _list_source_builds(unsettled: Collection[str]) -> list[int]:
-    """Return the `Generation` id of each source's current build, if all its live workers run that build."""
+    """Return the `Generation` id of the current build of each source whose live workers all run the same build.
+
+    The sources in `unsettled` are left out.
+    """
     summaries = summarize_workers()
     ids: list[int] = []
     for source, connector in load_all_connectors().items():
@@ -179,9 +186,10 @@ def _list_source_builds(unsettled: Collection[str]) -> list[int]:
 
 @transaction.atomic
 def _mark_deployed(current: QuerySet[Generation]) -> None:
-    """Set `deployed_at` on the `current` builds, and on any earlier builds of the same services that lack it.
+    """Set `deployed_at` on the `current` builds, and on the earlier builds of the same services.
 
-    Rows that another transaction has locked are left for the next check.
+    A build that already has `deployed_at` keeps it. Rows that another transaction has locked are left for the next
+    check.
     """
     same_or_newer = current.filter(
         source=OuterRef("source"), service=OuterRef("service"), first_seen_at__gte=OuterRef("first_seen_at")
@@ -194,7 +202,7 @@ def _mark_deployed(current: QuerySet[Generation]) -> None:
 def _retry_by_policy(build: str, source: str) -> int:
     """Start a build retry for each group that has letters to retry on `build`. Return the number of runs started.
 
-    `source` is "" for a build of this project. Nothing is started unless a policy has `retries_after_deploy`.
+    Only letters whose policy has `retries_after_deploy` are retried. `source` is "" for a build of this project.
     """
     generations = Generation.objects.filter(build=build, source=source)
     policies = RecoveryPolicy.objects.filter(retries_after_deploy=True)

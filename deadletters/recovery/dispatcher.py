@@ -3,8 +3,9 @@
 All state is in the run and its items, so any worker can continue after a crash. A step locks the run before any
 of its letters.
 
-`_step` chooses what a run does next. It and the functions that finish a step for it return True if the run has made
-progress and should get another step. They return False if the run is *idle*, which means that it has to wait.
+Start at `dispatch_runs`. `_step` chooses what a run does next, and returns True if the run has made progress and should
+get another step. False means that the run is *idle*: it has to wait. The functions whose result `_step` returns, such
+as `_step_running` and `_send`, use True and False in the same way.
 """
 
 import time
@@ -43,13 +44,16 @@ log = get_logger(__name__)
 IS_DUE = Q(state__in=[RunState.PREPARING, RunState.RUNNING]) | Q(state=RunState.READY, starts_at__lte=Now())
 MAX_ITEMS_PER_STEP = 1_000
 MAX_IDLE_GATES = 5
-"""Limits the idle runs with a closed gate that one call of `dispatch_runs` checks.
+"""The number of closed gates that one call of `dispatch_runs` checks in vain.
 
-After this many, a run with a closed gate gets a step only if it is known to have work. Hundreds of gates can stay
-closed for hours, so they take turns to be checked.
+Hundreds of gates can stay closed for hours, and most checks find nothing to do. After this many, the call goes on with
+the runs that are known to have work. Later calls check the other gates in turn.
 """
 MIN_WAKEUP_SECONDS = 0.5
-"""The shortest wake-up delay of a rate-limited run. It costs no throughput, because tokens accumulate for a second."""
+"""The shortest wake-up delay of a rate-limited run.
+
+The delay does not slow the run, because a step may send a whole second's worth of letters at once.
+"""
 MAX_FAILING_TIME = timedelta(minutes=15)
 """A run stops if every step has raised an error for this long. That leaves time for a migration or a failover."""
 
@@ -65,8 +69,8 @@ def dispatch_runs(seconds: float) -> bool:
     cache: CountCache = {}
     while time.monotonic() < deadline:
         if not _dispatch_next(idle, cache):
-            # A run that remains is locked by another process, which may have counted the run's items before the
-            # outcome that woke this process. Check again shortly, so that the outcome is not missed.
+            # Another process may have locked a run and counted its items. If an outcome arrived after that and woke
+            # this process, neither process has seen the outcome. So check again shortly.
             if RecoveryRun.objects.filter(_may_have_work(idle), state=RunState.RUNNING).exists():
                 wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
             return False
@@ -74,7 +78,11 @@ def dispatch_runs(seconds: float) -> bool:
 
 
 def _may_have_work(idle: list[RecoveryRun]) -> Q:
-    """Return a filter for the runs that may still have work. `idle` lists the runs already found to have none."""
+    """Return a filter for the runs that may still have work. `idle` lists the runs already found to have none.
+
+    Once `idle` has `MAX_IDLE_GATES` runs with a closed gate, other closed gates match only if they are known to have
+    work.
+    """
     is_not_idle = ~Q(pk__in=[run.pk for run in idle])
     idle_gates = [run for run in idle if run.is_gate_closed]
     if len(idle_gates) < MAX_IDLE_GATES:
@@ -160,8 +168,8 @@ def _step(run: RecoveryRun, cache: CountCache) -> bool:
 def continue_stopping(run: RecoveryRun) -> None:
     """Take one step towards ending a locked run that has a stop reason.
 
-    Each call skips a batch of the waiting items, and withdraws the sent items that are blocked or scheduled for later.
-    The run becomes `STOPPED` once none are left.
+    Each call skips a batch of the waiting items. It also withdraws queued recoveries that cannot run yet, because their
+    stream is blocked or their ETA is in the future. The run becomes `STOPPED` after the last batch.
     """
     has_more = _withdraw_awaiting_eta(run)
     store.withdraw_blocked_items(run.pk)
@@ -222,16 +230,16 @@ def _withdraw_awaiting_eta(run: RecoveryRun) -> bool:
 
 def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
     """Take the next step of a running run that has no gate, or whose gate is open."""
-    # Cached counts miss recent outcomes, and so understate the capacity. That is safe for sending, but every other
-    # decision needs fresh counts.
+    # Cached counts miss recent outcomes, so at worst the run sends fewer items than it could. They are therefore good
+    # enough for sending. Every other decision needs fresh counts.
     counts = cache.get(run.pk)
     if counts and counts.is_current(run) and counts.waiting > 0 and counts.get_capacity(run, plan) > 0:
         return _send(run, plan, counts)
 
     store.withdraw_blocked_items(run.pk)
     counts = cache[run.pk] = ItemCounts.load(run, plan)
-    # Close duplicates after counting. Otherwise a success could arrive in between, and the run could end while the
-    # duplicates of that success are still open.
+    # Count first, and then close duplicates. In the other order, a success could arrive after the closing but before
+    # the count. The run would then finish, and leave the duplicates of that success open.
     if plan.duplicates == Duplicates.NEWEST or run.is_automatic:
         close_result = duplicates.close_older(run)
         if close_result is not CloseResult.NOTHING_TO_CLOSE:
@@ -285,8 +293,8 @@ def end_canary(run: RecoveryRun) -> None:
     """
     plan = Plan.from_json(run.plan)
     may_hide_failure = waits.may_hide_failure(run)
-    # Count after that check. If a canary has just failed again, the check no longer sees it as unconfirmed, so the
-    # counts must include its failure.
+    # Count after that check. A canary that fails just before the check is no longer unconfirmed, so the check ignores
+    # it. Counts taken earlier would miss its failure too.
     counts = ItemCounts.load(run, plan)
     if not counts.can_judge_canaries(run, plan) or counts.get_stop_reason(run, plan):
         return
@@ -302,8 +310,8 @@ def end_canary(run: RecoveryRun) -> None:
 def _check_observation(run: RecoveryRun, plan: Plan) -> bool:
     """Return True if the run has waited long enough to see whether its unconfirmed canaries fail again.
 
-    A connector that polls must also have imported the failures of that period. If it has not done so within the plan's
-    timeout, the run gets a stop reason. See `waits.get_observation`.
+    Some connectors learn of failures only by polling, so the run also waits for their next import. If that import does
+    not come within `plan.deadline_seconds`, give the run a stop reason.
     """
     wait = waits.get_observation(run, plan)
     if wait and wait.connector and wait.until and database_now() > wait.until:

@@ -34,7 +34,8 @@ LATERAL deadletters_get_rejection(
         i.dead_letter_id, i.cycle, i.row_version, %(include_held)s, %(confirmed_at)s, 'manual', NULL, now()) r
 """
 
-# Skips all waiting items of each call except one: the newest whose letter may be sent, or else simply the newest.
+# Keeps one waiting item of each call, and skips the others. It keeps the newest item whose letter may be sent. If none
+# of the letters may be sent, it keeps the newest item anyway.
 _SKIP_OLDER_SQL = f"""
 WITH ranked AS (
     SELECT i.item_id, row_number() OVER (
@@ -49,9 +50,10 @@ UPDATE deadletters_recovery_items SET state = 'skipped', reason = 'duplicate', e
  WHERE item_id = ANY (ARRAY(SELECT item_id FROM ranked WHERE rank > 1)) AND (state = 'waiting') IS TRUE
 """  # noqa: S608 - built from constants
 
-# Skips a waiting item of a periodic task if the run has a newer letter of the same call (`rank > 1`), or if it has
-# recovered that call with a message sent after the item's letter failed (`has_run_since`). A newer letter that has
-# failed again still counts while it is scheduled for another recovery.
+# Skips a waiting item of a periodic task in either of these cases:
+# - `rank > 1`: the run has a newer letter of the same call. That letter must be waiting, in flight, recovered, or
+#   scheduled for another recovery.
+# - `has_run_since`: the item's letter failed, and after that the run sent an identical call, which succeeded.
 _SKIP_OLDER_PERIODIC_SQL = f"""
 WITH ranked AS (
     SELECT i.item_id, row_number() OVER (
@@ -118,10 +120,13 @@ def skip_older_periodic(run: RecoveryRun) -> None:
 
 
 def close_older(run: RecoveryRun) -> CloseResult:
-    """Give up a batch of the run's skipped duplicates, because an identical call has been recovered.
+    """Give up a batch of the letters that the run has skipped as duplicates of a call that is now recovered.
 
-    A letter stays as it is if it is held, has changed since the run selected it, or names its arguments differently
-    from the recovered letter. The item's `reason` records the result.
+    A letter is left unchanged in these cases, and its item's `reason` says why:
+
+    - The letter is held.
+    - The letter has changed since the run selected it.
+    - Its parameter names differ from those of the recovered letter, so it may not be the same call.
     """
     has_duplicates = run.items.filter(state=ItemState.SKIPPED, reason=Decision.DUPLICATE).exists()
     rows = fetch_all(_SUPERSEDED_SQL, [run.pk, BATCH_SIZE]) if has_duplicates else []
@@ -132,6 +137,7 @@ def close_older(run: RecoveryRun) -> CloseResult:
     if not store.lock_groups(item_ids):
         return CloseResult.GROUP_LOCKED
     with statement_timeout(LOCK_TIMEOUT_SECONDS):
+        # Lock the older letters, whose ids are the keys of `newest_ids`.
         list(DeadLetter.objects.filter(pk__in=newest_ids).locked().values_list("pk"))
 
     letters = DeadLetter.objects.filter(pk__in={*newest_ids, *newest_ids.values()})
@@ -147,8 +153,8 @@ def close_older(run: RecoveryRun) -> CloseResult:
     entries = []
     identical_item_ids = list(set(item_ids) - differing_item_ids)
     params = {"items": identical_item_ids, "include_held": False, "confirmed_at": run.confirmed_at}
-    # A build retry also selects letters that are held because they have reached their policy's limit, so that hold must
-    # not keep them open. A hold of their group since the run was created still does.
+    # A build retry also selects letters that are held for having reached their policy's limit, so give up held
+    # duplicates too. `confirmed_at` still protects a letter whose group was held after the run was created.
     if run.is_build_retry:
         params |= {"include_held": True, "confirmed_at": run.created_at}
     for letter_id, reason in fetch_all(_SET_REASON_SQL, params):
@@ -164,10 +170,12 @@ def close_older(run: RecoveryRun) -> CloseResult:
 
 
 def _have_same_names(first: str, second: str) -> bool:
-    """Return True if two letters have the same parameter name at each position for which both have a name.
+    """Return True if two letters give their positional arguments the same parameter names.
 
-    Each argument is a letter's stored parameter names, such as "user, order_id". Any text after ";" is ignored. If a
-    deploy has renamed or reordered the parameters, equal arguments may no longer mean the same call.
+    If a deploy has renamed or reordered the parameters, equal arguments may no longer mean the same call.
+
+    `first` and `second` are stored parameter names, such as "user, order_id". A position is compared only where both
+    have a name. The text after ";" describes linked tasks, and is ignored.
     """
     first_names = first.partition(";")[0].split(", ")
     second_names = second.partition(";")[0].split(", ")

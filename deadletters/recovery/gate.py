@@ -5,12 +5,16 @@
 - While the gate is open, the dispatcher sends letters as in any other run, limited by `window`. It closes the gate
   again if too many fail, or if none are left to send (`should_close`).
 
-A letter *joins* the gate when it is due and the scheduler adds it to the run (`add_letters`). Every waiting item is
-therefore already due. If the letter fails again, it joins again after its backoff. If the run skips the letter, the
-letter *leaves* the gate and is *returned to the scheduler*, which decides about it afresh. Its item stays in the run.
+A letter passes through the gate like this:
+
+1. When the letter is due, the scheduler adds it to the run (`add_letters`). The letter *joins* the gate.
+2. If it is sent and fails again, it waits for its policy's next delay (its *backoff*), and then joins again.
+3. If the run skips it instead, the letter *leaves* the gate. It is *returned to the scheduler*, which decides about it
+   afresh. Its skipped item stays in the run.
+
 The section "How waiting at the gate is stored", at the end, has the columns behind these terms.
 
-Unless a function says otherwise, its caller must have locked the run.
+The caller must have locked the run for every public function except `get_next_canary_time`.
 """
 
 from collections.abc import Mapping
@@ -64,7 +68,7 @@ MAX_CANDIDATES = 20
 MAX_BACKOFFS_ENDED = 5_000
 """When a gate opens, at most this many letters become due at once. Any others wait until their backoff ends."""
 MAX_OTHER_OUTCOMES = 1_000
-"""How many of the latest outcomes of all runs are searched for a success in the gate's group."""
+"""A success outside the run also opens its gate. This many of the latest outcomes are searched for such a success."""
 
 _IS_PERIODIC = Q(origin__contains={"is_periodic": True})
 """Matches the letters of tasks that beat has sent."""
@@ -82,8 +86,9 @@ HAS_CANARY_WORK = Q(_HAS_WAITING_ITEM, _IS_CANARY_DUE) | Q(_HAS_DELIVERED_CANARY
 def step(run: RecoveryRun, plan: Plan) -> bool:
     """Take the next step of a run whose gate is closed. Return False if there is nothing to do yet."""
     now = database_now()
-    # Outcomes arrive without the run's lock, so read this before the checks below. An item that gets its outcome in
-    # between is then seen both as sent and as ended. In the other order, it could be missed, and the run would finish.
+    # Read this first, because an outcome can arrive at any time. Suppose that the checks below found no outcome, then
+    # the last outcome arrived, and then this query found no sent item. The run would finish without acting on that
+    # outcome.
     has_sent_items = run.items.filter(state=ItemState.SENT).exists()
     store.withdraw_blocked_items(run.pk)
     close_result = duplicates.close_older(run)
@@ -133,7 +138,7 @@ def _send_canary(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
         items = items.order_by("-sends_left", RANDOM_ORDER)
     candidates = list(items.values_list("pk", flat=True)[:MAX_CANDIDATES])
     if not candidates:
-        # The search may have read every item, so do not repeat it before the next interval.
+        # The query may have read every item, so do not repeat it before the next interval.
         store.update_run(run.pk, next_canary_at=now + CANARY_INTERVAL)
         return bool(store.skip_rejected_items(run.pk, plan))
 
@@ -166,7 +171,7 @@ def _will_be_added_again() -> Q:
 def _finish(run: RecoveryRun) -> bool:
     """Finish a run that has nothing left to send, after returning its skipped letters to the scheduler.
 
-    Return True if that made progress, and False if the run has to stay active for now.
+    Return True if the run has finished, or has returned a batch of letters. Return False if the run has to wait.
     """
     if return_or_hold_letters(run):
         return True  # The next step handles the next batch.
@@ -185,7 +190,8 @@ def _has_unreturned_letters(run: RecoveryRun) -> bool:
 def _awaits_unconfirmed_canary(run: RecoveryRun) -> bool:
     """Return True if the run must stay active because an unconfirmed canary may still turn out to have failed.
 
-    The canary would then come back as a letter, which this run must try again.
+    The canary would then come back as a letter, which this run must try again. The run waits until the deadlines of its
+    canaries have passed.
     """
     canaries_without_failure = _get_unconfirmed_canaries(run).filter(~_has_failed_as_new_letter())
     canaries_before_deadline = run.get_canaries().filter(deadline_at__gt=Now())
@@ -229,10 +235,10 @@ def _get_unconfirmed_canaries(run: RecoveryRun) -> QuerySet[RecoveryItem]:
 
 
 def _has_passed_observation(canaries: QuerySet[RecoveryItem], source: str, now: datetime) -> bool:
-    """Return True if an unconfirmed canary has not failed again within `observation_seconds`.
+    """Return True if one of the unconfirmed `canaries` has gone `observation_seconds` without failing again.
 
-    A connector that polls sees a failure only when it imports. For such a source, the time is measured up to when the
-    connector last caught up, instead of up to `now`.
+    If the connector of `source` polls, it learns of a failure only when it imports. The time after its last complete
+    import therefore does not count.
     """
     connector = get_connectors().get(source)
     checked_at: datetime | None = now
@@ -249,10 +255,11 @@ def _has_passed_observation(canaries: QuerySet[RecoveryItem], source: str, now: 
 def _has_failed_as_new_letter() -> Exists:
     """Return a filter for the items whose message has failed again, but was imported as a separate letter.
 
-    That happens if the message comes back without its recovery token, which links it to the original letter. The new
-    letter is recognised by having the same source and message digest, an import time after the recovery, and a
-    `recovery_attempts` count that it has inherited.
+    A recovery's message carries a token that links it to the original letter. If the message comes back without the
+    token, it becomes a new letter.
     """
+    # The new letter has the same source and message digest as the original, and was imported after the recovery. It has
+    # also inherited a count of recovery attempts.
     copies = DeadLetter.objects.alias(
         digest=KT("origin__digest"), imported_at=Cast(KT("origin__imported_at"), DateTimeField())
     ).filter(
@@ -290,12 +297,13 @@ def _select_group_letters(run: RecoveryRun) -> DeadLetterQuerySet:
 
 
 def _open(run: RecoveryRun, now: datetime) -> None:
-    """Open the gate, and end the backoff of the group's letters, so that they can join the run at once."""
+    """Open the gate. Letters of the group that are waiting out a retry delay become due, and join the run at once."""
     store.update_run(run.pk, waiting_since=None, next_canary_at=None, opened_at=now)
     sent_before = _select_group_letters(run).filter(recovery_attempts__gt=0, recovery_status=OPEN)
     in_backoff = sent_before.filter(next_recovery_at__isnull=False).exclude(_is_at_gate())
     letter_ids = list(in_backoff.select_for_update(skip_locked=True).values_list("pk", flat=True)[:MAX_BACKOFFS_ENDED])
-    apply_policies(letter_ids)  # The policies ignore a backoff that began before the run's new `opened_at`.
+    # This ends the backoffs, because the policies ignore a backoff that began before the `opened_at` set above.
+    apply_policies(letter_ids)
     decisions = decide(letter_ids, now=now)
     run.refresh_from_db()
     due_decisions = {
@@ -317,13 +325,13 @@ def should_close(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
         return not store.get_sendable_items(run, plan).filter(store.IS_FIRST_IN_STREAM).exists()
     if counts.waiting:
         return False  # Even an item that cannot be sent now may only be waiting for an item that is in flight.
-    # Everything has been sent, so the gate will close when the last outcome arrives, unless more letters join. After a
-    # failure it closes already, so a failed letter that joins again is sent as a canary, not through the open gate.
+    # Every item has been sent, and some are still in flight. If one has failed, close the gate now. When that letter
+    # joins again, it is then sent as a canary, and not through the open gate.
     return counts.failed > 0
 
 
 def _has_too_many_failures(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
-    """Apply the plan's stop rule to the latest outcomes. By default, 10 failures among the last 50 are too many.
+    """Return True if the run's latest outcomes break the plan's stop rule: by default, 10 failures in the last 50.
 
     Earlier outcomes do not count, because the successes of a long run would hide that the error has returned.
     """
@@ -375,10 +383,10 @@ def return_or_hold_letters(run: RecoveryRun) -> int:
 
 
 def _hold_letters(run: RecoveryRun) -> int:
-    """Hold a batch of letters after a user has stopped their run, and return their number.
+    """Hold a batch of letters after a user has stopped their policy's run, and return their number.
 
-    This covers the letters that the run is still recovering, and all letters of its group and source that are scheduled
-    for automatic recovery.
+    Two sets of letters are held: those that the run is still recovering, and those of its group and source that are
+    scheduled for automatic recovery.
     """
     scheduled = _select_group_letters(run).filter(recovery_status=OPEN, next_recovery_at__isnull=False)
     held_ids: list[UUID] = []
@@ -433,8 +441,8 @@ def _is_at_gate() -> Q:
 def _join_gate(run: RecoveryRun, letters: DeadLetterQuerySet) -> None:
     """Mark locked letters as waiting at the gate, by postponing the scheduler's next check of them.
 
-    That check comes `MAX_WAIT` after a letter became due, and holds the letter if it is still waiting. The period
-    starts again after the run or the source has been paused, or automatic recovery has been switched off.
+    The scheduler checks a letter again one day (`MAX_WAIT`) after it became due, and holds the letter if it is still
+    waiting. The day starts again after an interruption, such as a pause of the run or of its source.
     """
     now = database_now()
     interrupted_at = now if run.state == RunState.PAUSED else run.interrupted_at
@@ -447,9 +455,10 @@ def _join_gate(run: RecoveryRun, letters: DeadLetterQuerySet) -> None:
 
 
 def _leave_gate(letter_ids: set[UUID]) -> set[UUID]:
-    """Make letters leave the gate, so that the scheduler checks them at once.
+    """Take letters out of the gate, so that the scheduler checks them at once.
 
-    A letter that another transaction has locked stays at the gate. Return the ids of all the other letters.
+    Return the ids of the letters that are no longer at the gate. A letter that another transaction has locked stays
+    there.
     """
     letters = DeadLetter.objects.filter(pk__in=letter_ids)
     locked = letters.filter(_is_at_gate()).select_for_update(skip_locked=True)

@@ -25,10 +25,10 @@ BATCH_SIZE = 1_000
 
 
 def skip_and_hold(run_id: UUID, actor: Actor, reason: str) -> int:
-    """Skip the waiting items of a locked run whose letters or subjects have a note, and hold those letters.
+    """Skip the waiting items of a locked run whose letters have a note, and hold those letters.
 
-    Return the number of skipped items. Each hold is audited with `actor` and `reason`. The letters stay locked until
-    the transaction ends.
+    A note on one of a letter's subjects, such as an order or a customer, counts too. Return the number of skipped
+    items. Each hold is audited with `actor` and `reason`. The letters stay locked until the transaction ends.
     """
     letter_ids = sorted({row.dead_letter_id for row in fetch_all(NOTED_ITEMS_SQL, {"run": run_id})})
     skipped = 0
@@ -43,7 +43,8 @@ def skip_and_hold(run_id: UUID, actor: Actor, reason: str) -> int:
 def _hold_letters(letter_ids: Sequence[UUID], actor: Actor, reason: str) -> None:
     """Hold unresolved letters for inspection, and cancel their automatic recoveries.
 
-    A letter is left alone if an operator has already held it individually, given it up, or is recovering it.
+    Letters that an operator has already dealt with are left alone: those that are held individually, given up, or being
+    recovered manually.
     """
     letters = DeadLetter.objects.filter(pk__in=letter_ids)
     list(letters.locked().values_list("pk"))
@@ -55,8 +56,8 @@ def _hold_letters(letter_ids: Sequence[UUID], actor: Actor, reason: str) -> None
     cancellation = cancel_recoveries(letters.filter(Exists(automatic_items)))
     if cancellation:
         cancel_unwanted_recoveries()  # Later letters of their streams must not overtake them.
-    # If it was too late to cancel a recovery, its outcome would clear a hold for inspection. Such letters get an
-    # operator's hold instead, which lasts until it is released.
+    # A recovery that could not be cancelled will still get an outcome, which would clear a hold for inspection. Its
+    # letter therefore gets an operator's hold, which lasts until an operator releases it.
     too_late = letters.filter(pk__in=cancellation.too_late)
     too_late.update(operator_disposition=Disposition.HOLD_INDEFINITELY, held_by_group=None)
 

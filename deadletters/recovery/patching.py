@@ -35,7 +35,10 @@ from queues.models import Source
 MAX_ITEMS_PER_STEP = 20
 """Each letter uses up to three subtransactions, and PostgreSQL slows down above 64 in one transaction."""
 STEP_SECONDS = 2
-"""`send_batch` starts no further letter after this time, because masking one malicious payload can take seconds."""
+"""`send_batch` starts no further letter after this time.
+
+An edit masks the secrets in the payload, which can take seconds for a malicious payload.
+"""
 LOCK_TIMEOUT_SECONDS = 2
 DRY_RUN_LETTERS = 100
 DRY_RUN_SECONDS = 2
@@ -44,11 +47,13 @@ DRY_RUN_DIFFS = 3
 
 @dataclass(frozen=True, kw_only=True)
 class DryRun:
-    """The effect of a patch on the first `checked` waiting letters of a run.
+    """The effect that a patch would have on the first waiting letters of a run.
 
     Attributes:
         operations: A description of each operation of the patch.
-        unchanged: Letters that already have the patched content. They are sent without an edit.
+        checked: The number of letters on which the patch was tried.
+        changed: The number of letters that the patch would edit.
+        unchanged: The number of letters that already have the patched content. They are sent without an edit.
         skipped: (translated reason, count) for the letters that the patch does not fit.
         diffs: (letter id, masked diff) for the first few changed letters.
     """
@@ -65,6 +70,7 @@ def dry_run(run: RecoveryRun, patch: Patch) -> DryRun:
     """Try a patch on up to `DRY_RUN_LETTERS` letters, or as many as fit into `DRY_RUN_SECONDS`. Changes nothing."""
     waiting = run.items.filter(state=ItemState.WAITING).order_by("position")
     letter_ids = list(waiting.values_list("dead_letter_id", flat=True)[:DRY_RUN_LETTERS])
+    # Read one byte more than the limit, so that `Patch.apply` can tell that a payload is too large.
     payloads = versions.iter_first_bytes(letter_ids, MAX_PAYLOAD_BYTES + 1)
     deadline = time.monotonic() + DRY_RUN_SECONDS
     changed = unchanged = 0
@@ -147,7 +153,7 @@ def _lock_letters(letter_ids: Sequence[UUID]) -> dict[UUID, DeadLetter]:
 def _edit_and_send(
     run: RecoveryRun, plan: Plan, patch: Patch, item: RecoveryItem, letter: DeadLetter | None
 ) -> dict[str, int]:
-    """Edit and send the letter of one item, and return the number of letters sent to each source.
+    """Edit and send the letter of one item. Return {source: 1} if it was sent, and otherwise an empty dict.
 
     `letter` is None if it has been deleted or could not be locked.
 
@@ -184,13 +190,14 @@ def _edit_and_send(
 def _apply(patch: Patch, letter: DeadLetter, payload: bytes, parameters: str) -> tuple[PatchResult, EncodedPayload]:
     """Apply `patch` to a letter's payload in memory. Return the result, and the new payload encoded for storage.
 
-    `parameters` has the names of the task's positional arguments. Only a letter from another system has an `origin`.
+    `parameters` has the names of the task's positional arguments.
 
     Raises:
         PatchMismatch: The letter may not be edited in this way, the patch does not fit, or the result is too large.
     """
     if letter.source_table == Source.PERSPECTIVE:
         raise PatchMismatch(ItemReason.IMMUTABLE_EVENT)
+    # Only a letter that was imported from another system has an `origin`.
     if letter.origin and letter.origin.get("is_read_only"):
         raise PatchMismatch(ItemReason.READ_ONLY_SOURCE)
     result = patch.apply(payload, parameters)

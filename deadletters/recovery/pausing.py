@@ -135,7 +135,7 @@ def resume(
         reason: A comment for the audit log.
         force: Also end the pauses of other users. A deploy script can pass False, so that it does not end an operator's
             emergency pause.
-        seen_at: The start of the newest pause that the user has seen. Later pauses remain, even with `force`.
+        seen_at: When the newest pause on the user's page began. Pauses that began later remain, even with `force`.
 
     Raises:
         PermissionDenied: The user may not recover the letters of these sources.
@@ -216,10 +216,10 @@ def withdraw_queued(sources: Collection[str] = (ALL_SOURCES,)) -> Withdrawals:
 
 
 def withdraw_returned(*, letter_ids: Sequence[UUID], **_kwargs: Any) -> None:
-    """Withdraw recoveries whose messages are back in their queue after an attempt, if their source is paused.
+    """Withdraw the recoveries of these letters, which are back in their queue, if their source is paused.
 
-    This receives the signal `recoveries_returned`. It keeps a recovery that was already running when the pause began
-    from getting another attempt.
+    A pause cannot withdraw a recovery that is already running. If that attempt fails, the message returns to its queue,
+    and the signal `recoveries_returned` calls this function to prevent another attempt.
     """
     _withdraw(letter_ids)
 
@@ -227,16 +227,18 @@ def withdraw_returned(*, letter_ids: Sequence[UUID], **_kwargs: Any) -> None:
 def _withdraw(letter_ids: Sequence[UUID]) -> tuple[int, int]:
     """Withdraw the recoveries of these letters, if they are still queued and their source is paused.
 
-    Most letters then wait in their run or for their policy. If an operator had sent a letter and no run would send it
-    again, start a run that does so after the pause.
+    After the pause, most letters are sent again by their run or their policy. Letters that an operator has sent may
+    have neither, so this function starts a run for them.
 
-    Return the number of withdrawn recoveries, and how many of them an operator must start again.
+    Return the number of withdrawn recoveries, and how many of them an operator must still start again by hand.
     """
     rows = []
     for start in range(0, len(letter_ids), CANCEL_BATCH_ROWS):
         batch = uuid_array(letter_ids[start : start + CANCEL_BATCH_ROWS])
         rows += fetch_all("SELECT * FROM deadletters_withdraw_paused(%s::uuid[])", [batch])
     waiting = len([row for row in rows if row.is_waiting])
+    # A run has one actor and one plan, so group the letters. `is_due` means that a task must not wait for its ETA
+    # again.
     without_run = defaultdict(list)
     for row in rows:
         if row.needs_run:
@@ -252,6 +254,7 @@ def _start_run(letter_ids: Sequence[UUID], actor: Actor, *, ignore_eta: bool) ->
 
     The run skips any letter that changes in the meantime.
     """
+    # An operator has already chosen to send these letters, so use no canary, stop rule or other restriction.
     plan = Plan(
         canary=0,
         ramp=0,

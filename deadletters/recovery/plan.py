@@ -44,9 +44,9 @@ class Plan:
         canary: Letters to try first; 0 for no canary and no window. A canary gets a single attempt, so a handler that
             is still broken is detected without waiting for retries.
         ramp: The growth factor of the window. With 4, a window of 5 letters becomes 20 once they have all succeeded.
-            With 0, the window is `in_flight` as soon as the canaries have passed.
+            With 0, the window has its full size as soon as the canaries have passed.
         rate: Maximum letters per second, or None for no limit.
-        in_flight: Maximum letters sent without an outcome. Keeps the run from starving live messages.
+        in_flight: The full size of the window. This limit keeps the run from starving live messages.
         stop_failures: Minimum number of failures for an automatic stop, or None to never stop.
         stop_share: Minimum failure rate, from 0 to 1, for an automatic stop.
         deadline_seconds: Time after which a sent item without an outcome times out.
@@ -54,13 +54,12 @@ class Plan:
         ignore_eta: Send Celery tasks at once, even if their sender has scheduled them for later.
         include_held: Also send held letters, whatever the reason for their hold.
         skip_warned: Skip letters that have warnings, instead of acknowledging them.
-        skip_noted: Skip and hold letters that have a note, or whose subject has one, when the run is confirmed.
-        by_name: Pass positional arguments under the parameter names that were stored with the letter, even if the
-            task now has its parameters in another order. Applies only to the letters in `refused_signatures`.
-        by_position: Pass positional arguments in their stored order, whatever the task now calls its parameters.
-            Applies only to the letters in `refused_signatures`.
-        refused_signatures: Identifies the letters whose arguments a worker has refused, by source, task and parameter
-            names. `services.start` stores the list, because sending a letter removes the record of its refusal.
+        skip_noted: When the run is started, skip and hold the letters that have a note. See `noted`.
+        by_name: A worker can refuse a letter's positional arguments if the task's parameters have changed. With this
+            option, it passes those arguments under the parameter names that were stored with the letter.
+        by_position: The alternative to `by_name`. The worker passes the arguments in their stored order.
+        refused_signatures: Identifies the letters to which `by_name` or `by_position` applies, by source, task and
+            parameter names. The list is stored because sending a letter removes the record of its refusal.
         starts_at: The start time, or None to start immediately.
     """
 

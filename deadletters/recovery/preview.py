@@ -151,8 +151,9 @@ class Preview:
     """The summary of a prepared run's letters and risks. A section is None if its query failed or timed out.
 
     Attributes:
-        call_choices: The ways in which the operator can pass arguments that a worker has refused, such as by name.
-        scan_limit: The number of letters that were examined, if the run has more than that. Otherwise None.
+        call_choices: A worker can refuse a letter's arguments if the task's parameters have changed. These are the
+            operator's choices for passing such arguments, such as by name.
+        scan_limit: For a run that is too large to examine fully, the number of letters examined. Otherwise None.
     """
 
     breakdowns: Sequence[Breakdown] | None
@@ -177,7 +178,7 @@ class Preview:
 
     @property
     def may_have_refusals(self) -> bool:
-        """True if a worker has refused the arguments of a letter, or if not every letter was examined."""
+        """True if a worker has refused the arguments of a letter, or if the run is too large to rule that out."""
         return bool(self.scan_limit) or any(risk.key == "refused" for risk in self.risks)
 
 
@@ -278,7 +279,7 @@ def _find_risks(
         "overtaken": _load(risks.find_overtaken, run_id),
         "failing_now": None if errors is None else risks.find_failing_now(errors, now),
         "stream_blocked": _load(risks.find_blocked, run_id),
-        **risks.find_warnings(run_id),  # Not optional, because starting the run acknowledges these warnings.
+        **risks.find_warnings(run_id),  # No `_load`: the operator must see the warnings to acknowledge them.
         "exchange": _load(risks.find_exchange_changes, run_id),
         "paused": _load(risks.find_paused, type_counts, now),
         "rerouted": _load(risks.find_rerouted, run_id),

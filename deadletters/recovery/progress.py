@@ -187,6 +187,7 @@ def meter(counts: Mapping[str, int], *, width: int, height: int) -> Meter:
     """
     counts = {state.value: counts[state] for state in DISPLAY_ORDER if counts.get(state)}
     total = sum(counts.values())
+    # These states would get less than the minimum width. The other states share the remaining width.
     narrow = {state for state, count in counts.items() if count * width < MIN_SEGMENT_WIDTH * total}
     remaining_width = width - MIN_SEGMENT_WIDTH * len(narrow)
     remaining_count = total - sum(counts[state] for state in narrow)

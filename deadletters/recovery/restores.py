@@ -33,10 +33,10 @@ class RestoreResult(NamedTuple):
 
 
 def hold_backup(*, user: Any, reason: str = "") -> RestoreResult:
-    """Stop all recovery runs, and hold and annotate every unresolved letter, after a database restore.
+    """After a database restore, stop all recovery runs, hold every unresolved letter, and add a note to each letter.
 
-    Celery tasks that the backup shows as running may have finished since. They are flagged, so that their letters are
-    also held if the tasks are later found to be lost.
+    Celery tasks that were running at the time of the backup are flagged too, because they may have finished since. If a
+    flagged task is later reported as lost, its letter is held as well.
 
     Each batch is its own transaction, and it is safe to call this function again.
 

@@ -23,12 +23,14 @@ Subquery = tuple[str, list[UUID | None]]
 
 
 def has_no_running_call(run: RecoveryRun) -> RawSQL:
-    """Return a filter for the items of `run` for which no identical call is in flight or has an unknown outcome.
+    """Return a filter for the items of `run` whose call is not running anywhere.
 
-    Calls in flight are read from both the items and the letters, because each table misses some. If a patch has edited
-    a letter, only its item still has the original `call_id`. If a recovery has no run, or its item has timed out, only
-    the letter shows that it is still under way.
+    A call counts as running while it is in flight. It also counts if its recovery has ended with an unknown outcome,
+    for example with a timeout.
     """
+    # Calls in flight are read from both the items and the letters, because each table misses some:
+    # - After a patch has edited a letter, only its item has the original `call_id`.
+    # - If a recovery has no run, or its item has timed out, only the letter shows that it is still under way.
     unknown_calls_sql, params = _select_unknown_calls(run)
     sql = f"""
         call_id IS NULL OR call_id NOT IN (SELECT unnest(array_remove(ARRAY(
@@ -58,10 +60,10 @@ def _select_unknown_calls(run: RecoveryRun) -> Subquery:
 
 
 def _select_own_unknown_calls(run: RecoveryRun) -> Subquery:
-    """Select the calls with an unknown outcome that `run` itself has sent. They stay blocked until the run ends.
+    """Return SQL that selects the calls which `run` itself has sent, and whose outcome is unknown.
 
-    An item's outcome is unknown if the item has timed out. It is also unknown if the recovery was refused, but its
-    token shows that the message may have been published anyway.
+    The outcome is unknown if the item has timed out, or if sending failed but the message may have been published
+    anyway. There is no time limit, so the run never repeats these calls. For a policy's run, the SQL selects nothing.
     """
     sql = """
         SELECT i.call_id FROM deadletters_recovery_items i
@@ -78,18 +80,18 @@ def _select_own_unknown_calls(run: RecoveryRun) -> Subquery:
 
 
 def _select_recent_unknown_calls(run: RecoveryRun) -> Subquery:
-    """Select the calls of open or held letters whose recovery has ended with an unknown outcome in the last hour.
+    """Return SQL that selects the calls whose recovery has ended with an unknown outcome in the last hour.
 
-    The recovery may belong to any run, or to none. The query yields NULL for a letter with another status.
-
-    The `NOT EXISTS` clause leaves out a letter if an operator has accepted the risk of repeating its call. That is so
-    if all of these are true:
-
-    - `run` is a manual run that selected the letter after its recovery had ended. By starting the run, the operator has
-      acknowledged the letter's warnings.
-    - The run has not skipped the letter because of a warning.
-    - The letter has no warning with the restriction 'in_flight', which no run may override.
+    The recovery may belong to any run, or to none. A call is left out if the operator who started `run` has accepted
+    the risk of repeating it.
     """
+    # The first subquery yields the call id of an open or held letter, and NULL for any other letter.
+    #
+    # `NOT EXISTS` checks whether the operator has accepted the risk. That needs all of these:
+    # - `run` is a manual run that selected the letter after its recovery had ended. By starting the run, the operator
+    #   has acknowledged the letter's warnings.
+    # - The run has not skipped the letter because of a warning.
+    # - None of the letter's warnings says to wait ('in_flight'). No run may override such a warning.
     sql = f"""
         SELECT (SELECT deadletters_get_call_id(l, l.destination) FROM wh_dead_letters l
                  WHERE l.dead_letter_id = o.dead_letter_id

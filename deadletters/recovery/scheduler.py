@@ -38,7 +38,8 @@ REQUEST_DELAY = timedelta(minutes=10)
 RUN_LOCK_SECONDS = 0.5
 """The longest wait for a run's lock.
 
-The scan locks letters before their run, and the dispatcher does the opposite, so a longer wait could end in a deadlock.
+The scan locks letters and then their run, whereas the dispatcher locks a run and then its letters. Each could wait for
+the other, so the scan gives up quickly.
 """
 REQUEST_PLAN = Plan(canary=0, ramp=0, stop_failures=None)
 """The plan for "Retry now" letters. It has no canary or stop rule, because their errors may be unrelated."""
@@ -80,10 +81,11 @@ def _process_batch(*, requested_only: bool) -> int:
 
 
 def process_letters(letter_ids: Sequence[UUID], now: datetime) -> None:
-    """Apply the policies to letters, and act on each decision.
+    """Decide what the policies say about each of these letters, and act on the decision.
 
-    A letter that is due under its policy joins the policy's run, and "Retry now" letters get a run of their own. For
-    any other letter, the decision is saved, which may hold or reschedule it.
+    - A letter that is due under its policy joins the policy's run.
+    - Letters for which an operator has chosen "Retry now" get a run of their own.
+    - Any other letter has its decision saved, which may hold or reschedule it.
 
     The caller must have locked the letters, and have taken the scheduler's lock with `try_lock`.
     """

@@ -148,7 +148,8 @@ def start_automatic(
 def set_patch(*, user: Any, run_id: UUID, patch: Patch | None, row_version: int | None = None) -> None:
     """Set or remove the JSON Patch that a prepared run applies to each letter. No letter is edited yet.
 
-    Also requires the permission to edit payloads. Raises `StaleChange` as `start` does.
+    The user needs the permissions to recover and to edit payloads. Raises `StaleChange` if `row_version` is given and
+    the run has changed since that version.
     """
     authorize_ignoring_limits(user, permissions.EDIT_PAYLOAD)
     actor, run = _lock_unstarted(user, run_id, row_version)
@@ -167,12 +168,13 @@ def set_patch(*, user: Any, run_id: UUID, patch: Patch | None, row_version: int 
 def set_destination(
     *, user: Any, run_id: UUID, destination: str, reason: str = "", row_version: int | None = None
 ) -> None:
-    """Send all letters of a prepared run to the queue `destination`, or to their own queues if it is "".
+    """Choose the queue to which a prepared run will send all its letters. With "", each goes to its own queue.
 
-    The destination must be a known queue of the run's source. The run takes its snapshot again, because the previous
-    snapshot skipped the letters that had no destination. No letter changes until it is sent.
+    `destination` must be a known queue of the run's source. The run selects its letters again, because it may have
+    skipped some for having no destination. No letter changes until it is sent.
 
-    Also requires the permission to edit payloads. Raises `StaleChange` as `start` does.
+    The user needs the permissions to recover and to edit payloads. Raises `StaleChange` if `row_version` is given and
+    the run has changed since that version.
     """
     authorize_ignoring_limits(user, permissions.EDIT_PAYLOAD)
     _actor, run = _lock_unstarted(user, run_id, row_version)
@@ -279,8 +281,8 @@ def pause(*, user: Any, run_id: UUID, reason: str = "") -> None:
 def resume(*, user: Any, run_id: UUID, reason: str = "") -> None:
     """Continue a paused run.
 
-    A run pauses itself if its canaries might have failed unnoticed. Resuming such a run ends its canary phase, unless
-    the run now has a reason to stop.
+    The run may have paused itself, because its canaries might have failed unnoticed. Resuming then accepts the canaries
+    as passed. If too many are known to have failed by now, the run stops instead.
     """
     actor, run = _authorize_and_lock(user, run_id)
     if run.state != RunState.PAUSED:
@@ -356,10 +358,10 @@ def stop(*, user: Any, run_id: UUID, reason: str = "") -> Cancellation:
 
 
 def describe_unconfirmed_calls(run: RecoveryRun) -> str:
-    """Return the names of the run's sources whose consumers do not confirm a success, or "" if there are none.
+    """Return the names of the run's sources in which a call's success would not be confirmed, or "" for none.
 
-    Only sources with waiting items that have a `call_id` count. The run cannot close older duplicates in those sources,
-    because it would never learn that the newest call has succeeded.
+    The plan option `Duplicates.NEWEST` cannot work in these sources, because the run would never learn that the newest
+    call has succeeded. A source is listed only if it has a waiting item with a `call_id`.
     """
     calls = run.items.filter(state=ItemState.WAITING, call_id__isnull=False).values("dead_letter_id")
     with_receipts = {name for name, connector in load_all_connectors().items() if connector.sends_receipts}
@@ -438,8 +440,8 @@ def _check_plan(user: Any, run: RecoveryRun, plan: Plan) -> None:
     # The run gives up the older ones among identical calls, which is a triage action.
     authorize(user, permissions.TRIAGE, sources=run.sources)
 
-    # Letters are compared by `call_id`. A Celery task without one, such as a member of a chord, is known to have no
-    # duplicates. For any other letter without one, that is unknown.
+    # Letters are compared by `call_id`. A Celery task without a `call_id`, such as a member of a chord, is never a
+    # duplicate. Any other letter without a `call_id` might be a duplicate, and the run could not tell.
     is_celery_task = Q(origin__contains={"message_format": CELERY_FORMAT}, origin__isnull=False)
     items_without_call_id = run.items.filter(state=ItemState.WAITING, call_id=None)
     letters = DeadLetter.objects.filter(pk__in=items_without_call_id.values("dead_letter_id"))
@@ -455,8 +457,8 @@ def _check_plan(user: Any, run: RecoveryRun, plan: Plan) -> None:
 def _get_chosen_signatures(run_id: UUID, plan: Plan) -> list[str]:
     """Return the signatures of the letters to which the plan's option `by_name` or `by_position` applies.
 
-    A signature is a letter's source, task and stored parameter names. The option applies to a signature if a worker has
-    refused the arguments of one of the run's letters that has it.
+    These options say how to pass arguments that a worker has refused. A signature is a source, a task and the stored
+    parameter names. The option applies to every letter that has the same signature as a refused letter of the run.
 
     Raises:
         ValidationError: The option would apply to none of the letters that the run sends.

@@ -34,8 +34,8 @@ MAX_FINGERPRINTS = 100
 """A run without a group stores up to this many error fingerprints, so that the pages of its groups can find it."""
 MAX_WARNINGS = 100
 
-# Creates an item for each selected letter. Returns the number of letters, and their sources, without the sources that
-# the user may not recover. It has three steps:
+# Creates an item for each selected letter. Returns the number of letters, and the list of their sources. That list
+# omits the sources that the user may not recover. The query has three steps:
 #   letters   reads the letters, and decides which ones are skipped from the start.
 #   numbered  gives them their positions. Tasks that are scheduled for later come last.
 #   inserted  writes the items.
@@ -110,12 +110,12 @@ SELECT gen_random_uuid(), %(run)s, selected.id, %(offset)s + row_number() OVER (
  WHERE NOT EXISTS (SELECT FROM deadletters_recovery_items i WHERE i.run_id = %(run)s AND i.dead_letter_id = selected.id)
 """
 
-# In a policy's run, an item that has failed and waits again moves behind all untried items, so that a few bad letters
-# cannot close the gate each time. For that, `TRIED_POSITION` is added to its position, once: 7 becomes 2**40 + 7. The
-# remainder of a division by `TRIED_POSITION` is thus the original position of any item.
+# In a policy's run, a failed item that waits again moves behind all untried items. Otherwise a few bad letters would be
+# sent first each time, and would close the gate. The item moves by having `TRIED_POSITION` added to its position, once:
+# 7 becomes 2**40 + 7. `position % TRIED_POSITION` gives back the original position.
 #
-# This query returns the highest original position in a run. The index on positions starts with the state, so the query
-# looks up two maxima for each state: one among the items that have not moved, and one among all items.
+# This query returns the highest original position in a run. To use the index on (state, position), it looks at each
+# state separately. For each state it takes two maxima (`bound`): of the items that have not moved, and of all items.
 _LAST_POSITION_SQL = """
 SELECT coalesce(max(last.position %% %(tried)s), 0)
   FROM unnest(%(states)s::text[]) AS s(state), unnest(ARRAY[%(tried)s, 2 * %(tried)s::bigint]) AS bound
@@ -233,8 +233,9 @@ def _end(run: RecoveryRun, state: RunState, reason: StopReason, **params: object
 def _insert_items(run: RecoveryRun, scope: Scope, after: int = 0) -> tuple[int, list[str] | None]:
     """Create an item for each letter in `scope`, with positions that start at `after` + 1.
 
-    Return the number of items, and the sources of the letters that the run is permitted to send (None if there are
-    none). At most `MAX_ITEMS` + 1 letters are read, so that the caller can tell if there are too many.
+    Return the number of items, and a list of the letters' sources. The list omits the sources that the user may not
+    recover, and is None instead of empty. At most `MAX_ITEMS` + 1 letters are read, so that the caller can tell if
+    there are too many.
     """
     querysets = get_querysets(scope)
     for queryset in querysets:
@@ -259,13 +260,14 @@ def _insert_items(run: RecoveryRun, scope: Scope, after: int = 0) -> tuple[int, 
 def _save_warnings(run_id: UUID) -> None:
     """Store the distinct warnings of the run's letters on the run, with secrets masked, for the preview to show.
 
-    At most `MAX_WARNINGS` are stored. A letter with any other warning that needs an acknowledgement is skipped.
+    At most `MAX_WARNINGS` are stored. The operator cannot acknowledge a warning that was left out, so the run skips the
+    letters that need such an acknowledgement.
     """
     rows = fetch_all(_WARNINGS_SQL, {"run": run_id, "limit": MAX_WARNINGS})
     if not rows:
         return
     warned_count = rows[0].letters
-    if rows[0].distinct_warnings > len(rows):  # Nobody can acknowledge a warning that the preview does not show.
+    if rows[0].distinct_warnings > len(rows):
         shown_warnings = [row.warning for row in rows]
         warned_count -= skip_warned_items(run_id, ItemReason.TOO_MANY_WARNINGS, allowed=shown_warnings)
     secrets = load_letter_secrets({row.letter_id for row in rows})

@@ -49,22 +49,21 @@ IS_FIRST_IN_STREAM = Q(stream_id=None) | ~Q(
 def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int], int]:
     """Send the next `limit` items. Return the number sent to each source, and the number skipped.
 
-    Several letters of a stream can be in flight together. They return to their original positions, so the queue
-    keeps them in order.
+    A manual run may send several letters of one stream together. Each message returns to its original position in the
+    stream, so the queue still handles them in order.
     """
     item_ids = choose_items(run, plan, limit)
     return send_batch(run, plan, item_ids) if item_ids else ({}, 0)
 
 
 def choose_items(run: RecoveryRun, plan: Plan, limit: int) -> list[UUID]:
-    """Return the ids of up to `limit` sendable items that may be in flight together.
+    """Return the ids of up to `limit` waiting items that may be sent now, and may be in flight together.
 
-    Only the first of several identical calls is chosen, unless the plan sends them concurrently. An automatic run, or a
-    run with a patch, also chooses only the first item of each stream.
-
-    `lock_calls` keeps two transactions from sending the same call. If another transaction has that lock, the result
-    ends before the first item that needs it.
+    Of several identical calls, only the first is chosen. A plan with `Duplicates.CONCURRENT` lifts that limit.
+    Automatic runs and runs with a patch also get only one item of each stream.
     """
+    # This lock keeps two transactions from sending the same call. If another transaction has the lock, the loop below
+    # stops at the first item that needs it.
     has_call_lock = lock_calls()
     items = get_sendable_items(run, plan).order_by("-is_canary", "position")
     if run.has_gate:
@@ -97,12 +96,13 @@ def _select_first_in_streams(items: QuerySet[RecoveryItem], limit: int) -> Query
 def get_sendable_items(run: RecoveryRun, plan: Plan) -> QuerySet[RecoveryItem]:
     """Return the waiting items that the run may send now.
 
-    An item has to wait if:
-    - recovery is paused for its source;
-    - this is a manual run, and another manual run is about to send the letter that blocks the item's stream;
-    - its ETA is in the future, and the run is in its canary phase and has other items that are due;
-    - the run has a patch, and another item of its stream is in flight; or
-    - an identical call may still be running, unless the plan sends duplicates concurrently.
+    An item is left out in each of these cases:
+
+    - Recovery is paused for its source.
+    - Its stream is blocked by a letter that another manual run is about to send. This applies only to manual runs.
+    - It would be a canary, but its ETA is in the future while other items are due.
+    - The run has a patch, and another item of its stream is in flight.
+    - An identical call may still be running. A plan with `Duplicates.CONCURRENT` ignores this case.
     """
     items = run.items.filter(state=ItemState.WAITING)
     if paused := get_paused_sources():
@@ -199,10 +199,16 @@ def lock_groups(item_ids: list[UUID]) -> bool:
     return bool(is_locked)
 
 
-# The query of `mark_canaries`, whose docstring gives the rules. It has three steps:
+# The query of `mark_canaries`. It has three steps:
 # 1. `waiting` lists the items that are due, and flags the first of each stream or set of identical calls.
 # 2. `ranked` numbers the flagged items within each message type and target (a destination or a perspective).
 # 3. The UPDATE orders by that `rank`, and so takes one letter of each type and target before a second of any.
+#
+# There are three special cases:
+# - If a destination keeps messages in order, its oldest letters are chosen whatever their type.
+# - Letters that may not return get their own canary, because the success of other letters says nothing about them.
+# - In a build retry, letters that have been retried before are chosen last (`goes_last`). Letters that may not return
+#   are exempt, because the run would pause if they had no canary.
 _MARK_CANARIES_SQL = f"""
 WITH waiting AS (
     SELECT item_id, dead_letter_id, position,
@@ -230,14 +236,8 @@ def mark_canaries(run: RecoveryRun, count: int) -> None:
     """Mark up to `count` items as the canaries, which the run sends first.
 
     To test as many cases as possible, the canaries are the oldest letters of each message type and target (a
-    destination or a perspective). In addition:
-
-    - Only the first letter of a stream, or the first of several identical calls, can be a canary.
-    - If a destination keeps messages in order, its oldest letters are chosen whatever their type.
-    - Letters with the warning `MAY_NOT_RETURN` get their own canary, because the success of others says nothing about
-      them.
-    - A build retry prefers letters that have never been retried, whatever their type. That preference does not apply to
-      letters with `MAY_NOT_RETURN`, because the run would pause without their canary.
+    destination or a perspective). Only the first letter of a stream, or the first of several identical calls, can be a
+    canary.
     """
     if count:
         params = {

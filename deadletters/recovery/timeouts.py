@@ -16,7 +16,10 @@ from deadletters.recovery import pausing
 from queues.db import fetch_value
 
 LOST_AFTER = timedelta(minutes=5)
-"""A recovery without a queued message counts as lost only at this age. Another program may not have committed yet."""
+"""The age at which a recovery counts as lost if its message is not in the queue.
+
+Before then, another program may still be about to commit the message.
+"""
 
 BATCH_ROWS = 1_000
 MAX_BATCHES = 100

@@ -56,10 +56,12 @@ class Wait:
     """The reason why a run sends nothing at the moment.
 
     Attributes:
+        kind: What the run is waiting for.
         since: When the wait began.
         until: When the wait ends at the latest, if that is known.
-        count: The number of letters without an outcome. `letter_ids` are the oldest of them.
-        next_send_at: When the run sends its next canary, or an extra letter if there is still no outcome.
+        count: The number of letters in flight.
+        letter_ids: The oldest of the letters in flight.
+        next_send_at: When the run sends another letter, even if no outcome has arrived by then.
         connector: The connector whose import the run is waiting for.
         due_at: When the first of the letters that are delayed or retrying is due.
         error: The masked error of the first letter that is retrying.
@@ -114,7 +116,7 @@ def get_wait(run: RecoveryRun) -> Wait | None:
 
 
 def _get_pause_wait(run: RecoveryRun, plan: Plan) -> Wait | None:
-    """Return a `Wait` if the run has letters left, but cannot send any while recovery is paused. Otherwise None."""
+    """Return a `Wait` if a pause of recovery keeps the run from sending any of its letters. Otherwise None."""
     pause = get_recovery_pauses().filter(value__in=[ALL_SOURCES, *(run.sources or ())]).first()
     if pause is None or not (run.has_gate or run.items.filter(state=ItemState.WAITING).exists()):
         return None
@@ -200,12 +202,12 @@ def _get_items_that_may_not_return(run: RecoveryRun) -> models.QuerySet[Recovery
 def get_observation(run: RecoveryRun, plan: Plan) -> Wait | None:
     """Return a `Wait` if the run is still watching whether its unconfirmed canaries fail again. Otherwise None.
 
-    An unconfirmed canary can only show a failure by coming back as a letter. The run therefore waits for
-    `observation_seconds`, and then until each connector that polls has imported up to that time.
-
-    While a canary with the warning `MAY_NOT_RETURN` is in flight, the run waits for its outcome or its timeout, even if
-    later letters already have outcomes.
+    The only sign that an unconfirmed canary has failed is that it comes back as a letter. The run therefore waits for
+    the setting `observation_seconds`. If a canary's connector polls for failures, the run then also waits for the
+    connector's next complete import.
     """
+    # The outcomes of other letters say nothing about a canary that may not return, so wait for its own outcome or
+    # timeout.
     if _get_items_that_may_not_return(run).filter(state=ItemState.SENT).exists():
         return _get_outcome_wait(run, plan, database_now())
     canaries = run.items.filter(_IS_UNCONFIRMED)
@@ -222,6 +224,7 @@ def get_observation(run: RecoveryRun, plan: Plan) -> Wait | None:
     connectors = get_connectors()
     polled = {source for source in sources if source in connectors and connectors[source].polls}
     imported = ConnectorState.objects.filter(caught_up_at__gte=observed_until).values_list("name", flat=True)
+    # These sources have not yet imported all the failures of the observation period.
     if unobserved := polled - set(imported):
         until = observed_until + timedelta(seconds=plan.deadline_seconds)
         return Wait(kind=WaitKind.IMPORT, since=redelivered_at, until=until, connector=min(unobserved))

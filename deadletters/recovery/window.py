@@ -6,11 +6,12 @@ letters before the stop rule applies. Start reading at `ItemCounts.get_capacity`
 A letter that was lost, for example with a killed worker, must not fill a place in the window until it times out. But a
 lost letter looks the same as a letter whose consumer is slow or down. A run tells them apart as follows:
 
-1. A letter is *overdue* if it has no outcome 30 seconds after it was sent or, if it was delayed, after it became due.
+1. A letter is *overdue* if it has no outcome 30 seconds after it became due. Most letters are due as soon as they are
+   sent, and a delayed letter is due when its delay ends.
 2. While a letter is overdue, the run may send *extra* letters beyond its window: one after those 30 seconds, another
    after 1 minute, another after 2 minutes, and so on.
-3. If a later letter gets an outcome, the consumer works. The overdue letters that were due before that letter was sent
-   are then *overtaken*, and no longer fill the window.
+3. Suppose that letter A is overdue, and that letter B was sent after A became due. If B gets an outcome, the consumer
+   works, so A is probably lost. A is then *overtaken*, and no longer fills the window.
 
 A build retry judges its canaries differently from an operator's run. Nobody has chosen its letters, so some of them
 may never succeed, and nobody is watching to start it again. It therefore replaces failed canaries until one succeeds,
@@ -81,18 +82,19 @@ SELECT totals.*, waiting.count AS waiting, succeeded.count AS succeeded
 class ItemCounts:
     """A run's item counts, cached briefly so that a large run is not recounted for every step.
 
+    In a policy's run, `succeeded` and `failed` count only the items that were sent since the gate last opened.
+
     Attributes:
         waiting: Unsent items, counted up to the plan's in-flight limit.
         in_flight: Sent items without an outcome, excluding the delayed ones.
-        delayed: Sent items that have an ETA, or whose handler raised `Delay`. They take no place in the window. A
-            canary keeps its place, and so does an item that is retrying, which may be about to fail.
-        succeeded: Recovered and unconfirmed items that were sent since the run's `opened_at`. Counting stops at a
-            number above which neither the window nor the stop rule would change.
-        failed: Failed and timed out items that were sent since `opened_at`, except those for which `is_excused` is
-            true in `_COUNTS_SQL`.
+        delayed: Sent items that have an ETA, or whose handler raised `Delay`. They take no place in the window.
+            Canaries count as `in_flight` instead. So do items that are retrying, because they may be about to fail.
+        succeeded: Recovered and unconfirmed items. Counting stops once more successes would change no decision.
+        failed: Failed and timed out items. Some are excused, for example if an operator has ended the wait for them.
         lost: Items whose worker claimed the message and was then lost. They have neither succeeded nor failed.
-        overtaken: Overdue items in flight that were due before the latest item with an outcome was sent.
-        extra: Items that may be sent beyond the window. One more is allowed at `next_extra_at`.
+        overtaken: Items in flight that are probably lost, because they are overdue and a later item has an outcome.
+        extra: The number of items that may be sent beyond the window, because an outcome is overdue.
+        next_extra_at: When `extra` grows by one, if there is still no outcome.
         run_timestamp: The run's `dispatched_at` after this process's last step. If the run now has another value,
             another process has taken a step, and these counts are stale.
         counted_at: The value of `time.monotonic` when the items were counted.
@@ -133,10 +135,11 @@ class ItemCounts:
         return counts
 
     def _count_overdue(self, run: RecoveryRun, plan: Plan) -> None:
-        """Set `overtaken`, `extra` and `next_extra_at`, as the module docstring describes.
+        """Set `overtaken`, `extra` and `next_extra_at`, which let the run send more items while outcomes are overdue.
 
-        For example, A, B and C were sent 100, 90 and 70 seconds ago, and only B has an outcome. B has overtaken A. C is
-        not overtaken, and its 70 seconds allow two extra letters.
+        For example, A, B and C were sent 100, 90 and 70 seconds ago, and only B has an outcome. B has overtaken A, so A
+        is probably lost and no longer fills the window. C has not been overtaken, but its 70 seconds without an outcome
+        allow two extra letters.
         """
         is_in_flight = Q(state=ItemState.SENT)
         if not plan.is_in_canary(run):  # This is the condition `keeps_place` of `_COUNTS_SQL`.
@@ -164,10 +167,10 @@ class ItemCounts:
             self._allow_extra_letters(totals["oldest_not_overtaken"], now)
 
     def _allow_extra_letters(self, oldest_due_at: datetime, now: datetime) -> None:
-        """Set `extra` and `next_extra_at` from how long the item that was due at `oldest_due_at` has had no outcome.
+        """Let the run send extra letters beyond its window, depending on how long an outcome has been missing.
 
-        One extra letter is allowed after 30 seconds (`OVERDUE_AFTER`), two after 1 minute, three after 2 minutes, and
-        so on.
+        The time is measured from `oldest_due_at`. One extra letter is allowed after 30 seconds (`OVERDUE_AFTER`), two
+        after 1 minute, three after 2 minutes, and so on.
         """
         periods = (now - oldest_due_at) / OVERDUE_AFTER
         self.extra = int(math.log2(periods)) + 1 if periods >= 1 else 0
@@ -205,7 +208,9 @@ class ItemCounts:
         if not (self.waiting and plan.stop_failures and self.lost >= plan.stop_failures):
             return False
         lost = run.items.filter(state=ItemState.TIMED_OUT, reason=ItemReason.CLAIM_LOST)
-        # Find the latest loss that starts a series with both properties, and then look for an outcome since that loss.
+        # Find the shortest series of recent losses that meets both conditions. Its first loss must have ended before
+        # the last lost item was sent, and the series must have `stop_failures` losses. Then check that no success or
+        # failure has come since the series began.
         last_sent_at = lost.order_by("-sent_at").values("sent_at")[:1]
         precedes_another_lost_send = Q(ended_at__lt=last_sent_at)
         loss_times = lost.order_by("-ended_at").values("ended_at")
@@ -246,7 +251,7 @@ class ItemCounts:
     def get_capacity(self, run: RecoveryRun, plan: Plan) -> int:
         """Return how many more items the run may send now. The result can be negative.
 
-        Extra and overtaken items enlarge the window, but never beyond the plan's in-flight limit.
+        Overdue outcomes enlarge the window (see `extra` and `overtaken`), but never beyond the plan's in-flight limit.
         """
         if self.can_judge_canaries(run, plan):
             return 0

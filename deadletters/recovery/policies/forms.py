@@ -149,6 +149,7 @@ class PolicyForm(_ModelForm):
 
         reason_field = self["failure_reason"]
         reasons = set(get_reason_labels(self.source_name))
+        # Add the current value, which is a string if it comes from the submitted data.
         reasons.update(reason for reason in FailureReason if f"{reason:d}" == str(reason_field.value()))
         reason_choices = [(int(reason), describe_reason(self.source_name, reason)) for reason in sorted(reasons)]
         reason_field.field.widget.choices = [("", _("Any reason")), *reason_choices]
@@ -175,12 +176,16 @@ class PolicyForm(_ModelForm):
 
     @property
     def previewed_version(self) -> str:
-        """A digest of the policy's values, which shows on the next submission whether they have been previewed."""
+        """A digest of the policy's values.
+
+        The page with the preview submits this digest. If it still matches, the user has seen the preview of exactly
+        these values.
+        """
         return get_digest(model_to_dict(self.instance, exclude=["name", "position"]))
 
     @property
     def awaits_review(self) -> bool:
-        """True if the user pressed Save and there are no errors, so the form is only shown again for its preview."""
+        """True if the user pressed Save with valid values, so a redisplayed form only asks them to read the preview."""
         return self.is_bound and not self.errors and PREVIEW not in self.data
 
     def is_valid(self) -> bool:
@@ -218,7 +223,8 @@ class PolicyForm(_ModelForm):
         if self.cleaned_data.get("version") not in (None, "", self.initial["version"]):
             self.add_error(None, ValidationError(STALE_MESSAGE, code="stale"))
         if self.errors:
-            # Without `mode`, Django skips the model's constraints on it, which would be checked with incomplete values.
+            # Django goes on to validate the model, which would add misleading errors for the incomplete values.
+            # Removing `mode` makes it skip the constraints that involve the mode. The name gets a placeholder.
             self.cleaned_data.pop("mode", None)
             self.cleaned_data["name"] = self.cleaned_data.get("name") or "-"
             return

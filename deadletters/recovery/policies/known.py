@@ -48,9 +48,9 @@ def _matches_type(column: str, pattern: str) -> Func:
 
 
 def list_failures(letters: QuerySet[DeadLetter]) -> dict[LetterFacts, int]:
-    """Return the distinct failures among the first `SAMPLE_SIZE` of `letters`, except those with masked names.
+    """Return the distinct failures among the first `SAMPLE_SIZE` of `letters`, each with its highest attempt count.
 
-    Each failure is mapped to the highest number of attempts that any of its letters has had.
+    A failure is left out if its task name, error class or error code contains a secret.
     """
     max_attempts: dict[LetterFacts, int] = {}
     for *columns, attempts in letters.values_list(*LetterFacts._fields, "attempts_when_dlq")[:SAMPLE_SIZE]:
@@ -76,6 +76,7 @@ def list_tasks(source: str, pattern: str = "") -> list[tuple[str, str]]:
 
     counts = TaskCount.objects.filter(in_source, _matches_type("task", pattern)).order_by("-pk")
     counts = counts.exclude(source=OUTBOX)  # The outbox's counts are by destination, not by task.
+    # A task can have many rows of counts, so read more rows than for the letters.
     tasks.update(counts.values_list("task", "source")[: 10 * SAMPLE_SIZE])
 
     # A worker's `routes` has its task names as keys. Many workers have the same routes, so read only one of each kind.
@@ -99,7 +100,7 @@ def _filter_tasks(tasks: set[tuple[str, str]], pattern: str) -> list[tuple[str, 
     matches: set[tuple[str, str]] = set()
     for name, source in tasks:
         if name and name in matching_names:
-            policy_source = INBOX if source == BROKER else source
+            policy_source = INBOX if source == BROKER else source  # The inbox's policies cover `BROKER` letters.
             matches.add((name, policy_source))
     return [(name, source) for name, source in sorted(matches)[:MAX_TASKS] if _is_unmasked(name)]
 
@@ -147,5 +148,8 @@ def _is_unmasked(name: str | None) -> bool:
 
 
 def _is_visible(letter_id: UUID, *names: str) -> bool:
-    """Return True if none of `names` would be masked, either as a secret by itself or as a secret of the letter."""
+    """Return True if none of `names` contains a secret.
+
+    A secret is either text that `mask_text` recognises, or a secret value from the letter with the ID `letter_id`.
+    """
     return all(mask_text(hide_in_letter_error(letter_id, name)) == name for name in names if name)

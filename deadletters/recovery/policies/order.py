@@ -73,9 +73,10 @@ def _patterns_overlap(first: str, second: str) -> bool:
 def build_example_failures(policy: RecoveryPolicy, source: str, message_type: str) -> list[LetterFacts]:
     """Build example failures that stand for all the letters that `policy` matches in this source and task.
 
-    There is one example for each cause that the policy matches. It has an error class, code or reason only if the
-    policy requires that value. The repeat mode adds an example of a crashed worker. So another policy that matches
-    every example also matches every letter that `policy` matches.
+    If another policy matches every example, it matches every one of those letters too. That holds because the examples
+    are as unspecific as possible: they have only the error class, code and reason that `policy` requires.
+
+    There is one example for each cause that the policy matches. The repeat mode adds an example of a crashed worker.
     """
     causes = _list_matched_causes(policy, source)
     error = {"error_class": policy.error_class, "error_code": policy.error_code}
@@ -101,6 +102,7 @@ def find_hidden(policies: Sequence[RecoveryPolicy]) -> dict[int, list[RecoveryPo
             examples.append(example)
             owner_ids.append(policy.pk)
 
+    # For each policy, collect the policies that its examples go to. It is hidden if it is not among them.
     first_match_ids: dict[int, set[int | None]] = defaultdict(set)
     for owner_id, match_id in zip(owner_ids, choose_policies(examples, policies), strict=True):
         first_match_ids[owner_id].add(match_id)
@@ -132,7 +134,8 @@ def place(policy: RecoveryPolicy, policies: Sequence[RecoveryPolicy]) -> list[Re
     if policy.can_send:
         end_index = len([stored for stored in policies if not stored.is_default])
         without_repeat = copy(policy)
-        # Ignore the repeat mode: the policy counts as hidden even if it would still get the tasks of crashed workers.
+        # Test the policy without the repeat mode. In that mode it would still get the tasks of crashed workers, and so
+        # would not count as hidden even if earlier policies took all its other letters.
         without_repeat.mode = PolicyMode.RECOVER
         with_policy_last = assign_positions([*policies[:end_index], without_repeat])
         hidden_by = find_hidden(with_policy_last).get(policy.pk, [])
@@ -158,11 +161,14 @@ def assign_positions(policies: list[RecoveryPolicy]) -> list[RecoveryPolicy]:
 
 
 def swap(section: Sequence[RecoveryPolicy], seen_ids: Sequence[int]) -> list[RecoveryPolicy]:
-    """Return `section` with its first policy moved directly below its last policy.
+    """Swap the first and the last policy of `section`, so that the first comes directly after the last.
 
-    Those two policies were neighbours in the list that the user saw, whose IDs are `seen_ids`. So `section` normally
-    has only two policies. If another user has since moved a policy between them, that move is preserved: a policy that
-    came from above ends up below the pair, and any other ends up above the pair.
+    `section` is a slice of the current list of policies. `seen_ids` has the policy IDs in the order that the user saw,
+    in which these two policies were neighbours.
+
+    `section` normally has only those two. It is longer if another user has since moved a policy between them. That
+    policy keeps moving in the same direction: it ends up below the pair if it came from above, and otherwise above the
+    pair.
     """
     upper, *between, lower = section
     ids_seen_above = seen_ids[: seen_ids.index(upper.pk)]

@@ -62,7 +62,8 @@ def count_sends(policy: RecoveryPolicy, jitter: float) -> Sends:
     Args:
         policy: An automatic policy.
         jitter: The factor that scales each doubled delay. Real letters have a random factor from 0.5 to 1. Pass 0 to
-            keep the delay from growing, as happens when other letters of the group keep succeeding.
+            keep the delay from growing. That happens if other letters of the group keep succeeding, because a success
+            that opens the gate ends the letter's delay.
     """
     first_delay = policy.first_delay_seconds
     times = 1
@@ -96,7 +97,7 @@ class Preview:
     @cached_property
     def simulation(self) -> Simulation:
         change = PolicyChange(before=self.before, after=self.policy)
-        if not change.get_scopes():  # An unchanged policy is shown as if it were new.
+        if not change.get_scopes():  # At most the name or position has changed. Show the policy as if it were new.
             change = PolicyChange(before=None, after=self.policy)
         return simulate(change, self.policies)
 
@@ -308,8 +309,8 @@ def describe_deletion(policy: RecoveryPolicy) -> list[str]:
 def _describe_deploy_retries(change: PolicyChange, policies: Sequence[RecoveryPolicy]) -> Iterator[str]:
     """Yield a sentence that says how many letters would be retried as soon as `change` is saved, if there are any.
 
-    A policy that retries after a deploy does not wait for the next deploy: it also retries letters on the builds that
-    are running now. The count includes letters that are held because they have reached their policy's limit.
+    Saving a policy with `retries_after_deploy` takes effect at once: its letters are retried on the builds that are
+    already running. The count includes letters that are held because they have reached their policy's limit.
     """
     old_policies, new_policies = change.get_policy_sets(policies)
     retries = load_section(

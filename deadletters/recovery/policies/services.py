@@ -5,9 +5,10 @@ queued recoveries that the new list no longer allows, and returns them as a `Can
 before it takes any other lock or reads the list.
 
 A user's permissions can be limited to some sources. Such a user must not *override* a global policy (one without a
-source) by making an earlier policy send its letters. For example, if a global policy leaves "*.charge" to operators, a
-user who is limited to billing may not put an automatic policy for "billing.*" above it. The `_check_*` functions
-enforce this rule.
+source). That is, they must not make an earlier policy send letters that the global policy matches.
+
+For example, a global policy leaves "*.charge" to operators. A user who is limited to billing may not put an automatic
+policy for "billing.*" above it. The `_check_*` functions enforce this rule.
 """
 
 from collections.abc import Sequence
@@ -84,9 +85,10 @@ def _list_later(policy: RecoveryPolicy) -> list[RecoveryPolicy]:
 
 
 def _check_overrides(user: Any, policy: RecoveryPolicy, later_policies: Sequence[RecoveryPolicy]) -> None:
-    """Raise `SourceDenied` if `policy` could send letters that match a global policy among `later_policies`.
+    """Raise `SourceDenied` if `policy` would override a global policy that `user` may not change.
 
-    The check applies only if `policy` has a source, and `user` may not change the policies of every source.
+    To override is to send letters that a global policy among `later_policies` also matches. A user who may change the
+    policies of every source is always allowed to do so.
     """
     if not (policy.source and policy.can_send) or get_allowed_sources(user, CHANGE_POLICY, RECOVER).is_all:
         return
@@ -97,9 +99,11 @@ def _check_overrides(user: Any, policy: RecoveryPolicy, later_policies: Sequence
 
 
 def _check_successors(user: Any, policy: RecoveryPolicy) -> None:
-    """Raise `SourceDenied` if removing or narrowing `policy` could let a later policy override a global policy.
+    """Raise `SourceDenied` if removing or narrowing `policy` would let `user` bypass a global policy.
 
-    The letters that `policy` no longer matches pass to the later policies that overlap it, so each of those is checked.
+    For example, the list has a manual policy for "billing.charge", an automatic policy for "billing.*", and a global
+    manual policy for "*.charge". Without the first policy, the second would send charges that the third leaves to
+    operators.
     """
     if get_allowed_sources(user, CHANGE_POLICY, RECOVER).is_all:
         return
@@ -244,9 +248,10 @@ def move_policy(policy_id: int, *, is_up: bool, user: Any, seen_ids: Sequence[in
 
 
 def _check_move_overrides(user: Any, section: Sequence[RecoveryPolicy]) -> None:
-    """Raise `SourceDenied` if reordering the adjacent policies in `section` could override a global policy.
+    """Raise `SourceDenied` if reordering the adjacent policies in `section` would let `user` bypass a global policy.
 
-    Each policy is checked as if it had moved above every earlier policy in `section` that it overlaps.
+    For each pair of policies that can match the same letter, check the lower policy as if it had moved above the upper
+    policy.
     """
     for upper, lower in combinations(section, 2):
         if order.overlap(upper, lower):
