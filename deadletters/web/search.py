@@ -73,12 +73,13 @@ def _search_letters_and_messages(
     queued = load_section("queued messages", partial(find_messages, filters.q, MAX_ROWS))
     letters = listing.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
 
+    # Find the letters that `text` identifies by ID. `exact_id` is set if the text is a UUID.
     id_matches = letters.rows if filters.exact_id else []
     # An imported message's ID is stored as a hash unless it is a UUID with hyphens, so search for the hash too.
     # Skip this if pages would mask the text, because a match would confirm a guess at a secret.
-    source_id = get_source_id(text)
-    if source_id != filters.exact_id and mask_text(text) == text:
-        imported = listing.get_page(LetterFilter(q=str(source_id), size=MAX_ROWS), now=now)
+    stored_id = get_source_id(text)
+    if stored_id != filters.exact_id and mask_text(text) == text:
+        imported = listing.get_page(LetterFilter(q=str(stored_id), size=MAX_ROWS), now=now)
         id_matches = [*id_matches, *imported.rows]
 
     is_unknown_id = bool(filters.exact_id and not id_matches)
@@ -94,11 +95,12 @@ def _search_letters_and_messages(
     letters_url = None if is_unknown_id else get_list_url(filters)
     if id_matches:
         letters_url = rows[0].letter.get_absolute_url() if len(rows) == 1 else None
+
     # Redirect only if all queued messages were searched. Otherwise there may be more results.
     lookup = queued.value
     if lookup and not (lookup.is_timed_out or lookup.unexamined):
         messages = _exclude_recoveries(lookup.pages, rows)
-        if url := _choose_only_result(subjects.rows, messages, has_letters=bool(rows), letters_url=letters_url):
+        if url := _get_redirect_url(subjects.rows, messages, has_letters=bool(rows), letters_url=letters_url):
             return redirect(url)
 
     context = {
@@ -143,7 +145,7 @@ def _get_payload_search_term(text: str) -> str:
     return match[1] if match else text
 
 
-def _choose_only_result(
+def _get_redirect_url(
     subjects: Sequence[SubjectRow],
     messages: Sequence[QueuedMessage],
     *,

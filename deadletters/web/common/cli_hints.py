@@ -118,8 +118,8 @@ def for_replay(letter: DeadLetter, contents: MaskedLetter) -> ReplayHint | None:
         # Loading a pickle can run any code, so suggest the raw payload only for this project's own tasks. Otherwise
         # the replay uses the decoded arguments in the letter's download. A worker's report with unchecked arguments
         # is not trusted either, because its source may have been a remote source when the report arrived.
-        is_reported = letter.origin.get("side") == "worker" and letter.origin.get("is_unchecked")
-        needs_payload = is_own and not is_reported
+        may_be_from_remote_worker = letter.origin.get("side") == "worker" and letter.origin.get("is_unchecked")
+        needs_payload = is_own and not may_be_from_remote_worker
     if not needs_payload and read_arguments(contents.payload.value, "") is None:
         return None
     return _build_replay_hint(letter, is_own=is_own, needs_payload=needs_payload, is_pickle=is_pickle)

@@ -85,7 +85,7 @@ def require_permission(*permissions: str) -> Callable[[View[P]], View[P]]:
                     if not request.user.is_authenticated:
                         return _login_redirect(request)
                     # An action needs the view permission too, because its response shows the record.
-                    if not (request.user.has_perm(VIEW) and any(map(request.user.has_perm, permissions))):
+                    if not (request.user.has_perm(VIEW) and any(request.user.has_perm(name) for name in permissions)):
                         raise PermissionDenied
                     with attribute_to(request):
                         response = view(request, *args, **kwargs)

@@ -254,10 +254,10 @@ class EditForm(SendingForm):
         data = self.cleaned_data
         if self.masking_has_changed():
             self.add_conflict()
-        values = {name: data[field] for field, name in self.argument_fields.items() if data.get(field)}
-        if values and "payload" in data:
+        new_arguments = {name: data[field] for field, name in self.argument_fields.items() if data.get(field)}
+        if new_arguments and "payload" in data:
             try:
-                data["payload"] = set_arguments(data["payload"], self.parameters, values)
+                data["payload"] = set_arguments(data["payload"], self.parameters, new_arguments)
             except ValidationError as error:
                 self.add_service_error(error)
         return super().clean()

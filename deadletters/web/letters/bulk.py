@@ -254,7 +254,7 @@ def _render_confirmation(
     label = _("Add a note to") if action.name == "note" else action.label
     # Count the letters whose status allows the action, but which it skips for another reason, by that reason.
     obstacles = [action.get_obstacle(letter) for letter in letters if not action.get_blocking_status(letter)]
-    restrictions = Counter(obstacle for obstacle in obstacles if obstacle)
+    obstacle_counts = Counter(obstacle for obstacle in obstacles if obstacle)
     statuses = Counter(letter.recovery_status for letter in letters)
     context = {
         "selection": selection,
@@ -265,8 +265,8 @@ def _render_confirmation(
         "growth": measure_growth(request, selection.submitted_scope),
         "filter_objects": get_filter_objects(filters) if filters else None,
         "total": len(letters),
-        "skipped": len(letters) - form.applicable - restrictions.total(),
-        "restrictions": restrictions.most_common(),
+        "skipped": len(letters) - form.applicable - obstacle_counts.total(),
+        "restrictions": obstacle_counts.most_common(),
         "statuses": dict(statuses),
         "cancelled": statuses[RECOVERING] if action.cancels_recovery else 0,
         "rows": get_newest_rows(selection.permitted_ids, SAMPLE_SIZE),

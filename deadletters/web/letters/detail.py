@@ -55,7 +55,7 @@ from queues.masking.text import MASK
 
 LIST_PARAM = "in"
 """The query parameter that holds the query string of the list from which the letter was opened."""
-MAX_FILTERS = 50
+MAX_FILTER_PARAMS = 50
 """The maximum number of parameters in the query string that `LIST_PARAM` holds."""
 MAX_REVEAL_CHOICES = 100
 """The maximum number of masked values that the reveal menu offers from one JSON document."""
@@ -382,7 +382,7 @@ def _get_list_filter(request: HttpRequest) -> LetterFilter | None:
 
 def _parse_list_param(query: str) -> LetterFilter:
     try:
-        pairs = parse_qsl(query, strict_parsing=True, max_num_fields=MAX_FILTERS) if query else []
+        pairs = parse_qsl(query, strict_parsing=True, max_num_fields=MAX_FILTER_PARAMS) if query else []
     except ValueError as exc:
         raise ValidationError(_("It is not a query string."), code="invalid") from exc
     return LetterFilter.parse(dict(pairs))
