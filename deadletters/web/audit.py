@@ -22,8 +22,8 @@ from deadletters.web.common.decorators import require_permission
 class AuditFilterForm(FilterForm):
     """The filter bar of the audit log.
 
-    The filters for one letter, group, run or message are set by links from other pages, so their fields are hidden,
-    like the pagination fields `size` and `after`.
+    Some fields are hidden. Links from other pages set `letter`, `group`, `run` and `message`, and the pagination sets
+    `size` and `after`.
     """
 
     def __init__(self, params: QueryDict, user: Any) -> None:

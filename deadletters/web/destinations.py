@@ -34,9 +34,10 @@ from queues.masking.text import mask_text
 
 
 class DestinationForm(VersionedActionForm):
-    """Chooses a destination from `queues`. An empty value selects the default destination.
+    """Chooses the queue to which a recovery sends its letters. An empty value selects the default queue.
 
-    The choices only fill the menu. The service that saves the destination validates it.
+    The `queues` argument lists the names that the menu offers. The form does not check the submitted name, because the
+    service that saves it does.
     """
 
     destination = forms.CharField(label=_("Destination"), required=False, strip=False, widget=forms.Select)
@@ -77,10 +78,10 @@ def _handle_form(
     """Show the destination form, or save a valid submission and redirect to `target`.
 
     Args:
-        request: Its `destination` query parameter, if any, is preselected instead of `chosen`.
+        request: The current request. Its optional `destination` query parameter preselects a queue.
         target: The letter or run whose destination is chosen.
         source: The source whose queues the menu offers.
-        chosen: The destination that an operator chose earlier, or "".
+        chosen: The destination that an operator chose earlier, or "". It is preselected by default.
         save: The service that saves the choice. It is called with `user` and the form's cleaned data.
     """
     preselected = request.GET.get("destination", chosen)

@@ -99,7 +99,8 @@ def payload(request: HttpRequest, dead_letter_id: UUID) -> HttpResponseBase:
     if not form.is_valid():
         return render_letter(request, dead_letter, status=form.status_code, download_form=form)
     stored = letters.export_payload(dead_letter_id=dead_letter.pk, user=request.user, **form.cleaned_data)
-    # `is_exact` means the bytes as they were received, in any format. Otherwise PostgreSQL has rendered them as JSON.
+    # With `is_exact`, the payload is the original bytes, which can have any format. Otherwise it is JSON text that
+    # PostgreSQL has produced.
     content_type, extension = ("application/octet-stream", "bin") if stored.is_exact else ("application/json", "json")
     response = StreamingHttpResponse(stream_with_timeout(stored.iter_bytes()), content_type=content_type)
     response["Content-Length"] = str(stored.size)

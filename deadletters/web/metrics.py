@@ -24,7 +24,8 @@ def metrics(request: HttpRequest) -> HttpResponse:
     token = conf().metrics_token
     has_token = token and constant_time_compare(request.headers.get("Authorization", ""), f"Bearer {token}")
     if has_token:
-        request.META[SENDER] = "metrics"  # Identifies the client to the stand-alone web server.
+        # The stand-alone web server queues requests by sender, so that no client can take all its threads.
+        request.META[SENDER] = "metrics"
     elif not request.user.has_perm(permissions.VIEW):
         return HttpResponse(status=HTTPStatus.UNAUTHORIZED, headers={"WWW-Authenticate": "Bearer"})
     with statement_timeout(conf().page_timeout_seconds):

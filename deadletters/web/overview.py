@@ -63,14 +63,15 @@ def _load_recovered(request: HttpRequest, now: datetime, source: str | None) -> 
 
 
 def _wants_all_groups(request: HttpRequest) -> bool:
-    """Return True if the URL has `?groups=all`, which raises the limits of the "groups" and "recovered" sections."""
+    """Return True if the URL has `?groups=all`, with which the user asks for more than the top groups."""
     return bool(request.GET.get("groups"))
 
 
 def _load_activity(request: HttpRequest, _now: datetime, source: str | None) -> dict[str, Any]:
-    """Return the changes and other users' actions since the user's previous visit, or {} on a first visit.
+    """Return the data of the section "Since your last visit", or {} on a first visit.
 
-    The actions are left out if the page is filtered by source.
+    The section shows how the letters have changed, and what other users have done. A page that is filtered by source
+    omits the users' actions.
     """
     since = visits.get_previous_visit(request.session)
     if since is None:
@@ -143,7 +144,7 @@ INLINE_SECTIONS = ("setup", "summary", "retrying", "failures", "groups", "recove
 """The sections that are sent with the page. The browser requests the others afterwards."""
 
 LETTER_SECTIONS = ("failures", "groups", "recovered", "activity", "subjects")
-"""The sections that depend only on letters, audited actions and the time, so a poll can skip them while unchanged.
+"""The sections that depend only on letters, audited actions and the time. Polls skip them while nothing changes.
 
 The other sections also depend on workers or queues, and are rendered for every poll.
 """
@@ -209,7 +210,11 @@ def health_notice(request: HttpRequest) -> HttpResponse:
 
 
 def _get_section_context(request: HttpRequest, name: str, now: datetime, *, load: bool) -> dict[str, Any]:
-    """Return the template context of a section. Without `load`, `result` is None and no data is loaded."""
+    """Return the template context of a section.
+
+    If `load` is true, the key `result` holds the section's data. Otherwise `result` is None, and the browser requests
+    the section later.
+    """
     definition = SECTIONS[name]
     source = get_source_filter(request).source_table
     return {

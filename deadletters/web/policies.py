@@ -1,7 +1,9 @@
 """The pages that list, add, edit, reorder and delete recovery policies.
 
-A policy decides which letters are recovered automatically. Order matters, because the first matching policy applies. A
-change can cancel recoveries that are still queued, so the services return a `Cancellation` for the views to report.
+A policy decides which letters are recovered automatically. Order matters, because the first matching policy applies.
+
+Changing a policy can cancel recoveries that are still queued. The services describe those in a `Cancellation`, which
+the views report to the user.
 """
 
 from collections.abc import Sequence
@@ -40,8 +42,8 @@ require_form_methods = require_http_methods(["GET", "HEAD", "POST"])
 class MoveForm(forms.Form):
     """Moves a policy up or down the list.
 
-    `seen` holds the policy IDs in the order in which the page showed them, such as "3 1 2". The service uses it to move
-    the policy past the neighbour that the user saw, even if the order has changed since.
+    `seen` holds the policy IDs in the order that the page showed, such as "3 1 2". The policy moves past its neighbour
+    in that order, so a repeated submission does not move it twice.
     """
 
     direction = forms.ChoiceField(choices=[("up", "up"), ("down", "down")])
@@ -68,7 +70,8 @@ def policy_list(request: HttpRequest) -> HttpResponse:
 def _build_rows(user: Any, policies: Sequence[RecoveryPolicy]) -> list[dict[str, Any]]:
     """Return the template context of each policy's row in the list.
 
-    `hidden_by` is set for a policy that can never apply, and lists the earlier policies that match its letters first.
+    A policy can never apply if earlier policies match all its letters. The row's `hidden_by` key then lists those
+    earlier policies.
     """
     hidden_by = load_section("hidden policies", lambda: order.find_hidden(policies)).value or {}
     policy_ids = [policy.pk for policy in policies]
@@ -98,15 +101,17 @@ def _build_rows(user: Any, policies: Sequence[RecoveryPolicy]) -> list[dict[str,
 @require_form_methods
 @allow_params("group", "source", "type")
 def add(request: HttpRequest) -> HttpResponse:
-    """Add a policy.
+    """Show or save the form for a new policy.
 
-    With the `group` query parameter, the form is prefilled to match failures like the group's newest letter. `source`
-    and `type` narrow the choice of that letter. If such a policy exists already, the view redirects to it.
+    The `group` query parameter prefills the form from that group's newest letter. The optional `source` and `type`
+    parameters restrict which letter is used. If the prefilled policy would duplicate an existing policy, the view
+    redirects to the existing one.
     """
     services.authorize(request.user, ADD_POLICY)
     if request.method == "POST" or "group" not in request.GET:
         return _edit(request, None, RecoveryPolicy())
     letter = find_example(request.GET, get_allowed_sources(request.user, ADD_POLICY, RECOVER))
+    # The selectors are the policy fields that say which letters it matches.
     selectors = known.get_selectors(letter) if letter else None
     if selectors is None:
         messages.warning(request, _("The form was not prefilled: the group has no letter with usable values."))
@@ -114,7 +119,8 @@ def add(request: HttpRequest) -> HttpResponse:
 
     policy = RecoveryPolicy(**selectors)
     cause = selectors.pop("cause")
-    # An empty cause stands for `ORDINARY_CAUSES`, so a policy that names one of those is a duplicate too.
+    # Look for a duplicate. A policy with an empty cause matches all `ORDINARY_CAUSES`, so an existing policy for one of
+    # those causes counts too.
     causes = [cause] if cause else ["", *ORDINARY_CAUSES]
     existing = RecoveryPolicy.objects.filter(**selectors, cause__in=causes)
     if existing:
@@ -144,9 +150,10 @@ def _edit(request: HttpRequest, before: RecoveryPolicy | None, policy: RecoveryP
     # Offer only the sources that the user's permissions cover. The empty choice stands for every source.
     widget = form.fields["source"].widget
     widget.choices = [(name, label) for name, label in widget.choices if allowed.covers([name] if name else None)]
+    # Reading `form.errors` validates the form, which copies the submitted values to `policy`.
     if form.is_bound and not form.errors:
         services.authorize_save(request.user, before, policy)
-    if form.is_valid():
+    if form.is_valid():  # Also False, without errors, while the user still has to review a preview.
         try:
             cancellation = services.save_policy(policy, user=request.user, version=form.cleaned_data["version"])
         except StaleChange:

@@ -45,8 +45,11 @@ MAX_ROWS = 10
 def search(request: HttpRequest) -> HttpResponse:
     """Search subjects, letters and queued messages for the query parameter `q`.
 
-    The view redirects to a subject, letter or message if that is the only result, and to the letter list if the text
-    matches only letters. A subject's type and ID, such as "order 42", open that subject whatever else matches.
+    The view shows a results page, except in these cases:
+
+    - The text is a subject's type and ID, such as "order 42". That subject opens, even if there are other results.
+    - The text identifies one subject, letter or message, and nothing else matches. That result opens.
+    - The text occurs in letters, and nothing else matches. The letter list opens, filtered by the text.
     """
     text = request.GET.get("q", "").strip()
     try:
@@ -75,8 +78,8 @@ def _search_letters_and_messages(
 
     # Find the letters that `text` identifies by ID. `exact_id` is set if the text is a UUID.
     id_matches = letters.rows if filters.exact_id else []
-    # An imported message's ID is stored as a hash unless it is a UUID with hyphens, so search for the hash too.
-    # Skip this if pages would mask the text, because a match would confirm a guess at a secret.
+    # An imported message whose ID is not a UUID is stored under a hash of that ID, so search for the hash too. Skip
+    # this if the text looks like a secret, because a match would tell the user that they have guessed it.
     stored_id = get_source_id(text)
     if stored_id != filters.exact_id and mask_text(text) == text:
         imported = listing.get_page(LetterFilter(q=str(stored_id), size=MAX_ROWS), now=now)
@@ -84,19 +87,20 @@ def _search_letters_and_messages(
 
     is_unknown_id = bool(filters.exact_id and not id_matches)
     if is_unknown_id:
-        # The UUID may still occur in an error. `LetterFilter` treats a whole UUID as an ID, so drop its first
-        # character to search for it as text.
+        # No letter has this UUID as its ID, but an error text may contain it. `LetterFilter` treats a whole UUID as an
+        # ID, so drop the first character to get a text search.
         filters = LetterFilter(q=filters.q[1:])
         letters = listing.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
     rows_by_letter = {row.letter.pk: row for row in (*id_matches, *letters.rows)}  # Removes duplicates.
     rows = list(rows_by_letter.values())
 
-    # The redirect target if only letters match. None keeps the user on the results page.
+    # Choose where to redirect if only letters match: to the list for a text, or to the letter for an ID. None keeps the
+    # user on the results page.
     letters_url = None if is_unknown_id else get_list_url(filters)
     if id_matches:
         letters_url = rows[0].letter.get_absolute_url() if len(rows) == 1 else None
 
-    # Redirect only if all queued messages were searched. Otherwise there may be more results.
+    # An incomplete search of the queued messages may have missed results, so redirect only after a complete one.
     lookup = queued.value
     if lookup and not (lookup.is_timed_out or lookup.unexamined):
         messages = _exclude_recoveries(lookup.pages, rows)
@@ -117,9 +121,10 @@ def _search_letters_and_messages(
 
 
 def _find_subject_by_type_and_id(text: str, subjects: Sequence[SubjectRow]) -> SubjectRow | None:
-    """Return the subject that `text` names by both type and ID, such as "order 42", or None if it is not unique.
+    """Return the subject that `text` names by both type and ID, such as "order 42".
 
-    A bare ID such as "42" or "#42" also gives None, because the user may be looking for something else.
+    The result is None if no subject or several subjects match. It is also None for a bare ID such as "42" or "#42",
+    because the user may be looking for something other than a subject.
     """
     exact_matches = [subject for subject in subjects if subject.is_exact]
     if len(exact_matches) != 1:
@@ -154,8 +159,11 @@ def _get_redirect_url(
 ) -> str | None:
     """Return the URL to which the search should redirect, or None if it should show the results page.
 
-    If only letters match, the result is `letters_url`. If the only match is a queued message, or a subject that was
-    found by its whole ID, the result is the URL of that message or subject.
+    There is a redirect in three cases:
+
+    - Only letters match. The target is `letters_url`, which may itself be None.
+    - The only match is one queued message.
+    - The only match is one subject, which was found by its whole ID.
     """
     if has_letters:
         return None if subjects or messages else letters_url

@@ -57,7 +57,8 @@ class AddSourceForm(ActionForm):
 class RotateForm(ActionForm):
     """Replaces a source's token with a new one.
 
-    `newest_token_id` identifies the newest token when the page was loaded, so that a repeated submission is detected.
+    `newest_token_id` is the ID of the source's newest token at the time when the page was loaded. Issuing a token makes
+    that ID outdated, so a repeated submission is rejected.
     """
 
     newest_token_id = forms.IntegerField(widget=forms.HiddenInput)
@@ -87,7 +88,10 @@ class RemoveForm(ActionForm):
 @require_safe
 @allow_params("worker")
 def source_list(request: HttpRequest) -> HttpResponse:
-    """Show each source's state, workers and last error. The `worker` parameter searches by name, queue or build."""
+    """Show each source's state, workers and last error.
+
+    The `worker` query parameter filters the workers by name, queue or build.
+    """
     return _render_list(request, AddSourceForm())
 
 
@@ -139,7 +143,10 @@ def rotate(request: HttpRequest, source_name: str) -> HttpResponse:
 @require_permission(permissions.CHANGE_SOURCE)
 @require_POST
 def revoke(request: HttpRequest, source_name: str) -> HttpResponse:
-    """Revoke a token, and optionally hold the source's letters. Return 409 if the token is no longer valid."""
+    """Revoke a token. Return 409 if it has already expired or been revoked.
+
+    The user can also hold the source's letters, because a leaked token may have been used to forge some.
+    """
     form = RevokeForm(request.POST)
     if not form.is_valid():
         return invalid_request(request, _("The token ID is invalid. Nothing was changed."))
@@ -216,13 +223,14 @@ def _render_detail(request: HttpRequest, name: str, status: HTTPStatus = HTTPSta
 def _get_client_url(request: HttpRequest) -> str:
     """Return the URL that a remote worker should use as DEADLETTERS_URL.
 
-    The result is "" if the project has not installed the API's URLs under a path that ends in /api/v1/.
+    The worker appends "api/v1/" to this URL. The result is therefore "" if the project serves the API under another
+    path, or does not serve it at all.
     """
     try:
         path = reverse("deadletters_api:schema").removesuffix("schema/")
     except NoReverseMatch:
         return ""
-    if not path.endswith("/api/v1/"):  # The client always calls the API under this path.
+    if not path.endswith("/api/v1/"):
         return ""
     path = path.removesuffix("api/v1/")
     return f"{conf().base_url.rstrip('/')}{path}" if conf().base_url else request.build_absolute_uri(path)

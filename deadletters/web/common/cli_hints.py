@@ -39,7 +39,8 @@ def build_command(subcommand: str, *args: object, filters: ListFilter | None = N
     Args:
         subcommand: For example "recover" or "runs stop".
         args: Positional arguments.
-        filters: Converted to options. "recover" and "purge" also get `--all`, or `--everything` if the filter is empty.
+        filters: Each term becomes an option, such as `--status=open`. "recover" and "purge" also get the flag `--all`.
+            With an empty filter, they get `--everything` instead.
         options: Further options. True becomes a flag; None and False are omitted.
     """
     parts = [*PROGRAM, *subcommand.split(), *map(str, args)]
@@ -85,12 +86,12 @@ def for_letter(request: HttpRequest, letter: DeadLetter) -> Sequence[str]:
 
 
 class ReplayHint(NamedTuple):
-    """A command that runs a letter's code on the developer's machine, from the files that the page downloads.
+    """A command that reproduces a letter's failure on the developer's machine, using files downloaded from its page.
 
     Attributes:
         command: The shell-quoted command.
         has_rollback: The command rolls back its database writes.
-        needs_payload: The command needs the download of the unmasked payload, as well as that of the letter.
+        needs_payload: The developer must download the unmasked payload, as well as the letter's JSON file.
     """
 
     command: str
@@ -101,8 +102,8 @@ class ReplayHint(NamedTuple):
 def for_replay(letter: DeadLetter, contents: MaskedLetter) -> ReplayHint | None:
     """Return the command that replays a letter, which means running its code locally to debug the failure.
 
-    The result is None unless the letter is from the inbox, a perspective or a Celery task. It is also None for a task
-    whose arguments cannot be read from a safe source.
+    Letters from the inbox, a perspective or a Celery task can be replayed. The result is None for other letters, and
+    for a task whose arguments cannot be read safely.
     """
     needs_payload = contents.payload.is_hidden
     if letter.source_table in (INBOX, PERSPECTIVES):
@@ -115,9 +116,10 @@ def for_replay(letter: DeadLetter, contents: MaskedLetter) -> ReplayHint | None:
     content_type = properties.get("content_type") if properties else None
     is_pickle = may_be_pickle(content_type.value if content_type else None)
     if is_pickle:
-        # Loading a pickle can run any code, so suggest the raw payload only for this project's own tasks. Otherwise
-        # the replay uses the decoded arguments in the letter's download. A worker's report with unchecked arguments
-        # is not trusted either, because its source may have been a remote source when the report arrived.
+        # Loading a pickle can run any code, so suggest the raw payload only for this project's own tasks. Other tasks
+        # are replayed with the decoded arguments in the letter's JSON file.
+        # `is_own` is not enough if a worker reported arguments that could not be read (`is_unchecked`). The report may
+        # have come from a remote source that has since been removed, and whose name a local source now has.
         may_be_from_remote_worker = letter.origin.get("side") == "worker" and letter.origin.get("is_unchecked")
         needs_payload = is_own and not may_be_from_remote_worker
     if not needs_payload and read_arguments(contents.payload.value, "") is None:
@@ -128,7 +130,8 @@ def for_replay(letter: DeadLetter, contents: MaskedLetter) -> ReplayHint | None:
 def _build_replay_hint(letter: DeadLetter, *, is_own: bool, needs_payload: bool, is_pickle: bool) -> ReplayHint:
     """Build the command that replays a letter.
 
-    It uses `manage.py` if the letter's code is in this Django project (`is_own`), and otherwise `deadletters.client`.
+    `is_own` means that the letter's code is in this Django project, so the command uses `manage.py`. The code of
+    another service is run with `python -m deadletters.client`.
     """
     arguments = ["replay", f"dead-letter-{letter.pk}.json"]
     if needs_payload:
@@ -142,7 +145,8 @@ def _build_replay_hint(letter: DeadLetter, *, is_own: bool, needs_payload: bool,
 def _is_own_task(letter: DeadLetter) -> bool:
     """Return True if the letter's Celery task belongs to this Django project.
 
-    A broker's queue can also hold the tasks of other services, so a task from a broker must be registered here.
+    A task that one of the project's workers reported always does. A broker's queue can also hold the tasks of other
+    services, so a task from a broker counts only if the project's Celery app has registered it.
     """
     connector = get_connectors().get(letter.source_table)
     if connector is None or not connector.kind.is_trusted or letter.has_remote_source():
@@ -151,7 +155,7 @@ def _is_own_task(letter: DeadLetter) -> bool:
 
 
 def for_list(request: HttpRequest, filters: LetterFilter) -> Sequence[str]:
-    """Return the command that lists the matching letters, and those that recover and purge them if the user may."""
+    """Return the commands that list, recover and purge the matching letters, as far as the user has permission."""
     commands = [build_command("list", filters=filters)]
     if request.user.has_perm(permissions.RECOVER):
         commands.append(build_command("recover", filters=filters))

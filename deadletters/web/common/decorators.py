@@ -48,9 +48,10 @@ CONTENT_SECURITY_POLICY = (
 
 
 def dashboard_page(view: View[P]) -> View[P]:
-    """Set `request.htmx` and send a Content Security Policy, so that a host project needs no extra middleware.
+    """Make a view set `request.htmx` and send a Content-Security-Policy header.
 
-    If the host project has Django's or django-csp's CSP middleware, that middleware leaves this header unchanged.
+    A project that installs the dashboard therefore needs no middleware for either. If the project does use the CSP
+    middleware of Django or django-csp, that middleware leaves the header unchanged.
     """
 
     @wraps(view)
@@ -110,10 +111,10 @@ def require_permission(*permissions: str) -> Callable[[View[P]], View[P]]:
 
 
 def _require_readable_body(view: View[P]) -> View[P]:
-    """Reject a POST whose body cannot be read, and only then check the CSRF token.
+    """Make a view check that a POST's body is complete and readable, and then check the CSRF token.
 
-    `CsrfViewMiddleware` would parse a multipart body before `check_body` could reject it. The wrapper is therefore
-    exempt from that middleware, and applies `csrf_protect` itself.
+    The order matters. `CsrfViewMiddleware` parses a multipart body and discards its bytes, so the body could not be
+    checked afterwards. The view is therefore exempt from that middleware, and uses `csrf_protect` instead.
     """
     protected_view = csrf_protect(view)
 

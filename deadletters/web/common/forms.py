@@ -51,7 +51,7 @@ class ActionForm(forms.Form):
         add_service_error(self, error)
 
     def add_conflict(self, changes: Sequence[FieldChange] = (), *, message: str = "", **current: object) -> None:
-        """Reject the submission because its target changed, keeping the user's input.
+        """Reject the submission because the record changed after the page was loaded. The user's input is kept.
 
         Args:
             changes: The differences to show.
@@ -80,14 +80,14 @@ class VersionedActionForm(ActionForm):
 class NoteCheckingForm(ActionForm):
     """A form that rejects an action if a note was added after the page was loaded, so that the user reads it first.
 
-    `latest_note` is the ID of the newest note that the page showed, or 0 if there was none. Call `set_notes` before
-    rendering or validating the form. A request without `latest_note` is not checked.
+    Call `set_notes` before rendering or validating the form. The hidden field `latest_note` then holds the ID of the
+    newest note on the page, or 0 if there is none. A submission without that field skips the check.
     """
 
     latest_note = forms.IntegerField(widget=forms.HiddenInput, required=False)
 
     def set_notes(self, notes: Sequence[Note]) -> None:
-        """Record the ID of the newest of `notes`, to render in the form and to compare with a submission."""
+        """Store the ID of the newest of `notes` as the initial value of the `latest_note` field."""
         self.initial["latest_note"] = max((note.pk for note in notes), default=0)
 
     def is_valid_without_new_notes(self) -> bool:
@@ -110,9 +110,10 @@ class NoteCheckingForm(ActionForm):
 
 
 class SeenField(forms.CharField):
-    """A hidden field that records the values that a page showed, as a URL-encoded mapping of labels to masked text.
+    """A hidden field that remembers the values that a page showed, such as "Status=Open&Owner=ann".
 
-    After a conflict, `compare` uses the mapping to tell the user what changed. The field does not detect the conflict.
+    If the form is rejected because the record has changed, `compare` uses these values to tell the user what changed.
+    The field itself rejects nothing.
     """
 
     widget = forms.HiddenInput

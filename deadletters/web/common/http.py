@@ -70,13 +70,21 @@ _timezone_names = cache(available_timezones)  # Cached because each call scans t
 
 
 def wants_fragment(request: HttpRequest) -> bool:
-    """Return True for an htmx request, unless it restores a whole page from the browser history."""
+    """Return True if htmx is requesting a part of a page.
+
+    htmx also sends a request to restore a page from the browser history. That request needs the whole page, so the
+    result is False.
+    """
     htmx = HtmxDetails(request)
     return bool(htmx and not htmx.history_restore_request)
 
 
 def get_login_url() -> str:
-    """Return LOGIN_URL, or the admin's login page if LOGIN_URL is Django's default and no view serves that path."""
+    """Return the URL of the login page, which is normally the LOGIN_URL setting.
+
+    A project may have kept Django's default LOGIN_URL without serving that path. The admin's login page is then used
+    instead.
+    """
     if settings.LOGIN_URL == global_settings.LOGIN_URL and not is_reachable(global_settings.LOGIN_URL):
         with suppress(NoReverseMatch):
             return reverse("admin:login")
@@ -84,9 +92,10 @@ def get_login_url() -> str:
 
 
 def get_viewer_timezone(request: HttpRequest) -> tzinfo:
-    """Return the time zone from the cookie set by times.js, or UTC if it is missing or unknown.
+    """Return the user's time zone, or UTC if it is missing or unknown.
 
-    A submitted `zone` field takes precedence, because the cookie may have changed since the form was rendered.
+    `times.js` stores the zone in a cookie. A form can also submit the zone in which it was rendered, as the field
+    `zone`. That field takes precedence, because the cookie may have changed in the meantime.
     """
     name = request.POST.get("zone") or request.COOKIES.get("deadletters_zone", "")
     return ZoneInfo(name) if name in _timezone_names() else UTC
@@ -112,8 +121,11 @@ def get_referring_page(request: HttpRequest, default: str = "deadletters:overvie
 
 
 def get_list_url(filters: LetterFilter, **changes: str) -> str:
-    """Return the URL of the letter list for a filter. `changes` override parameters, and an empty value removes one."""
-    # Without a query string, the list would show only open letters.
+    """Return the URL of the letter list for a filter.
+
+    Each keyword in `changes` overrides a query parameter. An empty value removes the parameter.
+    """
+    # An empty filter becomes "?status=", because without a query string the list would show only open letters.
     return f"{resolve_url('deadletters:letter_list')}?{filters.query(**changes) or 'status='}"
 
 
@@ -159,9 +171,10 @@ def _resolve_dashboard_url(path: str) -> ResolverMatch | None:
 
 
 def report_cancellation(request: HttpRequest, cancellation: Cancellation) -> None:
-    """Tell the user how many queued recoveries an action has cancelled, if it affected any.
+    """Tell the user how many queued recoveries an action has cancelled.
 
-    The message is a warning if some recoveries were not cancelled and may still run.
+    The message is a warning if some recoveries could not be cancelled and may still run. There is no message if the
+    action affected no recovery.
     """
     if cancellation:
         level = messages.WARNING if cancellation.too_late or cancellation.has_more else messages.SUCCESS

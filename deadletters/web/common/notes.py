@@ -8,9 +8,9 @@ from deadletters.triage.letters.services.notes import clean_note
 
 
 class NoteForm(forms.Form):
-    """Validates the text of a note with `clean_note`, the function that the note services use.
+    """Validates the text of a note by the same rules as the services that save notes.
 
-    The services normalise the text when they save it, so the form returns it unchanged.
+    The form returns the text unchanged, because the services normalise it.
     """
 
     # CharField would reject a NUL character, which the services accept.

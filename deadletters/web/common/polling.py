@@ -27,9 +27,8 @@ def skip_unchanged(get_state: Callable[..., object]) -> Callable[[View[P]], View
     """Make a view answer a poll with 204 while the result of `get_state` is unchanged, for up to `MAX_AGE_SECONDS`.
 
     Args:
-        get_state: Takes the view's arguments, and returns values that are cheap to read and change whenever the page
-            does. It can return None to make the view run. It is called before the view, so a change that happens during
-            rendering is detected by the next poll.
+        get_state: A function that takes the view's arguments. Its result must be cheap to compute, and must change
+            whenever the page's data changes. A result of None makes the view run.
     """
 
     def decorator(view: View[P]) -> View[P]:
@@ -37,6 +36,7 @@ def skip_unchanged(get_state: Callable[..., object]) -> Callable[[View[P]], View
         def wrapper(request: HttpRequest, /, *args: P.args, **kwargs: P.kwargs) -> HttpResponseBase:
             if not (wants_fragment(request) and "X-Version" in request.headers):
                 return view(request, *args, **kwargs)
+            # Read the state before the view runs, so that the next poll detects a change made during rendering.
             state = get_state(request, *args, **kwargs)
             digest = get_digest(request.get_full_path(), state)
             now = int(time.time())

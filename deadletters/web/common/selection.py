@@ -43,11 +43,12 @@ def parse_selection(data: QueryDict) -> Letters | Matching:
 
 
 def measure_growth(request: HttpRequest, scope: Letters | Matching) -> dict[str, int] | None:
-    """Return the counts for a warning that a filter now matches more letters than the user saw, or else None.
+    """Return the counts for a warning that a filter now matches more letters than the user saw.
 
-    The previous page sends the count that it displayed as `shown`. That is a form field, or a query parameter if
-    several rows of the page share one form. `components/growth.html` renders the result.
+    The previous page sends the count that it displayed in the parameter `shown`. The result has the keys `shown`,
+    `total` and `added`, for `components/growth.html`. It is None if the count has not grown or is unknown.
     """
+    # If several rows of a page share one form, each row sends its count in the query string.
     shown_text = request.POST.get("shown") or request.GET.get("shown", "")
     if not isinstance(scope, Matching) or not re.fullmatch("[0-9]{1,12}", shown_text):
         return None
@@ -59,7 +60,10 @@ def measure_growth(request: HttpRequest, scope: Letters | Matching) -> dict[str,
 
 
 def parse_list_filter(data: QueryDict) -> LetterFilter:
-    """Parse the `filter` field: the list's query string, including cursor and page size. Raises ValidationError."""
+    """Parse a bulk form's `filter` field, which holds the query string of the letter list.
+
+    The result keeps the list's cursor and page size. An invalid filter raises `ValidationError`.
+    """
     try:
         return LetterFilter.parse(QueryDict(data.get("filter", "")))
     except ValidationError as error:

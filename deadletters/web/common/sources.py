@@ -14,9 +14,9 @@ from deadletters.triage.letters.queries.sources import check_source
 
 
 def check_source_param(value: str) -> str:
-    """Return "" if `value` is one known source, or empty for all sources. Otherwise return the problem.
+    """Validate the `source` query parameter for `allow_params`. Return the problem, or "" if the value is valid.
 
-    Pass this function to `allow_params` as a check.
+    A valid value is the name of one known source. An empty value is valid too, and means all sources.
     """
     try:
         check_source(SingleSourceField().clean(value))

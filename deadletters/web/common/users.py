@@ -21,7 +21,10 @@ def list_assignees() -> Sequence[str]:
 
 
 def get_owner_warning(owner: str | None) -> str:
-    """Return a warning if the owner is not a user who can triage. It is not an error, because owners can be teams."""
+    """Return a warning if `owner` is not the name of a user with the triage permission. Otherwise return "".
+
+    Such an owner is allowed, because it can be the name of a team.
+    """
     if not owner or _triage_users().filter(**{get_user_model().USERNAME_FIELD: owner}).exists():
         return ""
     warning = _("No user with triage permission is named “%(owner)s”.") % {"owner": owner}

@@ -10,6 +10,6 @@ Terms:
   changes columns of the letter, such as its status or owner.
 - A form's *digest* is a hash of the letter's state when the page was rendered. The form submits it in a hidden field,
   so that the view can reject an action on a letter that has changed since.
-- A letter can block its stream. The *released* messages are the queued messages that will run once giving up or purging
-  the letter removes that block.
+- A letter can block its stream, so that the stream's later messages wait. Giving up or purging the letter can remove
+  the block. The messages that will then run are the *released* messages.
 """

@@ -45,11 +45,12 @@ STATE_COLUMNS = (
 
 
 def get_action_digest(action: Action, letters: Iterable[DeadLetter]) -> str:
-    """Return a hash of the columns of `letters` that matter to a user who decides on `action`.
+    """Return a hash of the columns of `letters` that are relevant to `action`.
 
-    Unlike the row version, the digest ignores changes to other columns. Assigning a letter, for example, does not
-    conflict with its automatic recovery.
+    A form uses the hash to detect that the letters changed after the page was loaded. Other columns are ignored. For
+    example, a user can still assign a letter whose automatic recovery has started in the meantime.
     """
+    # `action.fields` are the columns that the user fills in, and `action.values` are those that the action sets itself.
     if action.name == "note":
         columns = []  # A note can be added in any state.
     elif action.fields and not action.values:  # The action only saves user input, such as an owner.
@@ -129,7 +130,8 @@ class SendingForm(LetterActionForm, NoteCheckingForm):
 class RecoverForm(SendingForm):
     """Recovers a letter.
 
-    A request without any fields, as a script would send, needs no digest and applies to the letter's current state.
+    The letter's page must submit the hidden `digest` field, which detects that the letter has changed. A script can
+    instead send a POST with no fields, which recovers the letter in its current state.
 
     Attributes:
         by_name: Let the worker reorder a task's arguments to match their stored parameter names.
@@ -149,9 +151,9 @@ class RecoverForm(SendingForm):
         self.fields["digest"].required = bool(submitted_fields)
 
     def clean_by_name(self) -> bool:
-        """Reject `by_name` together with `by_position`, because they pass the arguments in opposite ways.
+        """Return True if the user asked to match the task's arguments by parameter name, and that is still possible.
 
-        Ignore `by_name` if the letter's arguments no longer fit by name, which can change after the page was shown.
+        Choosing both `by_name` and `by_position` is an error.
         """
         # `by_position` is cleaned after this field, so it is not in `cleaned_data` yet.
         if self.cleaned_data["by_name"] and self.data.get("by_position"):
@@ -159,10 +161,10 @@ class RecoverForm(SendingForm):
         return bool(self.cleaned_data["by_name"]) and self.letter.fits_by_name
 
     def clean_by_position(self) -> bool:
-        """Ignore `by_position` unless a worker has refused the task because the task's signature changed.
+        """Return True if the user asked to pass the task's arguments by position, and that option still applies.
 
-        That refusal may have been cleared since the page was shown. The task is then sent normally, and the worker
-        checks its arguments again.
+        The option applies after a worker has refused the task because its signature changed. If the refusal has since
+        been cleared, the task is sent normally, and the worker checks its arguments again.
         """
         return self.cleaned_data["by_position"] and self.letter.refusal_code == SIGNATURE_CHANGED
 
@@ -170,8 +172,10 @@ class RecoverForm(SendingForm):
 class TriageActionForm(LetterActionForm):
     """The form for a triage action on one letter, such as hold, give up or assign.
 
-    It has a field for each name in `action.fields`, prefilled from the letter. If the action unblocks the letter's
-    stream, `released` describes the queued messages that will then run. A change in their types is a conflict.
+    The form has a field for each value that the action asks for, such as the owner.
+
+    An action can unblock the letter's stream. The `released` attribute then describes the queued messages that will
+    run. If their message types change before the user submits the form, the submission is a conflict.
     """
 
     decision = forms.CharField(widget=forms.HiddenInput, required=False)
@@ -195,7 +199,7 @@ class TriageActionForm(LetterActionForm):
         return reverse(f"deadletters:letter_{name}", args=[self.letter.pk])
 
     def clean(self) -> None:
-        """Reject empty input, unless it clears a value that the letter has, such as its owner."""
+        """Reject empty input if the letter has no value to clear, such as an empty owner for an unassigned letter."""
         names = self.action.fields
         submitted_values = [self.cleaned_data.get(name) for name in names]
         current_values = [self.initial.get(name) for name in names]
@@ -206,16 +210,14 @@ class TriageActionForm(LetterActionForm):
 class EditForm(SendingForm):
     """Edits a payload in two steps: the first submission shows a diff, and the second saves the text.
 
-    Secrets appear in the text as numbered masks, which refer to the values in the stored payload. For a task, the form
-    also has a field for each named argument. A value in such a field replaces that argument in the payload.
-
-    The hidden fields describe the page that the user submitted:
+    In the text, each secret is replaced by a numbered mask that refers to its value in the stored payload. For a task,
+    the form also has a field for each named argument. A value in such a field replaces that argument in the payload.
 
     Attributes:
-        previewed: The digest of the text whose diff was shown.
+        previewed: A hash of the text whose diff the page showed.
         version: The payload version on which the text is based.
-        was_unregistered: A worker had reported the task as unregistered. See `masking_has_changed`.
-        lacks_names: The names of the task's parameters were unknown. See `masking_has_changed`.
+        was_unregistered: When the page was loaded, a worker had reported that it does not know the task.
+        lacks_names: When the page was loaded, the names of the task's parameters were unknown.
     """
 
     action = ACTIONS["edit"]
@@ -266,11 +268,11 @@ class EditForm(SendingForm):
         return str(self.cleaned_data["payload"]).replace("\r\n", "\n")
 
     def masking_has_changed(self) -> bool:
-        """Return True if the payload is masked differently now than when the page was loaded.
+        """Return True if the payload may be masked differently now than when the page was loaded.
 
-        That happens when a worker reports the task's parameter names, or reports the task as unregistered. Either
-        report can change which arguments are masked, so the numbered masks in the submitted text may refer to other
-        values.
+        The editor shows each secret as a numbered mask. While the user is editing, a worker may report the task's
+        parameter names, or report that it does not know the task. Either report can change which arguments count as
+        secrets. The numbers in the submitted text may then refer to the wrong values.
         """
         if self.initial["was_unregistered"] and not self.cleaned_data.get("was_unregistered"):
             return True
@@ -286,7 +288,11 @@ class EditForm(SendingForm):
         self.data = {**dict(self.data.items()), **current}
 
     def mark_previewed(self) -> bool:
-        """Record that the submitted text's diff is being shown. Return True if it had been shown before."""
+        """Return True if the user has already seen the diff of the submitted text.
+
+        Also store the text's hash in the hidden `previewed` field, so that the next submission of the same text gives
+        True.
+        """
         digest = get_digest(self.cleaned_data["payload"])
         self.data = {**dict(self.data.items()), "previewed": digest}
         return bool(self.cleaned_data["previewed"] == digest)
@@ -315,7 +321,7 @@ class PurgeForm(LetterActionForm):
 class RevealForm(ActionForm):
     """Selects one masked value of a letter to reveal, with a reason for the audit log.
 
-    `choices` only fill the menu. The service that reveals the value validates `field`.
+    The form does not check the selection against `choices`, because the service that reveals the value validates it.
     """
 
     field = forms.CharField(label=_("Value"), strip=False, widget=forms.Select)

@@ -62,7 +62,7 @@ RECOVER_MESSAGES = {
 @require_permission(ACTIONS["recover"].permission)
 @require_POST
 def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Send a letter back to its queue, or return 409 with the reason and any changes."""
+    """Send a letter back to its queue. If it cannot be sent, show the letter's page with the reason."""
     letter = get_permitted_letter(request, dead_letter_id, ACTIONS["recover"])
     form = RecoverForm(letter, request.POST)
     # If the status forbids a recovery, skip the check for changes. The service then refuses with a better explanation,
@@ -92,7 +92,10 @@ def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 @require_permission(*TRIAGE_PERMISSIONS)
 @require_POST
 def triage(request: HttpRequest, dead_letter_id: UUID, name: str = "") -> HttpResponse:
-    """Apply a triage action, such as hold or assign. `name` comes from the URL, or else from the `decision` field."""
+    """Apply a triage action, such as hold or assign.
+
+    `name` is the action's name from the URL. If it is empty, the POST field `decision` names the action.
+    """
     letter = get_letter_or_404(dead_letter_id, lock=True)
     action = TRIAGE_ACTIONS.get(name or request.POST.get("decision", ""))
     if action is None:
@@ -149,13 +152,10 @@ def _render_rejected_note(request: HttpRequest, letter: DeadLetter, form: NoteFo
 
 
 def _render_added_note(request: HttpRequest, letter: DeadLetter, note: Note) -> HttpResponse:
-    """Render the notes section for htmx after the user has added `note`.
-
-    `RecoverForm` rejects a recovery if a note was added after the page was loaded. The user's own note should not cause
-    that, so the context variable `added_note` makes the page mark it as seen. The variable is omitted if another new
-    note has arrived, because that note would be marked as seen too.
-    """
+    """Render the notes section for htmx after the user has added `note`."""
     context = get_notes_context(request, letter)
+    # `RecoverForm` rejects a recovery if the user has not seen the newest note. `added_note` makes the page mark all
+    # notes up to the user's own as seen. Set it only if no other note has arrived since the page was loaded.
     if "latest_note" in request.POST:
         other_notes = [other for other in get_related_notes([letter.pk]) if other != note]
         form = NoteCheckingForm(request.POST)

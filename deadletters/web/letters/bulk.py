@@ -59,8 +59,8 @@ MAX_UNDO_LETTERS = 50
 class SelectionForm(forms.Form):
     """A bulk action and the letters to apply it to. The confirmation page resubmits these values in hidden fields.
 
-    A filter selects only the letters that failed by `requested_at`, when the confirmation page was first shown. The
-    action therefore does not include letters that arrive while the user is reading that page.
+    The field `requested_at` is the time when the confirmation page was first shown. A filter ignores letters that
+    failed after that time, so the action does not include letters that arrive while the user is reading.
 
     Validation sets the following attributes.
 
@@ -68,7 +68,8 @@ class SelectionForm(forms.Form):
         submitted_scope: The selected IDs (`Letters`) or the filter (`Matching`), for display and for the audit log.
         ids: The IDs of the selected letters.
         list_filter: The filter and cursor of the list page to which the user returns.
-        with_recovering: A filter for open letters also selects recovering ones, whose recoveries the action cancels.
+        with_recovering: True if recovering letters were added to the selection. That happens when the filter selects
+            open letters and the action can cancel a recovery, as hold does.
     """
 
     action = forms.TypedChoiceField(
@@ -91,6 +92,7 @@ class SelectionForm(forms.Form):
         self.submitted_scope = scope
         now = database_now()
         if isinstance(scope, Matching):
+            # Both filters turn relative times such as "24h" into timestamps. `frozen_at` also excludes newer letters.
             requested_at = min(self.cleaned_data["requested_at"], now)
             self.submitted_scope = Matching(filters=scope.filters.with_absolute_times(requested_at))
             scope = Matching(filters=scope.filters.frozen_at(requested_at))
@@ -98,9 +100,13 @@ class SelectionForm(forms.Form):
         self.ids = bulk.resolve_selection(scope, now=now, with_recovering=self.with_recovering)
 
     def authorize(self, user: Any) -> None:
-        """Set `permitted_ids` to the selected letters on which the user may perform the action.
+        """Split the selected letters by whether the user may perform the action on them.
 
-        `left_out` is set to the number of the other letters, and `refusal` to an explanation for the user.
+        This sets three attributes:
+
+        - `permitted_ids`: the IDs of the letters on which the user may act.
+        - `left_out`: the number of the other letters.
+        - `refusal`: a message that explains why those letters are left out.
 
         Raises:
             PermissionDenied: The user's permission covers none of the selected letters.
@@ -118,11 +124,14 @@ class SelectionForm(forms.Form):
 
 
 class ConfirmationForm(ActionForm):
-    """The user's input for a bulk action, such as a reason. A large selection also requires typing its size.
+    """The user's input for a bulk action, such as a reason. For a large selection, the user must also type its size.
 
-    `applicable` is the number of letters to which the action applies. The hidden fields `digest` and `count` record a
-    hash of the letters' state and that number, as the user reviewed them. If the digest has changed, validation adds a
-    conflict (status 409).
+    If the letters have changed since the confirmation page was shown, validation adds a conflict (status 409).
+
+    Attributes:
+        applicable: The number of letters to which the action applies now.
+        count: A hidden field with the number that the page showed.
+        digest: A hidden field with a hash of the letters' state when the page was shown.
     """
 
     digest = forms.CharField(widget=forms.HiddenInput)
@@ -134,7 +143,8 @@ class ConfirmationForm(ActionForm):
     def __init__(self, data: QueryDict | None = None, *, action: Action, letters: Sequence[DeadLetter]) -> None:
         self.applicable = sum(1 for letter in letters if action.applies_to(letter))
         super().__init__(data, initial={"digest": get_action_digest(action, letters), "count": self.applicable})
-        # The queued messages that will run once the action unblocks their streams. The digest covers their types.
+        # `released` describes the queued messages that will run once the action unblocks their streams. Their types go
+        # into the digest, so a change in them is a conflict.
         self.released = None
         if action.unblocks_stream:
             ids = [letter.pk for letter in letters if action.applies_to(letter)]
@@ -252,7 +262,7 @@ def _render_confirmation(
     action = selection.cleaned_data["action"]
     filters = selection.submitted_scope.filters if isinstance(selection.submitted_scope, Matching) else None
     label = _("Add a note to") if action.name == "note" else action.label
-    # Count the letters whose status allows the action, but which it skips for another reason, by that reason.
+    # The action can skip a letter although its status is suitable. Count those letters by reason.
     obstacles = [action.get_obstacle(letter) for letter in letters if not action.get_blocking_status(letter)]
     obstacle_counts = Counter(obstacle for obstacle in obstacles if obstacle)
     statuses = Counter(letter.recovery_status for letter in letters)
@@ -265,6 +275,7 @@ def _render_confirmation(
         "growth": measure_growth(request, selection.submitted_scope),
         "filter_objects": get_filter_objects(filters) if filters else None,
         "total": len(letters),
+        # The letters that are skipped because of their status.
         "skipped": len(letters) - form.applicable - obstacle_counts.total(),
         "restrictions": obstacle_counts.most_common(),
         "statuses": dict(statuses),
@@ -294,7 +305,8 @@ def _add_result_message(request: HttpRequest, selection: SelectionForm, result: 
     undo_ids = set(result.ids) if action.undo else set()
     if action.undo and RECOVERING not in BULK_ACTIONS[action.undo].statuses:
         undo_ids -= result.cancellation.too_late  # These letters are still recovering.
-    if action.undo == "release":  # A release would also end the automatic holds that some letters had before.
+    if action.undo == "release":
+        # Some letters were already held automatically. Undoing the user's hold would release those holds too.
         held_by_system = DeadLetter.objects.filter(pk__in=undo_ids, hold_reason__isnull=False)
         undo_ids -= set(held_by_system.values_list("pk", flat=True))
     if 0 < len(undo_ids) <= MAX_UNDO_LETTERS and request.user.has_perm(BULK_ACTIONS[action.undo].permission):

@@ -86,10 +86,10 @@ def detail(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 
 
 def _get_poll_state(_request: HttpRequest, dead_letter_id: UUID) -> object:
-    """Return cheap values that change whenever the letter's page does, so that `skip_unchanged` can skip a poll.
+    """Return values that change whenever the letter's page does, so that a poll can be skipped while they are equal.
 
-    None makes the `poll` view run. It is returned for a missing letter, and for a recovering letter, because the
-    attempts of a recovery appear on the page without changing the letter's row.
+    The result is None if the poll must not be skipped. That is the case for a missing letter. It is also the case for a
+    recovering letter, because the page shows recovery attempts, which do not change the letter's row.
     """
     letters = DeadLetter.objects.filter(pk=dead_letter_id).exclude(recovery_status=RecoveryStatus.RECOVERING)
     row = letters.values_list("row_version", "next_recovery_at").first()
@@ -105,10 +105,11 @@ def _get_poll_state(_request: HttpRequest, dead_letter_id: UUID) -> object:
 def poll(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Refresh a letter's page for htmx, or return 204 if nothing has changed.
 
-    The `seen` parameter is the result of `_get_poll_token` from when the page was rendered.
+    The `seen` query parameter is a hash of the data that the page currently shows.
     """
     if not wants_fragment(request):
         return redirect("deadletters:letter_detail", dead_letter_id)
+    # `skip_unchanged` lets a poll through after an action on any letter, so check whether this page has changed.
     letter = get_letter_or_404(dead_letter_id, with_payload=False)
     history = timeline.for_letter(letter, with_errors=False)
     wait = get_wait(letter, now=timezone.now(), with_error=False)
@@ -120,7 +121,10 @@ def poll(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 def get_permitted_letter(
     request: HttpRequest, dead_letter_id: UUID, action: Action, *, with_payload: bool = True
 ) -> DeadLetter:
-    """Return a letter, or raise `PermissionDenied` if the user may not perform `action` on it. A POST locks it."""
+    """Return a letter, or raise `PermissionDenied` if the user may not perform `action` on it.
+
+    In a POST request, the letter's row is locked until the request ends.
+    """
     letter = get_letter_or_404(dead_letter_id, lock=request.method == "POST", with_payload=with_payload)
     authorize(request.user, action.permission, sources=[letter.source_table])
     return letter
@@ -148,14 +152,16 @@ def render_letter(
     triage_form: TriageActionForm | None = None,
     **extra: Any,
 ) -> HttpResponse:
-    """Render the letter's page. An htmx request gets every section except the note form, where the user may be typing.
+    """Render the letter's page.
+
+    An htmx request gets the page without the note form, so that a note that the user is typing is not lost.
 
     Args:
         request: The current request.
         letter: The letter, loaded with its payload.
         status: The HTTP status of the response.
-        triage_form: A form whose submission was rejected. It replaces the blank form of its action, if the page still
-            has that form. Otherwise it is passed to the template as `rejected_form`.
+        triage_form: A submitted form with errors, to show in place of the blank form for the same action. If the page
+            has no such form, the template gets it as `rejected_form`.
         extra: Additional template context.
     """
     context = _get_context(request, letter) | extra
@@ -202,10 +208,10 @@ def get_notes_context(request: HttpRequest, letter: DeadLetter) -> dict[str, Any
 
 
 def get_reveal_choices(contents: MaskedLetter, occurrences: Sequence[Occurrence]) -> list[tuple[str, str]]:
-    """Return the (value, label) choices of the menu from which a user picks a masked value to reveal.
+    """Return the (value, label) choices of the menu from which a user picks a secret to reveal.
 
-    A value names a part of the letter, such as "error", or "payload:/password" with a JSON pointer. `occurrences` are
-    the letter's failures, latest first.
+    Each choice names a part of the letter. For example, "error" is its error text, and "payload:/password" is the
+    `password` key of its payload. `occurrences` are the letter's failures, latest first.
     """
     choices = []
 
@@ -227,8 +233,8 @@ def get_reveal_choices(contents: MaskedLetter, occurrences: Sequence[Occurrence]
         choices.append((f"detail:{pointer}", label))
 
     for index, occurrence in enumerate(occurrences):
-        # The latest occurrence has the same error as the letter, so skip it unless an earlier attempt reported a
-        # different error.
+        # The choice "error" already covers the latest failure. That failure needs its own choice only if one of its
+        # earlier attempts reported a different error.
         is_latest = index == 0
         if is_latest and not occurrence.last_reported_error:
             continue
@@ -357,10 +363,10 @@ def _get_triage_forms(request: HttpRequest, letter: DeadLetter, wait: LetterWait
 def _get_poll_token(
     letter: DeadLetter, history: timeline.Timeline, wait: LetterWait | None, notes: Sequence[Note]
 ) -> str:
-    """Return a hash of the page's changing data, by which `poll` detects that a loaded page is out of date.
+    """Return a hash of the page's changing data, so that `poll` can detect that a loaded page is out of date.
 
-    It covers the letter's row version, its newest timeline event, its related notes and `wait`, which says why and
-    until when the letter is waiting for recovery.
+    `history` is the newest page of the letter's timeline. `wait` says why the letter is waiting for recovery, and until
+    when.
     """
     newest_event_at = history.events[0].at.timestamp() if history.events else 0
     decision = wait.decision if wait else None

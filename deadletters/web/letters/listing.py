@@ -47,9 +47,10 @@ _SHOWN_ROW = re.compile(r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}):([0-9]{1
 @require_permission(permissions.VIEW)
 @require_safe
 def letter_list(request: HttpRequest) -> HttpResponse:
-    """Show a page of letters, or status 400 with the errors of an invalid filter.
+    """Show a page of letters. An invalid filter gives status 400 and shows its errors.
 
-    The `search` parameter adds its terms to the other parameters, and redirects to the URL of the combined filter.
+    The search bar submits its text in the `search` parameter. The view then adds that text to the current filter, and
+    redirects to the URL of the combined filter.
     """
     params = request.GET.copy()
     search = " ".join(params.pop("search", []))
@@ -76,8 +77,8 @@ def poll(request: HttpRequest) -> HttpResponse:
 
     Rows are updated in place, and are never added, removed or reordered. Besides the page's filter, the request has:
 
-    - `newest`, a query parameter with the cursor of the newest letter, from which newer letters are counted.
-    - `seen`, a query parameter with the result of `_get_page_digest` from when the page was rendered.
+    - `newest`, a query parameter with the position of the newest letter. Letters newer than that are counted.
+    - `seen`, a query parameter with a hash of the statuses and the total that the page shows.
     - `X-Rows`, a header with the "id:row_version" of each row on the page.
     """
     params = request.GET.copy()
@@ -117,7 +118,10 @@ def _get_page_digest(letters: Iterable[DeadLetter], count: counts.LetterCount | 
 @require_permission(permissions.VIEW)
 @require_safe
 def exact_count(request: HttpRequest) -> HttpResponse:
-    """Count all matching letters, without the list's usual limit. htmx gets the count, and a browser the whole list."""
+    """Count all matching letters, whereas the list stops counting at a limit.
+
+    An htmx request gets only the count. Other requests get the whole list page.
+    """
     try:
         filters = parse_filters(request.GET)
     except ValidationError as exc:
@@ -168,7 +172,7 @@ def _render_list(
     page = listing.get_page(filters, now=now)
 
     def count_letters() -> counts.LetterCount:
-        # The search has run out of time, so report "more than the rows shown" instead of searching again.
+        # If the query for the page ran out of time, do not repeat it to count. Report "more than the rows shown".
         if listing.Omission.DEADLINE in page.skipped and not count_exactly:
             return replace(counts.count_rows(page.rows), total=len(page.rows) + 1, is_capped=True)
         if page.next is None and filters.after is None:  # All matching letters are on this page.
@@ -176,7 +180,8 @@ def _render_list(
         return counts.count_letters(filters, now=now, exactly=count_exactly, querysets=page.querysets)
 
     count = load_section("letters_count", count_letters)
-    # A poll reads the total only from the counter tables, so the digest omits a total from anywhere else.
+    # `poll` must be able to compute the same digest. It reads a total only from the cheap counter tables, so leave the
+    # total out if those tables cannot answer this filter.
     polled_count = count.value if counts.has_counters(filters) else None
     digest = _get_page_digest((row.letter for row in page.rows), polled_count)
     poll_params = urlencode({"newest": page.newest or "", "seen": digest})

@@ -116,7 +116,10 @@ def _check_version(value: str) -> str:
 @require_safe
 @allow_params(**{"with": _check_version})
 def version(request: HttpRequest, dead_letter_id: UUID, number: int) -> HttpResponse:
-    """Show the diff between payload version `number` and the version in the `with` parameter, or an adjacent one."""
+    """Show the diff between two versions of a payload.
+
+    One version is `number`, and the query parameter `with` selects the other. The default is an adjacent version.
+    """
     letter = get_letter_or_404(dead_letter_id)
     return _render_version(request, letter, number, RestoreForm(letter), int(request.GET.get("with", 0)))
 
@@ -151,7 +154,7 @@ def restore(request: HttpRequest, dead_letter_id: UUID, number: int) -> HttpResp
 @allow_params()
 @require_http_methods(["GET", "HEAD", "POST"])
 def purge(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Confirm and perform the permanent deletion of a letter. Returns 409 if it changed or must be kept."""
+    """Ask for confirmation, and then delete a letter permanently. Return 409 if it has changed or must be kept."""
     is_post = request.method == "POST"
     letter = get_permitted_letter(request, dead_letter_id, ACTIONS["purge"], with_payload=False)
     form = PurgeForm(letter, request.POST if is_post else None)
@@ -181,15 +184,15 @@ def purge(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 def _render_version(
     request: HttpRequest, letter: DeadLetter, number: int, form: RestoreForm, compare_with: int = 0
 ) -> HttpResponse:
-    """Render the diff between two payload versions, with the form that restores version `number`.
+    """Render the diff between payload versions `number` and `compare_with`, and a form that restores `number`.
 
-    If `compare_with` is not an existing version, the diff is against the previous version, or against version 2 for the
-    original. A letter that was never edited has no versions, which gives a 404.
+    A letter that was never edited has no versions, which gives a 404.
     """
     latest = letter.edited_version or 0
     if not 1 <= number <= latest:
         raise Http404
     if not 1 <= compare_with <= latest:
+        # Default to the previous version. The original has none, so compare it with the next version.
         compare_with = number - 1 if number > 1 else 2
     old, new = sorted((number, compare_with))
     can_edit = ACTIONS["edit"].is_permitted(request.user, letter) and not editing.get_edit_restriction(letter)

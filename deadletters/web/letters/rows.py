@@ -50,8 +50,10 @@ class RowActionForm(VersionedActionForm):
 def row_action(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Apply the action of a button in a row of the letter list.
 
-    If the letter has changed since the row was rendered, the action is rejected, and htmx gets status 409. If the
-    action would unblock a stream that has queued messages, the view redirects to a confirmation page that lists them.
+    The action is rejected if the letter has changed since the row was rendered. An htmx request then gets status 409.
+
+    An action can unblock a stream in which messages are waiting. In that case the view first redirects to a
+    confirmation page that lists those messages.
     """
     form = RowActionForm(request.POST)
     if not form.is_valid():

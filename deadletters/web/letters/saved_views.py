@@ -45,9 +45,9 @@ class SavedViewForm(ActionForm):
 
 
 def get_views_context(request: HttpRequest, filters: LetterFilter) -> dict[str, Any]:
-    """Return the context of `letters/_views.html`, the menu of named filters on the letter list.
+    """Return the context of `letters/_views.html`, the menu of named filters ("views") on the letter list.
 
-    `view_form` offers to save `filters` under a name. It is None if a built-in or saved view already has this filter.
+    The key `view_form` holds a form that saves `filters` under a name. It is None if this filter already has a name.
     """
     built_in = [
         (_("Open"), LetterFilter(status="open")),

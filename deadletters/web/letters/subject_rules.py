@@ -36,11 +36,13 @@ from queues.masking.text import mask_text
 
 
 class SubjectRuleForm(ActionForm):
-    """Builds a subject rule from one of a letter's fields.
+    """Builds a subject rule, such as "`order_id` identifies an order", from one of a letter's fields.
 
     Attributes:
-        values: The letter's value for each expression (the path of a field) that the user can choose.
-        scopes: For each choice of `scope`, the `SubjectRule` arguments that select the letters to which it applies.
+        expression: The path of the chosen field.
+        values: Maps each path that the user can choose to its value in the letter.
+        scope: The letters to which the rule applies: those of this message "type", of this "source", or "all".
+        scopes: Maps each choice of `scope` to keyword arguments for `SubjectRule`.
         rule: The unsaved `SubjectRule`. It is set during validation.
     """
 
@@ -63,7 +65,8 @@ class SubjectRuleForm(ActionForm):
         message_type = letter.message_type
         self.scopes: dict[str, dict[str, str]] = {}
         labels: dict[str, Any] = {}
-        # A rule stores the message type as a glob pattern. Offer it only if it fits and contains no secret.
+        # A rule stores the message type as a glob pattern. Offer the "type" scope only if that pattern is short enough
+        # and contains no secret.
         pattern = glob.escape(message_type or "")
         if message_type and len(pattern) <= MAX_PATTERN_LENGTH and mask_text(message_type) == message_type:
             self.scopes["type"] = {"source": source, "message_type": pattern}
@@ -103,7 +106,8 @@ class SubjectRuleForm(ActionForm):
 def create(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Show the form for a subject rule, preview the rule, or create it.
 
-    A POST creates the rule, unless it has `preview`. A GET with query parameters prefills the form and shows a preview.
+    A POST with the field `preview` shows a preview, and any other POST creates the rule. A GET with query parameters
+    prefills the form and shows a preview.
     """
     letter = get_object_or_404(with_contents(DeadLetter.objects.all()), pk=dead_letter_id)
     log.authorize(request.user, permissions.ADD_SUBJECT_RULE, sources=[letter.source_table])

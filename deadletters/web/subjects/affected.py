@@ -1,4 +1,4 @@
-"""The page that lists the subjects, such as orders or customers, that the letters matching a filter affect."""
+"""The page that lists the subjects of the letters that match a filter, such as the orders affected by an outage."""
 
 from typing import Any
 
@@ -23,7 +23,10 @@ from deadletters.web.common.http import wants_fragment
 @require_permission(permissions.VIEW)
 @require_safe
 def affected_list(request: HttpRequest) -> HttpResponse:
-    """List the subjects of a group, a run or any letter filter. For htmx, only count them by type."""
+    """List the subjects of the letters that match a filter.
+
+    An htmx request gets only the number of subjects of each type.
+    """
     try:
         filters = AffectedFilter.parse(request.GET)
         check_source(filters.source)
@@ -36,7 +39,7 @@ def affected_list(request: HttpRequest) -> HttpResponse:
         context["counts"] = load_section(
             "affected", lambda: affected.count_by_type(filters, now=now, is_page_section=True)
         )
-        if request.headers.get("HX-Target") == "affected-figure":
+        if request.headers.get("HX-Target") == "affected-figure":  # The headline number on a group's page.
             return render(request, "deadletters/subjects/_affected_figure.html", context)
         return render(request, "deadletters/subjects/_affected_counts.html", context)
 

@@ -146,9 +146,9 @@ def _list_queued(subject_type: str, subject_id: str) -> list[MessagePage]:
 def _count_permitted(
     request: HttpRequest, permission: str, subject_key: UUID, by_status: Mapping[int, int]
 ) -> Mapping[int, int]:
-    """Return the subject's letter counts by status, for only the sources on which the user has `permission`.
+    """Return the number of the subject's letters in each status, within the sources that the user may act on.
 
-    `by_status` has the counts for all sources, and is returned unchanged if the permission covers every source.
+    `by_status` has the counts for all sources. It is returned unchanged if the user has `permission` for every source.
     """
     allowed_sources = get_allowed_sources(request.user, permission)
     if allowed_sources.is_all:

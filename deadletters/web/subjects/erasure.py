@@ -74,7 +74,8 @@ def erase(request: HttpRequest) -> HttpResponse:
         status = HTTPStatus.CONFLICT if form.is_bound else HTTPStatus.OK
         return render(request, template, context, status=status)
 
-    # The preview keeps the letters that block a stream, but the user can choose to erase them too.
+    # The preview leaves out the letters that block a stream. The user can choose to erase those too, so add them to the
+    # form's `count`.
     blocking_count = 0
     for kept in preview.kept:
         if kept.code == "blocks_stream":

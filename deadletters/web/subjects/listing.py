@@ -24,7 +24,7 @@ from deadletters.web.common.lists import bind_filter_form, render_list
 from deadletters.web.common.polling import skip_unchanged
 
 MAX_UNSEEN = 10_000
-"""The limit for counting *unseen* letters: those to which the current subject rules have not been applied yet."""
+"""The page counts up to this many *unseen* letters. The current subject rules have not yet been applied to those."""
 
 
 def _get_poll_state(_request: HttpRequest) -> object:
