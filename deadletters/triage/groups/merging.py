@@ -145,8 +145,8 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
         raise StaleChange
     snapshot = alias.snapshot or {"fingerprints": []}
     all_keys = list(combined.fingerprints.values_list("fingerprint", "version"))
-    keys = [key for key in all_keys if list(key) in snapshot["fingerprints"]]
-    both_get_a_fingerprint = 0 < len(keys) < len(all_keys)
+    restored_keys = [key for key in all_keys if list(key) in snapshot["fingerprints"]]
+    both_get_a_fingerprint = 0 < len(restored_keys) < len(all_keys)
     if not both_get_a_fingerprint:
         message = _("These groups have the same fingerprint and cannot be separated.")
         raise ValidationError(message, code="not_separable")
@@ -154,7 +154,7 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
     alias.delete()
     next(serializers.deserialize("json", snapshot["group"], ignorenonexistent=True)).save()
     group = FailureGroup.objects.get(pk=group_id)
-    combined.fingerprints.filter(pk__in=keys).update(group=group)
+    combined.fingerprints.filter(pk__in=restored_keys).update(group=group)
     combined.notes.filter(pk__in=snapshot["notes"]).update(group=group)
     combined.aliases.filter(pk__in=snapshot["aliases"]).update(group=group)
     regrouping.copy_legal_holds(combined, group)
@@ -181,7 +181,7 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
     rollup.describe_group(group)  # The masking rules may have changed since the snapshot.
 
     in_group = Q()
-    for fingerprint, version in keys:
+    for fingerprint, version in restored_keys:
         in_group |= Q(error_fingerprint=fingerprint, error_fingerprint_version=version)
     held_letters = DeadLetter.objects.filter(in_group, held_by_group=combined.pk)
     regrouping.transfer_letter_holds(held_letters, group)

@@ -355,7 +355,7 @@ def _check_fingerprint(letter: DeadLetter, new: Fingerprint) -> None:
     group = inheritance.lock_group((new.value, new.version))
     if not group or not unchecked.exists():
         return
-    old_key = _find_upgraded(new)
+    old_key = _find_predecessor(new)
     old_group = inheritance.lock_group(old_key) if old_key else None
     if old_key and old_group:
         was_held = group.is_held
@@ -374,7 +374,7 @@ def _check_fingerprint(letter: DeadLetter, new: Fingerprint) -> None:
             shared_holds.hold_with(group, sibling, Actor(name="grouping"))
 
 
-def _find_upgraded(new: Fingerprint) -> FingerprintKey | None:
+def _find_predecessor(new: Fingerprint) -> FingerprintKey | None:
     """Return the fingerprint from which `new` should inherit after a change of the fingerprint rules, or None.
 
     The result has the same site as `new`, and its group was upgraded to the new rules within `UPGRADE_PERIOD`. If

@@ -92,8 +92,10 @@ def describe_new_groups() -> int:
     remaining = untitled.filter(pk__in=group_ids)
     described = len(group_ids) - remaining.count()
     with transaction.atomic():
-        groups = remaining.select_for_update(skip_locked=True).in_bulk()
-        for group in filter(None, map(groups.get, group_ids)):
+        locked = remaining.select_for_update(skip_locked=True).in_bulk()
+        in_priority_order = [locked[group_id] for group_id in group_ids if group_id in locked]
+        for group in in_priority_order:
+            # Describe at least one group, even after the deadline, so that every call makes progress.
             if described and time.monotonic() >= deadline:
                 break
             describe_group(group)
@@ -123,10 +125,11 @@ def cleanup() -> None:
     from new to ongoing after `NEW_GROUP_PERIOD`.
     """
     sample = DeadLetter.objects.filter(pk=OuterRef("sample_letter_id"))
-    outdated = FailureGroup.objects.filter(~Exists(sample), sample_letter_id__isnull=False).values_list("pk", flat=True)
+    with_deleted_sample = FailureGroup.objects.filter(~Exists(sample), sample_letter_id__isnull=False)
+    outdated_ids = with_deleted_sample.values_list("pk", flat=True)
     # The snapshots of merged groups also contain text from sample letters.
     merge_targets = GroupAlias.objects.values_list("group", flat=True).distinct()
-    replace_samples([*outdated[:DELTA_BATCH_SIZE], *merge_targets])
+    replace_samples([*outdated_ids[:DELTA_BATCH_SIZE], *merge_targets])
     for model in (GroupHour, HourlyTotal):
         model.objects.filter(hour__lt=Now() - TREND_RETENTION).delete()
     for by_minute in (GroupMinute, MinuteTotal):

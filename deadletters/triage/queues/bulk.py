@@ -402,10 +402,12 @@ def _find_new_stops(selection: Selection, locked: Collection[UUID]) -> set[UUID]
     """
     messages = get_queued(selection.source).filter(pk__in=locked, scheduled_for__gte=STOPPED_UNTIL)
     stopped = set(messages.values_list("pk", flat=True))
-    confirmed = stopped.intersection(map(UUID, selection.stopped_ids))
-    new_stops = OperatorAction.objects.filter(action="stop", message_id__in=confirmed, at__gt=selection.selected_at)
+    already_stopped = stopped.intersection(map(UUID, selection.stopped_ids))
+    new_stops = OperatorAction.objects.filter(
+        action="stop", message_id__in=already_stopped, at__gt=selection.selected_at
+    )
     stopped_again = filter(None, new_stops.values_list("message_id", flat=True))
-    return (stopped - confirmed).union(stopped_again)
+    return (stopped - already_stopped).union(stopped_again)
 
 
 def _authorize(user: Any, action: str, source: str, lanes: Collection[str | None]) -> Actor:

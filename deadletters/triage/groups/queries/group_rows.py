@@ -146,8 +146,8 @@ def build_rows(
         seen = {group.pk: sources.Seen(group.first_seen_at, group.last_seen_at) for group in groups}
         unread = {group.pk for group in groups if visits.is_new(group, previous_visit)}
     active_run_ids = dict(runs.order_by("group_id", "-created_at").distinct("group_id").values_list("group_id", "pk"))
-    candidates = FailureGroup.objects.filter(pk__in=[group.pk for group in groups if has_mute(group, now)])
-    muted_ids = set(candidates.filter(IsFullyMuted(now, source)).values_list("pk", flat=True))
+    with_mute = FailureGroup.objects.filter(pk__in=[group.pk for group in groups if has_mute(group, now)])
+    muted_ids = set(with_mute.filter(IsFullyMuted(now, source)).values_list("pk", flat=True))
 
     rows = []
     for group in groups:

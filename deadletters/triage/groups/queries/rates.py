@@ -80,8 +80,8 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
         start: The start of the period. A rate starts later if the task's counts do.
         now: The end of the period.
     """
-    # Find when each (source, task) last failed. `keys` are the most recent of these pairs.
-    sample = [
+    # Find when each (source, task) last failed. `recent_tasks` are the most recent of these pairs.
+    letter_failures = [
         (letter.dead_lettered_at, letter.source_table, letter.perspective_name or letter.message_type)
         for letter in letters
     ]
@@ -90,10 +90,10 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
         for group_type in row.source_types
         if group_type.source != PERSPECTIVES
     ]
-    seen += [(at, source, task) for at, source, task in sample if source == PERSPECTIVES]
+    seen += [(at, source, task) for at, source, task in letter_failures if source == PERSPECTIVES]
     last_seen = {(source, task): at for at, source, task in sorted(seen)}
-    keys = sorted(last_seen, key=lambda key: last_seen[key], reverse=True)[:MAX_TASKS]
-    if not keys:
+    recent_tasks = sorted(last_seen, key=lambda key: last_seen[key], reverse=True)[:MAX_TASKS]
+    if not recent_tasks:
         return GroupRates([], 0)
     # Both times are needed: the group's time includes deleted letters, and the times of the tasks include letters that
     # are too new to have updated the group.
@@ -106,7 +106,7 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
     hours = [hour for hour in hours if hour >= start]
     # A source's counts are partial if a worker reports none, or if an hour has reached the limit on task names.
     sources_without_counts = SourceWorker.objects.filter(counts_sequence=None, last_seen_at__gte=start).values("source")
-    counts = TaskCount.objects.filter(hour__in=hours, source__in={source for source, _task in keys})
+    counts = TaskCount.objects.filter(hour__in=hours, source__in={source for source, _task in recent_tasks})
     counts = counts.exclude(source=OUTBOX)  # The outbox is counted by destination, not by message type.
     by_hour = counts.values("source", "hour").annotate(names=Count("*"))
     capped_sources = by_hour.filter(names__gte=task_counts.MAX_TASKS - task_counts.RESERVED_TASKS).values("source")
@@ -124,7 +124,7 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
     is_carried_over = Q(hour__gt=hour_before - REPORT_DELAY, failure_reported_at__gte=first_failed_at)
     in_incident = Q(hour__gt=hour_before) | is_carried_over
     totals: Any = (
-        counts.filter(task__in={task for _source, task in keys})
+        counts.filter(task__in={task for _source, task in recent_tasks})
         .alias(began_at=Coalesce("started_at", "hour"))
         .values("source", "task")
         .annotate(
@@ -142,7 +142,7 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
 
     shown = []
     reported_until = now - REPORT_DELAY
-    for key in keys:
+    for key in recent_tasks:
         rate = rates.get(key)
         if not rate or not rate.calls:
             continue
@@ -151,12 +151,14 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
         if not rate.failures and last_seen[key] >= rate.since:
             continue
         # Count the failures that the letters prove, and that should have been reported by now.
-        known_failures = sum(rate.since <= at < reported_until and (source, task) == key for at, source, task in sample)
+        known_failures = sum(
+            rate.since <= at < reported_until and (source, task) == key for at, source, task in letter_failures
+        )
         # If the group has only one task, the group's hourly failures are that task's. They reach further back than
         # `letters`.
         if len(last_seen) == 1:
             trend = zip(hours, reversed(row.hours), strict=False)
-            unreported = sum(at >= reported_until for at, _source, _task in sample)
+            unreported = sum(at >= reported_until for at, _source, _task in letter_failures)
             in_trend = sum(failures for hour, failures in trend if hour >= rate.since)
             known_failures = max(known_failures, in_trend - unreported)
         shown.append(replace(rate, is_partial=rate.is_partial or rate.failures < known_failures))

@@ -82,16 +82,16 @@ def choose_span(history: Sequence[counts.FailureCount], now: datetime) -> Span:
     """
     day = LAST_DAY.axis(now)
     times = [count.at for count in history if count.at <= now]
-    if _has_separate_failures(history, day):
+    if _has_distinct_peaks(history, day):
         times = [at for at in times if at >= day.start]
     if not times:
         return LAST_DAY
-    after_quiet_days = (later for earlier, later in pairwise(times) if later - earlier > QUIET_DAY)
-    since = max(after_quiet_days, default=times[0])
+    wave_starts = (later for earlier, later in pairwise(times) if later - earlier > QUIET_DAY)
+    since = max(wave_starts, default=times[0])
     return next((span for span in SPANS if span.axis(now).start <= since), SPANS[-1])
 
 
-def _has_separate_failures(history: Sequence[counts.FailureCount], axis: Axis) -> bool:
+def _has_distinct_peaks(history: Sequence[counts.FailureCount], axis: Axis) -> bool:
     """Return True if a chart on `axis` would show several peaks, or one peak above a steady level of failures.
 
     A peak is a run of adjacent bars that are more than twice as high as the median bar.
