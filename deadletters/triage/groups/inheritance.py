@@ -51,10 +51,12 @@ def inherit(previous: FailureGroup, old_key: FingerprintKey, new: Fingerprint, s
     # The new fingerprint has already inherited from the old one.
     if existing and old_value in row.replaces:
         return existing
-    # The roll-up creates a group for every new fingerprint, before the old fingerprint is known. Such a group is
-    # provisional, and can be replaced, until its fingerprint has been checked (which sets `site`) or it is merged.
+    # The roll-up may have created a group for the new fingerprint before its predecessor was known. That group is
+    # *provisional*, and can be replaced. It becomes permanent when `refingerprint` checks the fingerprint (which sets
+    # `site`), or when another group is merged into it.
     is_provisional = existing is not None and row.site is None and not existing.aliases.exists()
 
+    # Only the aliases of a user's merge have a `snapshot`, the stored copy from which the merge can be undone.
     merges = previous.aliases.filter(snapshot__isnull=False)
     current_fingerprints = GroupFingerprint.objects.filter(group__in=[previous, existing], version=VERSION)
     if merges.exists() and current_fingerprints.count() < MAX_FINGERPRINTS:
@@ -124,7 +126,11 @@ def _absorb(existing: FailureGroup, target: FailureGroup, key: FingerprintKey, *
 
 
 def _add_to_snapshots(merges: Iterable[GroupAlias], old_key: FingerprintKey, new_key: FingerprintKey) -> None:
-    """Add `new_key` to each merge snapshot that lists `old_key`, so that undoing the merge moves both fingerprints."""
+    """Make sure that undoing a merge moves the fingerprint `new_key` back together with its predecessor `old_key`.
+
+    Each alias in `merges` has a `snapshot` that lists the fingerprints to move back. `new_key` is added to every list
+    that contains `old_key`.
+    """
     for alias in merges:
         if alias.snapshot and list(old_key) in alias.snapshot["fingerprints"]:
             alias.snapshot["fingerprints"].append(new_key)
@@ -134,7 +140,8 @@ def _add_to_snapshots(merges: Iterable[GroupAlias], old_key: FingerprintKey, new
 def _copy_triage(previous: FailureGroup, target: FailureGroup) -> None:
     """Copy the triage, legal holds, notes and sent alerts of `previous` to `target`, and save `target`.
 
-    A resolved or fixed `target` is reopened, unless `previous` has the same state and was fixed in the same build.
+    A closed (resolved or fixed) `target` stays closed if `previous` has the same state and names the same build as its
+    fix. Otherwise `target` is reopened.
     """
     is_same_fix = previous.state == target.state and previous.fixed_in_generation == target.fixed_in_generation
     if target.is_closed and is_same_fix:

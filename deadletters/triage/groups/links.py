@@ -34,6 +34,7 @@ def list_comparisons(row: GroupRow) -> list[dict[str, Any]]:
     """
     group = row.group
     source_tables = [row.source] if row.source else row.all_sources.by_source
+    # `source_types` is newest first. It is reversed so that the newest type of each source ends up in the dict.
     latest_types = {group_type.source: group_type.name for group_type in reversed(row.source_types)}
     linked_sources = []
     for source in source_tables:
@@ -90,6 +91,7 @@ def get_issue_url(group: FailureGroup, letter: DeadLetter, group_url: str) -> st
     if "issue" not in templates:
         return ""
     title = " ".join(f"{display_name(group.title)} in {display_name(letter.message_type)}".split())
+    # Use a lookalike of "@", so that the tracker cannot read part of an error as a mention of a user.
     title = title[:MAX_TITLE_LENGTH].replace("@", "\N{FULLWIDTH COMMERCIAL AT}")
     description = sharing.describe_failure(letter)
     for length in EXCERPT_LENGTHS:

@@ -80,8 +80,8 @@ def merge_groups(
     target = groups.pop(target_id)
     original = copy(target)
     if target.held_at:
-        # Restart the hold. It does not apply to letters that were released after `held_at`, but it must apply to all
-        # the merged letters.
+        # A group's hold skips letters that were released after `held_at`. Restart the hold, so that it also applies to
+        # the merged letters that were released before this merge.
         target.held_at = database_now()
     for merged in groups.values():
         snapshot = {
@@ -133,7 +133,7 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
         PermissionDenied: The user lacks a permission.
         GroupAlias.DoesNotExist: No group with this ID is currently merged.
         StaleChange: The combined group has changed since the user saw it.
-        ValidationError: With the code "not_separable", if either group would have no fingerprint.
+        ValidationError: One of the two groups would be left without a fingerprint (code "not_separable").
     """
     actor = log.authorize_ignoring_limits(user, permissions.TRIAGE)
     regrouping.lock_grouping()
@@ -193,7 +193,8 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
 def get_merged_groups(group: FailureGroup) -> list[FailureGroup]:
     """Return the groups that were merged into `group` and can be restored, most recently merged first.
 
-    The instances are built from the snapshots, so they show each group as it was when merged. Do not save them.
+    A merge deletes the merged group, and stores a serialized copy of it. The returned instances are built from these
+    copies, so they show each group as it was when merged. Do not save them.
     """
     aliases = group.aliases.filter(snapshot__isnull=False).order_by("-merged_at")[:MAX_FINGERPRINTS]
     snapshots: Any = aliases.values_list("snapshot", flat=True)
@@ -205,9 +206,12 @@ def get_merged_groups(group: FailureGroup) -> list[FailureGroup]:
 
 
 def _authorize_holds_and_mutes(user: Any, groups: Iterable[FailureGroup]) -> None:
-    """Raise `PermissionDenied` unless the user may triage every source for which these groups are held or muted.
+    """Require the triage permission for every source that the holds and mutes of these groups cover.
 
     Merging or unmerging passes a hold or mute on to another group, so it needs the same permission as setting one.
+
+    Raises:
+        PermissionDenied: The user lacks the permission for one of the sources.
     """
     for group in groups:
         if group.is_held:

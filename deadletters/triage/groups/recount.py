@@ -65,8 +65,8 @@ SELECT source, greatest(sum(n), 0), greatest(-sum(n), 0)
 def recount() -> int:
     """Make the counts of groups, subjects and queues match their rows, and return the number of corrected counts.
 
-    Workers can keep running: each statement compares rows and counts in one snapshot. Trends are history and are
-    left unchanged.
+    Workers can keep running, because each statement compares rows and counts in one database snapshot. The numbers of
+    past failures, which the trend charts show, are left unchanged.
     """
     corrected = correct_counts()
     rollup.roll_up()

@@ -66,11 +66,12 @@ SELECT f.fingerprint FROM deadletters_group_fingerprints f
 """
 """Selects the fingerprint of the letter `l` if it has no site yet, which means that it has not been checked.
 
-`num_nulls` stands for IS NULL, with which the planner could scan all unchecked fingerprints in the index of sites.
+`num_nulls(f.site) = 1` means `f.site IS NULL`. With a plain IS NULL, the planner could choose the index on `site`, and
+scan all unchecked fingerprints.
 """
-# Selects the letters whose policy cannot be chosen until their error is parsed. A letter that was inserted without a
-# `next_recovery_at` must not get one, so it is left out. The exception is a letter with warnings, which may have lost
-# its `next_recovery_at` while it waited.
+# Selects the letters that need their parsed error before a policy can be chosen and their recovery can be scheduled.
+# A letter that was inserted without a `next_recovery_at` must stay unscheduled, so NULL normally excludes a letter.
+# A letter with warnings is selected anyway, because its `next_recovery_at` may have been cleared while it waited.
 _AWAITING_ERROR_SQL = """
 SELECT l.dead_letter_id FROM wh_dead_letters l, deadletters_evaluate_policy(deadletters_get_facts(l)) p
  WHERE l.dead_letter_id = ANY (%s::uuid[]) AND p.awaits_error
@@ -81,8 +82,8 @@ SELECT l.dead_letter_id FROM wh_dead_letters l, deadletters_evaluate_policy(dead
 def update_groups() -> None:
     """Bring the fingerprints of letters up to date, and then update the groups and their counts.
 
-    No group is created for a fingerprint that SQL computed (`SQL_VERSION`). A letter that arrives with such a
-    fingerprint during this call gets its final fingerprint, and its group, on the next call.
+    A letter that is inserted with plain SQL gets a rough fingerprint (`SQL_VERSION`), which this function replaces. If
+    such a letter arrives during this call, it gets its final fingerprint and its group on the next call.
     """
     try:
         regroup_revised()
@@ -118,7 +119,7 @@ def refingerprint(limit: int = 50_000) -> int:
     samples = outdated.filter(pk__in=FailureGroup.objects.values("sample_letter_id"))
     for pending in (samples, outdated):
         while updated + len(skipped) < limit and (letters := list(pending.exclude(pk__in=skipped)[:BATCH_SIZE])):
-            # The letters to move, by old fingerprint and new value.
+            # Letters with the same old fingerprint and the same new fingerprint are moved together.
             moves: defaultdict[tuple[Any, str], list[DeadLetter]] = defaultdict(list)
             fingerprints = {}
             for letter, fingerprint in _compute_fingerprints(letters, deadline):
@@ -135,9 +136,12 @@ def refingerprint(limit: int = 50_000) -> int:
 
 
 def parse_errors(letter_ids: Sequence[UUID] | None = None) -> None:
-    """Store the error class and code of letters that have none yet, for up to `PARSE_SECONDS`.
+    """Parse the error text of letters, and store each letter's error class and code. Stops after `PARSE_SECONDS`.
 
-    Without `letter_ids`, closed letters are left out, because no policy applies to them.
+    Letters that already have an error class are skipped.
+
+    Args:
+        letter_ids: The letters to parse. None means all letters except closed ones, to which no policy applies.
     """
     deadline = time.monotonic() + PARSE_SECONDS
     condition = HAS_UNPARSED_ERROR if letter_ids is None else Q(pk__in=letter_ids, error_class=None)
@@ -212,11 +216,12 @@ def select_revised() -> QuerySet[GroupFingerprint]:
 
 
 def regroup_revised() -> None:
-    """Recompute the fingerprints of letters whose rules were revised, and move the letters that get a new value.
+    """Recompute the fingerprints that a change of the rules may affect, and move the letters that get a new value.
 
-    An old fingerprint stops being marked `is_revised` once a whole batch of its letters keeps the old value. The
-    function stops after about `REFINGERPRINT_SECONDS`, and leaves locked letters for the next call. Until a letter is
-    moved, the triage of its old group applies.
+    A migration marks such fingerprints with `is_revised`. The mark is cleared once a whole batch of the fingerprint's
+    letters keeps the old value. Until a letter is moved, the triage of its old group applies.
+
+    The function stops after about `REFINGERPRINT_SECONDS`, and leaves locked letters for the next call.
     """
     deadline = time.monotonic() + REFINGERPRINT_SECONDS
     for row in select_revised().select_related("group")[:BATCH_SIZE]:
@@ -298,8 +303,8 @@ def _move_letters(letters: Sequence[DeadLetter], old_key: FingerprintKey, new: F
         if not old_letters.order_by("-dead_lettered_at").values("pk")[:1]:
             _retire_fingerprint(old_group, old_key, successor=target)
 
-    # The letters now have their group, so apply the policies that waited for it. Unless the group is held, skip the
-    # letters that have no `next_recovery_at`, because a letter that was inserted without one must not get one.
+    # The letters now have their group, so apply the policies that waited for it. In a held group, do this for all
+    # letters. Otherwise skip those without a `next_recovery_at`: a letter that was inserted unscheduled must stay so.
     if not GroupFingerprint.objects.filter(pk=(new.value, new.version), group__held_at__isnull=False).exists():
         moved = moved.exclude(next_recovery_at=None)
     apply_policies(list(moved.values_list("pk", flat=True)), reschedule=False)
@@ -307,9 +312,10 @@ def _move_letters(letters: Sequence[DeadLetter], old_key: FingerprintKey, new: F
 
 
 def _copy_source_history(letters: Sequence[DeadLetter], old_key: FingerprintKey, new: Fingerprint) -> None:
-    """Record that the letters' sources already knew this error, so that its new fingerprint is not reported as new.
+    """Keep an error from being reported as new to a source merely because its fingerprint has changed.
 
-    For each source, the `FingerprintSource` of `new` is backdated to the `created_at` of the old fingerprint.
+    `FingerprintSource.created_at` says when a source first had a fingerprint. For each source of `letters`, this time
+    is copied from the fingerprint `old_key` to the fingerprint `new`, if it is earlier.
     """
     old_value, old_version = old_key
     failed_at = {letter.source_table: letter.dead_lettered_at for letter in letters}
@@ -323,10 +329,12 @@ def _copy_source_history(letters: Sequence[DeadLetter], old_key: FingerprintKey,
 def _retire_fingerprint(group: FailureGroup, key: FingerprintKey, *, successor: FailureGroup) -> None:
     """Clean up `group` after the last letter has left its old fingerprint `key`.
 
-    If the group has no other fingerprint, it is replaced by an alias of `successor`, unless that would end a hold.
+    If `key` was the group's only fingerprint, the group is replaced by an alias of the group `successor`. But a held
+    group is kept if `successor` is not held, so that the hold does not end.
 
-    A fingerprint of `SQL_VERSION` is removed from the group, because unrelated errors can share it and must not enter
-    the group. Any other fingerprint is kept, because earlier failures, runs, archives and links refer to it.
+    A rough fingerprint that SQL computed (`SQL_VERSION`) is removed from the group, because unrelated errors can share
+    it and would enter the group. Other fingerprints are kept, because earlier failures, runs, archives and links refer
+    to them.
     """
     fingerprint, version = key
     if version == SQL_VERSION:
@@ -344,11 +352,12 @@ def _retire_fingerprint(group: FailureGroup, key: FingerprintKey, *, successor: 
 
 @transaction.atomic
 def _check_fingerprint(letter: DeadLetter, new: Fingerprint) -> None:
-    """Let the group of a new fingerprint inherit from older groups of the same error, and mark the check as done.
+    """Let the group of a new fingerprint inherit from its siblings, the groups of the same error in the same function.
 
-    Groups have the same error if their fingerprints have the same `site`. If the fingerprint rules changed recently,
-    the new group inherits all triage of such a group from before the change. In any case, it is held if such a group is
-    held (see `shared_holds`). Storing the fingerprint's `site` marks it as checked.
+    - If a sibling predates a recent change of the fingerprint rules, the group inherits all of that sibling's triage.
+    - If any sibling is held, the group is held too (see `shared_holds`).
+
+    This also stores the fingerprint's `site`, which marks the fingerprint as checked.
     """
     regrouping.lock_grouping()
     unchecked = GroupFingerprint.objects.filter(pk=(new.value, new.version), site=None)

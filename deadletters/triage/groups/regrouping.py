@@ -28,9 +28,10 @@ LOCK_TIMEOUT = "10s"
 
 
 def lock_grouping() -> None:
-    """Take the advisory lock that keeps the roll-up of counts, and any other change of grouping, from running.
+    """Take the advisory lock for changing which group a fingerprint belongs to.
 
-    The lock lasts until the transaction ends. Until then, every wait for a lock is limited to `LOCK_TIMEOUT`.
+    The roll-up of counts takes the same lock, so it cannot run at the same time. The lock is held until the transaction
+    ends. This function also sets PostgreSQL's `lock_timeout` to `LOCK_TIMEOUT` for the rest of the transaction.
     """
     execute("SELECT set_config('lock_timeout', %s, true)", [LOCK_TIMEOUT])
     execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_roll_up_groups'))")
@@ -39,8 +40,9 @@ def lock_grouping() -> None:
 def inherit_triage(previous: FailureGroup, target: FailureGroup) -> None:
     """Combine the triage of `previous` with that of `target`, and save `target`.
 
-    `target` keeps its own owner, ticket and runbook, and takes only those that it lacks. It becomes held or muted if
-    `previous` is, for the sources of both groups. If both are muted, the later end time applies.
+    `target` keeps its own owner, ticket and runbook, and takes only those that it lacks. If `previous` is held or
+    muted, `target` becomes held or muted too. Two holds are combined into one that covers the sources of both. Two
+    mutes are combined in the same way, and the later end time applies.
     """
     target.owner = target.owner or previous.owner
     target.ticket = target.ticket or previous.ticket

@@ -1,10 +1,13 @@
 """Keep the letter counts of groups and subjects up to date, and create the groups of new fingerprints.
 
-When letters change, triggers insert *deltas* (pending changes to a count), so that writers never wait for a shared
-counter row. The *roll-up* periodically adds the deltas to the stored counts, and creates a group for each new
-fingerprint. Its SQL is in `lifecycle/sql/triage/counts.sql`.
+A *subject* is something that letters are about, such as a customer or an order. The work has three stages:
 
-SQL creates a group without a title. `describe_new_groups` then derives the title from the group's sample letter.
+1. When letters change, triggers insert *deltas* (pending changes to a count). Writers therefore never wait for a shared
+   counter row.
+2. `roll_up` runs periodically. It adds the deltas to the stored counts, and creates an untitled group for each new
+   fingerprint. Its SQL is in `lifecycle/sql/triage/counts.sql`.
+3. `describe_new_groups` *describes* each untitled group: it derives the title and the other display texts from one of
+   the group's letters, the *sample letter*.
 """
 
 import time
@@ -39,7 +42,7 @@ TREND_RETENTION = timedelta(days=90)
 MINUTE_RETENTION = timedelta(hours=25)
 NEW_GROUP_PERIOD = timedelta(hours=24)
 
-# For `find_newest_work`: selects the group of the letter `l`, if that group has no title yet.
+# `find_newest_work` runs this query for each recent letter `l`. It returns the letter's group if that has no title yet.
 _UNTITLED_SQL = """
 SELECT f.group_id FROM deadletters_group_fingerprints f
  WHERE (f.fingerprint, f.version) = (l.error_fingerprint, l.error_fingerprint_version)
@@ -48,13 +51,15 @@ SELECT f.group_id FROM deadletters_group_fingerprints f
 
 
 def roll_up(limit: int = 1_000_000, *, min_version: int = SQL_VERSION) -> int:
-    """Apply pending deltas in batches and return the number applied.
+    """Add the pending deltas to the stored counts, create new groups, and return the number of deltas applied.
 
-    Counts are exact even if this has not run, because readers add the pending deltas.
+    Pages show exact counts even before this runs, because their queries add the pending deltas.
 
     Args:
-        limit: No further batch starts after this many deltas.
-        min_version: Fingerprints of a lower version are counted but get no new group.
+        limit: Stop after about this many deltas. The last batch may exceed the limit.
+        min_version: Create groups only for fingerprints of this version or later. The default includes all versions.
+            A higher value leaves out the rough fingerprints that SQL computes (`SQL_VERSION`). These need no group if
+            `refingerprint` is about to replace them. Their letters are still counted.
     """
     statements = [
         ("SELECT deadletters_roll_up_groups(%s, %s)", [DELTA_BATCH_SIZE, min_version]),
@@ -72,7 +77,7 @@ def roll_up(limit: int = 1_000_000, *, min_version: int = SQL_VERSION) -> int:
 
 
 def describe_new_groups() -> int:
-    """Give one batch of new groups their titles and descriptions, and return the number of groups that got them.
+    """Give one batch of untitled groups their titles and descriptions, and return how many groups were described.
 
     Stops after about `DESCRIBE_SECONDS`, so that the next roll-up is not delayed.
     """
@@ -86,9 +91,9 @@ def describe_new_groups() -> int:
     if len(group_ids) == DESCRIBE_BATCH_SIZE:
         newest_ids = find_newest_work(_UNTITLED_SQL, DESCRIBE_BATCH_SIZE)
         group_ids = list(dict.fromkeys([*newest_ids, *group_ids]))[:DESCRIBE_BATCH_SIZE]
+    # First add the sample letters to the dashboard's search index. Indexing a sample also describes its group.
     search.index_samples(group_ids, deadline)
-    # Indexing a sample letter for search also describes its group. That misses the groups whose sample was already
-    # indexed, has been deleted or is unreadable, so describe those here.
+    # Then describe the remaining groups, such as those whose sample was already indexed, is deleted or is unreadable.
     remaining = untitled.filter(pk__in=group_ids)
     described = len(group_ids) - remaining.count()
     with transaction.atomic():
@@ -104,7 +109,7 @@ def describe_new_groups() -> int:
 
 
 def describe_group(group: FailureGroup) -> None:
-    """Save a group's title, pattern, location and sample message, all derived from its masked sample error."""
+    """Derive a group's title and other display texts from the masked error of its sample letter, and save them."""
     descriptions.describe(group)
     group.save(update_fields=[*descriptions.FIELDS, "rules_version"])
 
@@ -127,7 +132,8 @@ def cleanup() -> None:
     sample = DeadLetter.objects.filter(pk=OuterRef("sample_letter_id"))
     with_deleted_sample = FailureGroup.objects.filter(~Exists(sample), sample_letter_id__isnull=False)
     outdated_ids = with_deleted_sample.values_list("pk", flat=True)
-    # The snapshots of merged groups also contain text from sample letters.
+    # A merge stores a copy of each merged group, including its sample text, so that the merge can be undone.
+    # `replace_samples` also cleans these copies when it is given the group into which they were merged.
     merge_targets = GroupAlias.objects.values_list("group", flat=True).distinct()
     replace_samples([*outdated_ids[:DELTA_BATCH_SIZE], *merge_targets])
     for model in (GroupHour, HourlyTotal):

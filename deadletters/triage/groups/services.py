@@ -37,7 +37,9 @@ def change_group(
 ) -> ChangeSet:
     """Update a group's triage fields, and return the changes. Nothing is written if no value differs.
 
-    Unless `changes` sets the state, a new group becomes ongoing, and holding or releasing a group sets its state.
+    `changes` may set the state. Otherwise the state follows from the change: holding a group makes it "held", and
+    releasing it makes it "ongoing". Any other change makes a "new" group "ongoing".
+
     A hold reaches the first batch of letters immediately and the rest in the background.
 
     Letters of other sources can join the group later. So if the user's permissions are limited to some sources, a hold
@@ -45,8 +47,8 @@ def change_group(
 
     Args:
         group_id: The group to change.
-        user: Needs the triage permission for all sources of the group's letters, except to end a hold or mute that
-            covers only the user's own sources. Releasing a hold also needs the recover permission.
+        user: Needs the triage permission for all sources of the group's letters. To end a hold or mute, the
+            permission for the sources that it covers is enough. Releasing a hold also needs the recover permission.
         changes: New values for fields of `GroupTriageForm`.
         reason: A comment for the audit log.
         row_version: The version that the user saw, or None to skip the check.
@@ -159,7 +161,7 @@ def list_released_sources(group: FailureGroup) -> set[str]:
 
 
 def authorize_groups(user: Any, permission: str, group_ids: Iterable[UUID]) -> None:
-    """Raise `PermissionDenied` unless the user has a permission for all sources of the letters in each group."""
+    """Require a permission for every source that has letters in these groups. Raises `PermissionDenied`."""
     if not get_allowed_sources(user, permission).is_all:
         log.authorize_ignoring_limits(user, permission)
         for letters in counts.count_by_group(list(group_ids)).values():
@@ -167,9 +169,10 @@ def authorize_groups(user: Any, permission: str, group_ids: Iterable[UUID]) -> N
 
 
 def ends_own_decision(user: Any, group: FailureGroup, changes: Mapping[str, object]) -> bool:
-    """Return True if `changes` only releases or unmutes the group, and the user may triage every source affected.
+    """Return True if `changes` does nothing but end a hold or mute that lies within the user's own sources.
 
-    The affected sources are those that the hold or mute covers. The group may have letters from other sources too.
+    The user's own sources are those for which the user has the triage permission. The group may also have letters from
+    other sources, as long as the hold or mute does not cover them.
     """
     sources = get_allowed_sources(user, permissions.TRIAGE)
     if changes == {"operator_disposition": Disposition.NONE}:

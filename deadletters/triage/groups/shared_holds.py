@@ -4,12 +4,12 @@ The old and the new fingerprint have the same `site`, a hash that leaves out the
 are *siblings*. A sibling that is held only because another group is held is a *follower* of that group, and lists the
 group in its `held_with`. Releasing the group releases its followers.
 
-A sibling may also be a different line of the same function, which looks the same as an edit when it first fails. So
-there are two rules:
+A sibling does not always come from an edit. Another line of the same function may raise the same error, and at its
+first failure the two cases cannot be told apart. So there are two rules:
 
 - A sibling that first appears during the hold is always held. `refingerprint` applies this rule.
-- A sibling that already exists is held only if it seems to have replaced the held group: it appeared later than that
-  group, within the last `DEPLOYMENT_PERIOD`, and the two have never failed on the same build.
+- A sibling that already exists is held if it seems to have replaced the held group. It must be newer than the held
+  group, and less than `DEPLOYMENT_PERIOD` old. Also, the two groups must never have failed on the same build.
 """
 
 from datetime import timedelta
@@ -42,10 +42,12 @@ def select_followers(group: FailureGroup) -> QuerySet[FailureGroup]:
 
 
 def hold_with(group: FailureGroup, holder: FailureGroup, actor: log.Actor) -> None:
-    """Hold `group`, which must be locked, until the group `holder` is released.
+    """Hold `group` until the group `holder` is released. The caller must have locked `group`.
 
-    The hold covers the same sources as the hold of `holder`. If an operator has already held `group` itself, that hold
-    is extended to those sources, and does not end when `holder` is released.
+    The hold covers the same sources as the hold of `holder`.
+
+    An operator may already have held `group` directly. That hold is then extended to the sources of `holder`'s hold,
+    and it stays in place when `holder` is released.
     """
     already_held = group.held_sources if group.is_held else []
     sources = combine_sources(holder.held_sources, already_held)
@@ -62,11 +64,13 @@ def hold_with(group: FailureGroup, holder: FailureGroup, actor: log.Actor) -> No
 
 
 def update_followers(group: FailureGroup, actor: log.Actor) -> None:
-    """Apply a change of `group`'s hold to the other groups that fail with the same error in the same function.
+    """Hold or release the groups that share the hold of `group`, after that hold has changed.
 
-    If `group` is held, the groups that follow its hold are updated, and so is any recent group that seems to be an edit
-    of its failing line. If `group` was released, its followers are released, unless they also follow another held
-    group.
+    A *follower* is a group that is held only because a sibling (the same error in the same function) is held.
+
+    - If `group` is held, its followers are held for the same sources. A recent sibling becomes a follower if it seems
+      to come from an edit of the failing line.
+    - If `group` was released, its followers are released. A follower that also follows another held group stays held.
     """
     for follower in select_followers(group).order_by("pk").select_for_update():
         if group.is_held:

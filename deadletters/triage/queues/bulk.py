@@ -5,8 +5,8 @@ batch. Between requests, the `Selection` travels in a signed token, and nothing 
 messages by their *positions* (their sequence numbers in the queue), which compress better than IDs. A message that is
 sent later has another position, and so is left out.
 
-Batches go from the last position to the first. Removing the first message of a stream can let the later ones run, so
-the later selected messages must already be gone, even if the action is interrupted.
+Batches go from the last position to the first. In the opposite order, removing the first message of a stream could let
+its later messages run before the next batch has removed them.
 
 The queue keeps moving while the user reads the confirmation, so a selected message may have changed:
 
@@ -61,9 +61,10 @@ BATCH_BYTES = 20_000_000
 """A batch ends early once its payloads add up to this size. The message that reaches the limit is included."""
 TOKEN_LIFETIME = timedelta(days=1)
 MAX_COMMIT_DELAY = timedelta(minutes=10)
-"""The margin for finding the letters of selected messages, whose timestamps can be earlier than the selection.
+"""How far before the time of a selection to look for the letters that its messages have become.
 
-A letter gets its timestamp before its transaction commits. Until the commit, `prepare` still sees the message.
+First a message fails, and its letter gets a timestamp. Then `prepare` selects the message, because the failure has not
+been committed yet. The letter is therefore older than the selection.
 """
 _SALT = "deadletters.selection"
 
@@ -81,9 +82,10 @@ class Selection:
         stopped_ids: The messages that were already stopped when they were selected. The user saw their number in the
             confirmation, so "Run now" may start them.
         changed: How many messages the action has changed.
-        held: How many messages had already become letters, which the action has held instead.
-        running, stopped, gone: How many messages were skipped because a worker had claimed them, an operator had
-            stopped them, or they had left the queue.
+        held: How many messages failed and became letters before the action reached them. The action held these letters.
+        running: How many messages were skipped because a worker had claimed them.
+        stopped: How many messages were skipped because an operator stopped them after the selection.
+        gone: How many messages were skipped because they had left the queue.
         busy_streams: The streams of the current queue in which a message was skipped as running. Later batches skip
             the earlier messages of these streams too.
     """
@@ -135,7 +137,7 @@ class Preview:
         description: How the messages were selected, masked and translated.
         messages: The numbers of selected messages by type, destination or perspective.
         effects: The effects of the action on hooks and on other messages.
-        has_more: More than `MAX_MESSAGES` match. Those that were sent last are selected.
+        has_more: More than `MAX_MESSAGES` messages match, so only the newest `MAX_MESSAGES` are selected.
         left_out: The number of matching messages that the user's permission does not cover.
         unexamined: The number of messages that are left out because their payloads could not be searched.
         paused: The number of selected messages that a pause covers.
@@ -178,7 +180,7 @@ def prepare(*, source: str, action: str, scope: MessageFilter | Collection[UUID]
     lanes = {row.lane for row in matching}
     permitted_lanes = {lane for lane in lanes if allowed.covers(get_affected_sources(source, lane or None))}
     if not permitted_lanes:
-        _authorize(user, action, source, lanes)  # Raises PermissionDenied, unless no message matches.
+        _authorize(user, action, source, lanes)  # Raises PermissionDenied if any message matches.
     rows = [row for row in matching[:MAX_MESSAGES] if row.lane in permitted_lanes]
 
     positions = defaultdict(list)
@@ -302,10 +304,10 @@ def _dead_letter(
     has meanwhile become a letter by failing, that letter is held.
     """
     selected_at = datetime.fromisoformat(selection.selected_at)
-    # The lock order is letters before streams, so first lock the letters of the messages that have left the queue. The
-    # second lookup finds only the letters of messages that failed after `rows` was loaded.
+    # Letters must be locked before streams, so start with the letters of the messages that have left the queue.
     letter_ids = _lock_new_letters(queue, positions - {row.position for row in rows}, selected_at)
     locked, running = _lock_messages(selection, rows)
+    # More messages may have failed since `rows` was loaded. Lock their letters too.
     still_queued = locked.union(row.pk for row in running)
     letter_ids += _lock_new_letters(queue, [row.position for row in rows if row.pk not in still_queued], selected_at)
     if letter_ids:
@@ -377,10 +379,10 @@ def _is_decided_since(selected_at: datetime) -> Q:
 
 
 def _lock_new_letters(queue: Queue, positions: Collection[int], selected_at: datetime) -> list[UUID]:
-    """Lock the letters that the selected messages at `positions` have become, and return the IDs of those to hold.
+    """Lock the letters of selected messages that have failed since the selection, and return the IDs of those to hold.
 
-    A letter is not returned if an operator has released, reopened or recovered it since the selection, or has marked it
-    "Retry now".
+    `positions` identifies the messages. A letter is left out of the result if an operator has made a later decision
+    about it: releasing, reopening or recovering it. A letter that is marked "Retry now" is left out too.
     """
     if not positions:
         return []
@@ -398,7 +400,8 @@ def _lock_new_letters(queue: Queue, positions: Collection[int], selected_at: dat
 def _find_new_stops(selection: Selection, locked: Collection[UUID]) -> set[UUID]:
     """Return the IDs of the `locked` messages that an operator has stopped since the selection.
 
-    A message that was already stopped at the time of the selection counts only if the audit log has a later stop.
+    A message may have been stopped before the selection, and then started and stopped again. The audit log reveals such
+    a second stop, so these messages are included.
     """
     messages = get_queued(selection.source).filter(pk__in=locked, scheduled_for__gte=STOPPED_UNTIL)
     stopped = set(messages.values_list("pk", flat=True))

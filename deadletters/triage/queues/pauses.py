@@ -99,8 +99,8 @@ def pause(
 
     Raises:
         PermissionDenied: The user lacks the triage permission.
-        ValidationError: The scope is invalid, `until` is not in the future, or `value` is unknown and `allow_unknown`
-            is not set.
+        ValidationError: The scope is invalid, `until` is not in the future, or `value` is unknown (see
+            `allow_unknown`).
         AlreadyPaused: This user already has an active pause of the same scope. Another user's pause is no conflict.
     """
     actor = authorize(user, permissions.TRIAGE, sources=get_affected_sources(source, value.strip()))
@@ -160,12 +160,14 @@ def resume(*, pause_id: int, user: Any, reason: str = "") -> SourcePause:
 def resume_scope(*, source: str, value: str = "", user: Any, reason: str = "", force: bool = False) -> ResumeResult:
     """Remove the user's pause of a whole source, or of the type, destination or perspective named by `value`.
 
-    Without `force`, the pauses of other users remain, so that a deploy script cannot end one made in an emergency.
+    By default, the pauses of other users remain, so that a deploy script cannot end a pause that an operator made in an
+    emergency. With `force`, their pauses are removed too.
 
     Raises:
         PermissionDenied: The user lacks the triage permission.
     """
     actor = authorize(user, permissions.TRIAGE, sources=get_affected_sources(source, value.strip()))
+    # A perspective's pause is stored under its key, which may differ from the name that the user gave.
     names = [value.strip(), _get_lane(source, value)]
     in_scope = get_active(controls.database_now()).filter(source=source, value__in=names)
     is_changed = False

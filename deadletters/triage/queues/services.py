@@ -66,8 +66,8 @@ def run_now(*, source: str, message_id: UUID, user: Any, reason: str = "") -> Ru
 def stop(*, source: str, message_id: UUID, user: Any, reason: str = "") -> StopResult:
     """Suspend a message until `run_now` is called.
 
-    If the message is being handled, its lease is revoked. An atomic handler's writes are then rolled back, and the
-    attempt is not counted.
+    If a worker is handling the message, the worker's lease is revoked and the attempt is not counted. If the handler is
+    atomic (it runs in a transaction), its writes are rolled back.
 
     Raises:
         PermissionDenied: The user lacks the triage permission.
@@ -79,7 +79,8 @@ def stop(*, source: str, message_id: UUID, user: Any, reason: str = "") -> StopR
     if result is None:
         raise ObjectDoesNotExist(str(message_id))
     if result is StopResult.REVOKED and is_redelivery(source, getattr(before, "destination", None)):
-        # Raising rolls back the stop. Without its lease, a recovery that may have been published would look unsent.
+        # The worker may already have published this recovery. Revoking its lease would make the recovery look unsent,
+        # so raise an error, which rolls back the stop.
         raise ValidationError(_("Not stopped: a worker has claimed this recovery, and may have published it."))
     if result is not StopResult.ALREADY:
         _audit(actor, "stop", source, before, result, reason)
@@ -108,8 +109,9 @@ def dead_letter(*, source: str, message_id: UUID, user: Any, reason: str) -> UUI
 def move_locked(source: str, message_ids: Collection[UUID], actor: Actor, reason: str) -> dict[UUID, UUID]:
     """Turn locked messages into held dead letters, write the audit entries, and return the letter IDs by message ID.
 
-    A letter's error text is `reason`, followed by the message's last error. The letter gets a warning if a non-atomic
-    handler may have started, or if the message is a connector's recovery that may have been published.
+    A letter's error text is `reason`, followed by the message's last error. The letter gets a warning if the message
+    may already have had an effect. There are two such cases: a non-atomic handler has started, or a worker has claimed
+    the recovery of a connector's letter and may have published it.
 
     The caller must check the permission, and lock any existing letters, then the streams, and then the messages.
     """
@@ -131,7 +133,8 @@ def move_locked(source: str, message_ids: Collection[UUID], actor: Actor, reason
     letter_ids = move_manually(source, moves, error=reason, is_held=True)
     if unconfirmed:
         Store().settle(unconfirmed)
-    hold_letters(letter_ids.values(), actor, reason)  # `is_held` covers only new letters, not those of recoveries.
+    # `is_held` holds only newly created letters. A recovery already had a letter, which must be held separately.
+    hold_letters(letter_ids.values(), actor, reason)
     entries = [
         {**describe_message(source, row), "dead_letter_id": letter_ids[row.pk], "after": {"source": source}}
         for row in rows

@@ -43,9 +43,9 @@ def retire_subscription(*, key: str = "", type: str = "", user: Any, reason: str
     The unfinished letters of the perspective, or of its retired event type, are given up.
 
     Args:
-        key: The key of the perspective, or "" to retire a hook.
-        type: With `key`, the event type to retire, or "" for the whole perspective. Without `key`, the message type of
-            the hook.
+        key: The key of the perspective. Leave it empty to retire a hook.
+        type: The event type of the perspective, or the message type of the hook. Leave it empty to retire a whole
+            perspective.
         user: Needs the triage permission.
         reason: A comment for the audit log.
 
@@ -87,7 +87,11 @@ def get_affected_sources(key: str) -> list[str] | None:
 
 
 def get_missing(key: str, message_type: str) -> MissingSubscription:
-    """Return the subscription to be retired, identified by its perspective `key` and its message type.
+    """Return a subscription whose code has been removed, so that it can be retired.
+
+    Args:
+        key: The key of the perspective, or "" for a dead-letter hook.
+        message_type: The subscribed type, or "" for a whole perspective.
 
     Raises:
         ValidationError: The subscription does not exist, or running code still has it.

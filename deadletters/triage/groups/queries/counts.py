@@ -73,7 +73,7 @@ def count_by_group(group_ids: Sequence[UUID]) -> Mapping[UUID, LetterCounts]:
 
 
 def count_similar_letters(letter: DeadLetter) -> int:
-    """Return the number of other letters with the same fingerprint, even if it has no group yet."""
+    """Return the number of other letters with the same fingerprint. This works even before their group exists."""
     sql = "SELECT coalesce(sum(n), 0) FROM deadletters_group_totals WHERE fingerprint = %s AND version = %s"
     total = fetch_value(sql, [letter.error_fingerprint or "", letter.error_fingerprint_version or 1])
     return max(int(total) - 1, 0)
@@ -111,8 +111,8 @@ def get_history(
 ) -> Sequence[FailureCount]:
     """Return the failures of one group over time, oldest first. Without `group_id`, all groups are combined.
 
-    There is one count for each hour and build from `since` until `minutes_since`, and one for each minute and build
-    after that. `minutes_since` must be within the last 25 hours, because counts by minute are kept no longer.
+    Failures are counted separately for each build. From `since` until `minutes_since` they are counted by hour, and
+    after that by minute. `minutes_since` must be within the last 25 hours, because older counts by minute are deleted.
     """
     hours, minutes = "deadletters_hourly_totals", "deadletters_minute_totals"
     in_group = "true"

@@ -25,9 +25,9 @@ SELECT k.source_table AS source, left(k.message_type, %(max_length)s) AS task,
 
 
 class CoveringPolicy(NamedTuple):
-    """An automatic policy, with the names of the tasks that it recovers among the examined letters.
+    """An automatic policy, with the names of the `tasks` whose letters it recovers.
 
-    `sources` has the source to which the policy is limited, or is None if the policy applies to every source.
+    If the policy is limited to one source, `sources` is a list with that source. Otherwise `sources` is None.
     """
 
     id: int

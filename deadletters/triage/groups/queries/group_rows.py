@@ -48,14 +48,14 @@ class GroupRow:
         by_status: Letter counts by recovery status.
         source: The only source that is counted, or None for all.
         all_sources: The letter counts of the whole group.
-        first_seen_at, last_seen_at: The times of the first and last failure. None if `source` never failed here.
+        first_seen_at, last_seen_at: The times of the first and last failure. None if `source` has had no letter in
+            this group.
         hours: Failures in each of the last `TREND_HOURS` hours, oldest first.
         is_unread: The group appeared or regressed after the user's previous visit.
         failed_again: Open letters that failed again after a recovery, up to `FAILED_AGAIN_CAP`.
         active_run_id: The group's newest started or scheduled recovery run.
-        share: The part of the group's unfinished letters that the row highlights. These are the letters that need
-            attention or, if there are none, those being recovered, or else the suspended (held, muted or paused)
-            ones. None until `add_shares` sets it.
+        share: The most urgent part of the group's unfinished letters, such as those that need attention. None until
+            `add_shares` sets it.
     """
 
     group: FailureGroup
@@ -98,7 +98,7 @@ class GroupRow:
     def has_state(self) -> bool:
         """Whether the row should show the group's state.
 
-        False if the state is "held", but the hold covers only other sources than the one that this row counts.
+        The state is hidden in one case: the row is for one source, and the group is held only for other sources.
         """
         covered = self.group.held_sources if self.group.state == GroupState.HELD else None
         return not self.source or covered is None or self.source in covered

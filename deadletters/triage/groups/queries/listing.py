@@ -108,6 +108,7 @@ def get_page(filters: GroupFilter, *, now: datetime, previous_visit: datetime | 
     # If no index supports the filter or the sort order, search only the `SCAN_LIMIT` most recently seen groups.
     truncated = False
     source = filters.source_table
+    # True if there is any filter besides the source.
     has_group_terms = not replace(filters, source="").is_empty
     if has_group_terms or (filters.sort not in _INDEXED_SORTS and not source):
         truncated = FailureGroup.objects.all()[SCAN_LIMIT:].exists()
@@ -243,6 +244,7 @@ def get_suggestions() -> Mapping[str, Sequence[str]]:
 
 
 def _filter_groups(filters: GroupFilter, now: datetime) -> QuerySet[FailureGroup]:
+    """Return the groups that match the state, owner, type and search text of `filters`."""
     groups = FailureGroup.objects.all()
     if filters.state == "muted":
         groups = groups.filter(muted_until__gt=now)

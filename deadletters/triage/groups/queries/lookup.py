@@ -20,7 +20,10 @@ MAX_FINGERPRINTS = 50
 
 
 def get_group(group_id: UUID) -> FailureGroup:
-    """Return a group, or the group that it was merged into. Raises `FailureGroup.DoesNotExist`."""
+    """Return the group with this ID. If that group has been merged, return the group that it was merged into.
+
+    The result is annotated with `merged_ids`, the IDs of its aliases. Raises `FailureGroup.DoesNotExist`.
+    """
     merged_into = GroupAlias.objects.filter(alias=group_id).values("group")
     merged_ids = ArraySubquery(GroupAlias.objects.filter(group=OuterRef("pk")).values("alias"))
     groups = FailureGroup.objects.annotate(merged_ids=merged_ids)

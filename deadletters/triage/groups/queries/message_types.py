@@ -74,12 +74,15 @@ class TypeRow:
 
 @dataclass(frozen=True, kw_only=True)
 class TypePage(CursorPage[TypeRow]):
-    """A page of message types. Each limit, including `scan_limit`, is None unless it was reached.
+    """A page of message types, with the limits that made the result incomplete.
+
+    A limit that was not reached is None.
 
     Attributes:
-        count_cap: The limit on the letters that were counted for each type.
-        type_limit: The limit on the types that were searched and sorted.
-        is_late: The search ran out of time before it had compared every type.
+        scan_limit: Only this many of the source's newest letters were counted. Inherited from `CursorPage`.
+        count_cap: Only this many letters were counted for each type.
+        type_limit: Only this many types were searched and sorted.
+        is_late: The search for the user's text ran out of time before it had compared every type's name.
     """
 
     count_cap: int | None = None

@@ -1,8 +1,9 @@
 """Compute how often the tasks of a group fail, as a percentage of all their calls.
 
 Letters show only the failures. The numbers of calls come from `TaskCount`, which has a row for each source, task and
-hour. Workers report these counts with their heartbeats, so the counts can be late or incomplete. `get_rates` compares
-them with the group's letters, and hides a rate or marks it as partial if they disagree.
+hour. Workers report these counts with their heartbeats, so the counts can be late or incomplete. `get_rates` therefore
+checks the counts against the group's letters. If the counts lack some failures, the rate is marked as partial. If they
+lack all failures, the rate is left out.
 """
 
 from collections.abc import Sequence
@@ -25,16 +26,19 @@ REPORT_DELAY = timedelta(minutes=1)
 
 @dataclass(frozen=True, kw_only=True)
 class TaskRate:
-    """The final outcomes of one task in one source, from `since` until now.
+    """How often one task was called and how often it failed, for display on the page of a failure group.
 
     Attributes:
+        source: The source in which the task runs.
         task: The name of the task. Not masked.
-        failures: The calls that failed with any error, not only the group's.
-        incident_calls, incident_failures: The `calls` and `failures` since the hour in which the group first appeared.
-        logged_errors: The calls that logged an error, but returned normally.
-        later_successes: A lower bound for the successes after the group's last failure.
-        is_partial: Calls may be missing. Either some of the source's workers report no counts, or the source has more
-            task names than are counted, or the group has more letters than there are `failures`.
+        since: The start of the counted period, which lasts until now.
+        calls: The number of finished calls, whether they succeeded or failed.
+        failures: The number of calls that failed with any error, including the errors of other groups.
+        incident_calls: The number of calls since the hour in which the group first appeared.
+        incident_failures: The number of failures since that same hour.
+        logged_errors: The number of calls that logged an error, but returned normally.
+        later_successes: At least this many calls have succeeded since the group's last failure.
+        is_partial: True if the counts may be too low, for example because some workers do not report their calls.
     """
 
     source: str
@@ -54,9 +58,9 @@ class TaskRate:
 
     @property
     def incident_percent(self) -> str | None:
-        """The failure rate since the group first appeared, or None if it would add nothing to `percent`.
+        """The failure rate since the group first appeared. Unlike `percent`, it is not diluted by earlier calls.
 
-        It adds nothing if no call has failed since then, or if there were no earlier calls to dilute `percent`.
+        None if there were no earlier calls, or if no call has failed since the group appeared.
         """
         is_diluted = self.incident_failures and self.incident_calls < self.calls
         return _format_percent(self.incident_failures, self.incident_calls) if is_diluted else None
@@ -64,7 +68,12 @@ class TaskRate:
 
 @dataclass(frozen=True)
 class GroupRates:
-    """The failure rates of a group's most recently seen tasks. `other_tasks` counts the tasks that are left out."""
+    """The failure rates that a group's page shows.
+
+    Attributes:
+        tasks: The rate of each task, starting with the task that failed most recently.
+        other_tasks: The number of the group's tasks for which no rate is shown.
+    """
 
     tasks: Sequence[TaskRate]
     other_tasks: int
@@ -75,12 +84,13 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
 
     Args:
         row: The group, with its message types and hourly failures.
-        letters: The group's newest letters. They reveal failures that the counts lack. They also provide the names of
-            perspectives, whose calls are counted by perspective instead of by message type.
-        start: The start of the period. A rate starts later if the task's counts do.
+        letters: The group's newest letters. They are used to check whether the workers have reported every failure.
+        start: The start of the period. If a task's counts begin later, its rate covers a shorter period.
         now: The end of the period.
     """
     # Find when each (source, task) last failed. `recent_tasks` are the most recent of these pairs.
+    # Calls are counted by message type, except those of perspectives, which are counted by the perspective's name.
+    # `row` has only message types, so the names of perspectives come from the letters.
     letter_failures = [
         (letter.dead_lettered_at, letter.source_table, letter.perspective_name or letter.message_type)
         for letter in letters
@@ -95,8 +105,8 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
     recent_tasks = sorted(last_seen, key=lambda key: last_seen[key], reverse=True)[:MAX_TASKS]
     if not recent_tasks:
         return GroupRates([], 0)
-    # Both times are needed: the group's time includes deleted letters, and the times of the tasks include letters that
-    # are too new to have updated the group.
+    # Find the group's last failure. `row.last_seen_at` lacks letters that are too new to have updated the group, and
+    # `last_seen` lacks deleted letters, so use the later of the two.
     last_failed_at = max(filter(None, [row.last_seen_at, *last_seen.values()]))
 
     current_hour = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
@@ -104,14 +114,16 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
     hours = [current_hour - timedelta(hours=age) for age in range(retained_hours)]
     # With a list of hours instead of a range, the index finds each row of a task directly.
     hours = [hour for hour in hours if hour >= start]
-    # A source's counts are partial if a worker reports none, or if an hour has reached the limit on task names.
+    # A source's counts are partial if one of its workers reports no counts. They are also partial if the source has
+    # reached the limit on the number of different tasks that are counted in one hour.
     sources_without_counts = SourceWorker.objects.filter(counts_sequence=None, last_seen_at__gte=start).values("source")
     counts = TaskCount.objects.filter(hour__in=hours, source__in={source for source, _task in recent_tasks})
     counts = counts.exclude(source=OUTBOX)  # The outbox is counted by destination, not by message type.
     by_hour = counts.values("source", "hour").annotate(names=Count("*"))
     capped_sources = by_hour.filter(names__gte=task_counts.MAX_TASKS - task_counts.RESERVED_TASKS).values("source")
-    # Count the successes after the group's last failure. If a `TaskCount` row began after that failure, all of its
-    # successes count. If the row itself reported a failure at or after that time, only the successes since then count.
+    # Count the successes that certainly came after the group's last failure:
+    # - A `TaskCount` row that began after that failure contributes all of its successes.
+    # - A row whose own last failure was reported at or after that time contributes the successes after that report.
     later_successes = Case(
         When(began_at__gt=last_failed_at, then="succeeded"),
         When(failure_reported_at__gte=last_failed_at, then="succeeded_since_failure"),

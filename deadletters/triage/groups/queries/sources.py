@@ -28,10 +28,11 @@ SELECT f.group_id, min(s.first_seen_at) AS first_seen_at, max(s.last_seen_at) AS
 """
 """Selects each group that has had a letter from `source`, with the times of that source's failures.
 
-`group_ids` limits the groups, unless it is NULL. The deltas add the failures that have not been rolled up yet.
+`group_ids` lists the groups, or is NULL for all. The deltas add the failures that have not been rolled up yet.
 """
 
-# A source's `regressed_at` belongs to the group's current regression only if it is not before the group's `state_at`.
+# Selects the groups that first appeared, or regressed, in a source after `since`. A `regressed_at` from before the
+# group's last change of state (`state_at`) belongs to an earlier regression, and is ignored.
 _APPEARED = f"""
 SELECT * FROM (
     SELECT group_id, s.created_at > %(since)s AS is_new,
@@ -83,7 +84,7 @@ def get_builds(source: str | None) -> QuerySet[Generation]:
 
 
 def get_runs(source: str | None) -> QuerySet[RecoveryRun]:
-    """Return the runs that can include letters from a source, or all runs."""
+    """Return the recovery runs that can include letters from `source`. If `source` is None, return all runs."""
     if source is None:
         return RecoveryRun.objects.all()
     return RecoveryRun.objects.filter(Q(sources=None) | Q(sources__contains=[source]))

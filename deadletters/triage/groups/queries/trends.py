@@ -75,10 +75,12 @@ class Trend(NamedTuple):
 
 
 def choose_span(history: Sequence[counts.FailureCount], now: datetime) -> Span:
-    """Return the shortest span that shows the whole of the latest wave of failures. `history` must be oldest first.
+    """Choose a chart's time range: the shortest `Span` that shows the latest wave of failures from its start.
 
-    A wave starts after a gap of more than `QUIET_DAY` without failures. If the last 24 hours have distinct peaks,
-    earlier failures are ignored, because the wider bars of a longer span would merge the peaks.
+    A *wave* of failures starts after a gap of more than `QUIET_DAY` without any. If the last 24 hours have distinct
+    peaks, earlier failures are ignored, because the wider bars of a longer span would merge the peaks.
+
+    `history` must be sorted oldest first.
     """
     day = LAST_DAY.axis(now)
     times = [count.at for count in history if count.at <= now]

@@ -40,8 +40,8 @@ class GroupWait:
         kind: Whether the letters need attention, are being recovered, or are suspended (held, muted or paused).
         sentence: Why the letters wait and, if they need an operator, what to do. Masked plain text.
         message_type: The type of the letters. Not masked.
-        letters: The number of these letters in the sample.
-        is_lower_bound: There may be more than `letters`, because not all were examined.
+        letters: The number of such letters that were found.
+        is_lower_bound: The real number may be higher than `letters`, because only a sample was examined.
         until: The earliest known time at which a letter stops waiting, or None. For letters in a recovery run, this is
             when the run starts, or sends its next canary (a single letter, as a trial).
         letter_id: The newest of the letters.
@@ -80,15 +80,15 @@ def count_waits(
 ) -> dict[UUID, list[GroupWait]]:
     """Return the reasons why each group's unfinished letters wait, with the number of sampled letters for each.
 
-    The reasons that need an operator come first, and then those with the most letters. This makes two queries, plus
-    those of `describe_waits`, and may also read the recovery schedule.
+    The reasons that need an operator come first, and then those with the most letters. A group can be very large,
+    so only a sample of its letters is examined. The sample is chosen to include rare reasons too.
 
     Args:
         group_ids: The groups. A group that has no open, held or recovering letter gets an empty list.
         source: The stored name of the only source to count.
         prefix: Count only the message types that start with this.
         now: The time at which mutes and delays are checked.
-        sample_size: See `SAMPLE_SIZE`. Pass 0 if the numbers of letters do not matter.
+        sample_size: About how many letters to examine. Pass 0 if only the reasons matter, and not the counts.
     """
     by_group: dict[UUID, list[GroupWait]] = {group_id: [] for group_id in group_ids}
     if not by_group:

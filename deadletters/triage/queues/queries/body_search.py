@@ -39,7 +39,7 @@ from queues.masking.text import find_secret_keys
 from queues.models import StoredEvent
 
 MIN_MASKED = 200
-"""The minimum number of small bodies that a search masks, so that its duration does not reveal a few matches."""
+"""A search of a long queue masks at least this many small bodies, so a few candidates take no longer than none."""
 MAX_CANDIDATES = 200_000
 """The limit on the messages that one query lists for masking. This is more than a request has time to mask."""
 BODIES_PER_QUERY = 200
@@ -50,13 +50,14 @@ _LITERAL = re.compile(r"true|false|null|-?(?:0|[1-9][0-9]{0,99})(?:\.[0-9]{1,99}
 
 @dataclass
 class Matches:
-    """The result of a search.
+    """The result of searching the payloads or headers (the *bodies*) of queued messages.
 
     Attributes:
-        ids: The matching messages, in no particular order. They include the queryset's first `limit` matches.
-        unexamined: The number of other messages that might match, because their body is partly hidden or because the
-            time ran out. It is 0 if there was not even time to count the messages.
-        is_timed_out: The time ran out before the small bodies had been searched.
+        ids: The IDs of the matching messages, in no particular order.
+        unexamined: The number of other messages that might match. Either their body is partly hidden, or the time ran
+            out. It is 0 if there was not even time to count the messages.
+        is_timed_out: The time ran out while the small bodies were being searched. Large bodies are searched last, and
+            running out of time on those only increases `unexamined`.
     """
 
     ids: list[UUID] = field(default_factory=list)
@@ -153,9 +154,11 @@ def find_by_payload(source: str, messages: QuerySet[Any], term: str, *, limit: i
 def find_by_identifier(source: str, messages: QuerySet[Any], identifiers: list[str], *, limit: int) -> Matches:
     """Find the `messages` whose headers contain any of `identifiers`, such as a request or trace ID.
 
-    `identifiers` must be normalized by `parse_search_term`. In a queue with more than `MIN_MASKED` small bodies, an
-    identifier is found only as the whole value of a header, or as a whole field of a tracing header such as
-    `traceparent`. The search stops after the SECTION_TIMEOUT_SECONDS setting.
+    `identifiers` must be normalized by `parse_search_term`. The SECTION_TIMEOUT_SECONDS setting limits the time of the
+    search.
+
+    The search is stricter in a long queue (more than `MIN_MASKED` messages with small headers). There, an identifier
+    must be the whole value of a header, or a whole field of a tracing header such as `traceparent`.
     """
     spellings = "|".join("-?".join(map(re.escape, identifier)) for identifier in identifiers)
     pattern = f"[0-]*({spellings})"  # Allows hyphens and leading zeros: "ab12" also matches "00ab-12".
@@ -235,12 +238,14 @@ def _run(search: _Search, source: str, messages: QuerySet[Any], limit: int, seco
             raise
         return Matches(unexamined=total, is_timed_out=True)
 
-    # The number of candidates depends on secret values, so it must not affect `unexamined`, which the user sees.
     in_small = _examine(search, source, small_messages, limit, deadline)
+    # If the candidates were cut off and gave too few matches, the search is incomplete. Report this as a timeout.
     if in_small.is_timed_out or (is_capped and len(in_small.matching_ids) < limit):
         return Matches(in_small.matching_ids, unexamined=max(total - in_small.decided, 0), is_timed_out=True)
     in_large = _examine(search, source, large_messages, MAX_CANDIDATES, deadline)
     unexamined = large_count - in_large.decided
+    # In a long queue, only candidates were examined. Their number depends on secret values, so it must not affect
+    # `unexamined`, which the user sees.
     if not is_long:
         unexamined += in_small.hidden
     return Matches([*in_small.matching_ids, *in_large.matching_ids], unexamined=unexamined)
@@ -265,6 +270,7 @@ def _choose_candidates(
     names_as_text = Cast(_select_from_body(source, search.names), TextField())
     candidates = messages.filter(_match_body(source, search.is_candidate))
     rows = list(candidates.values_list("pk", F(get_body_column(source)), names_as_text)[:MAX_CANDIDATES])
+    # `names` is the JSON text of a list: the fields of one message that contain the value. Check each list only once.
     distinct_names = {names for _pk, _body_id, names in rows}
     secret_names = {names for names in distinct_names if _are_secret(json.loads(names or "[]"), search.value)}
     chosen = [_Message(pk, body_id) for pk, body_id, names in rows if names not in secret_names]

@@ -105,7 +105,7 @@ class Depth:
     Attributes:
         counts: The number of messages in each of `STATES`.
         paused: The number of messages that a pause covers, in any state.
-        capped: The states whose count is a lower bound, because the scan reached `SCAN_LIMIT`.
+        capped: The states whose count is a lower bound, because there were too many messages to examine them all.
         blocked_streams: The number of blocked streams, up to `COUNT_CAP + 1`.
         oldest_due_at: The earliest due time of the messages that wait only for a free worker of this project.
         scan_limit: How many due messages were examined, or None if all of them were.
@@ -121,8 +121,10 @@ class Depth:
     def total(self, counter_depth: int | None) -> int | None:
         """Return the number of messages in the source, or None if it is unknown.
 
-        If the scan reached its limit, the result relies on `counter_depth`, the number of messages according to the
-        source's stored counters. Pass None if that number is not available.
+        If every message was examined, this is the sum of `counts`. Otherwise the result relies on `counter_depth`.
+
+        Args:
+            counter_depth: The number of messages according to the source's stored counters, or None if not available.
         """
         scanned = sum(self.counts.values())
         if not self.capped:

@@ -99,8 +99,8 @@ class Effects:
             this process does not have the function.
         released: The messages that wait behind the selected ones in their streams, and can run after the action.
         blocked: The messages that one of the new letters will block.
-        unblocked: For "Run now", the messages that are blocked by a letter whose recovery is among the selected
-            messages. None if no selected message is a recovery in a stream.
+        unblocked: Only for "Run now". A selected message can be the recovery of a letter that blocks its stream. These
+            are the messages that wait behind such letters. None if no selected message is a recovery in a stream.
         blocked_stream_count: The number of streams that the new letters will block, even if no message waits in them.
         blocked_streams: The first `MAX_NAMED_STREAMS` of those streams.
     """
@@ -143,8 +143,8 @@ def is_redelivery(source: str, destination: str | None) -> bool:
 def blocks_stream(source: str, row: Row) -> bool | None:
     """Return whether dead-lettering a message (a row from `select_facts`) blocks the later messages of its stream.
 
-    None means that no handler or setting decides this. The letter then blocks the stream only if another letter already
-    does.
+    None means that no handler or setting decides this. The new letter then keeps the stream as it is: it blocks a
+    stream that is already blocked, and lets any other stream continue.
     """
     if source == OUTBOX:
         return True if conf().holds_outbox_stream(row.letter_type) else None
@@ -167,6 +167,7 @@ def get_effects(source: str, rows: Collection[Row], *, makes_letters: bool) -> E
     for row in in_streams:
         starts.setdefault((get_queue(source, row).name, row.stream_id), row.position)
     blockers = _find_blockers(source, in_streams) if makes_letters else {}
+    # The position at which each stream will be blocked.
     blocks = {stream: row.position for stream, row in blockers.items()}
     later = []
     if starts:

@@ -56,16 +56,17 @@ SELECT lanes.key, due.count AS waiting, due.first AS oldest_due_at, later.count 
 
 @dataclass(frozen=True, kw_only=True)
 class Lane:
-    """The message counts of one lane: a message type, a destination or a perspective. Only `latest` is masked.
+    """The message counts of one lane: a message type, a destination or a perspective.
 
     Attributes:
         key: The lane's value in the queue table, or None for outbox messages without a destination.
-        name: The name to show. It equals `key`, except that a renamed perspective has its newest name.
+        name: The name to show, not yet masked. It equals `key`, except that a renamed perspective has its newest name.
         retrying: The exact number of retrying messages.
         failing_since: The earliest time at which one of the retrying messages began to fail.
         latest: The retrying message that began to fail most recently.
         waiting: The number of due messages that are not retrying, up to `count_cap` + 1.
         delayed: The number of messages that are due later and are not retrying, up to `count_cap` + 1.
+        count_cap: The limit at which `waiting` and `delayed` stop counting. A higher value means "more than this".
         oldest_due_at: The earliest due time of the waiting messages.
         successes, failures: The numbers of attempts in each of the last `HOURS` hours, oldest first.
     """
@@ -137,8 +138,8 @@ def list_lanes(source: str, *, depth: int | None, now: datetime) -> CursorPage[L
     A lane is listed if it has messages, or had attempts in the last `HOURS` hours. Lanes with retrying messages come
     first. The page has at most `MAX_LANES` rows, and its `total` is the number of retrying messages, not of lanes.
 
-    `depth` is the number of messages in the source, or None if it is unknown. Unless it is known to be at most
-    `MAX_EXACT_DEPTH`, the counts of waiting and delayed messages stop at `COUNT_CAP`.
+    `depth` is the number of messages in the source, or None if it is unknown. Up to a depth of `MAX_EXACT_DEPTH`, all
+    counts are exact. With a greater or unknown depth, the counts of waiting and delayed messages stop at `COUNT_CAP`.
     """
     retrying = _count_retrying([source], MAX_LANES + 1)
     by_key = {row.key: _build_retrying_lane(row) for row in retrying}
@@ -219,6 +220,7 @@ def _add_latest(source: str, lanes: Sequence[Lane], now: datetime) -> list[Lane]
     """Return the lanes with `latest` set to the retrying message that began to fail most recently."""
     column = pauses.LANE_FIELDS[Source(source)]
     retrying = get_queued(source).filter(failing_since__isnull=False).order_by(f"-{column}", "-failing_since")
+    # One subquery for each lane finds its latest message. UNION ALL combines them into one query.
     first, *others = [retrying.filter(**{column: lane.key}).values("pk")[:1] for lane in lanes]
     latest_ids = first.union(*others, all=True) if others else first
     rows = list(with_state(source, now).filter(pk__in=latest_ids))

@@ -105,14 +105,14 @@ class QueuedMessage:
         name: The message type, or the perspective's name for an event.
         state: One of the states that `with_state` lists.
         is_behind: An earlier message of the same stream is still queued.
-        behind_until: The due time of an earlier message of the stream, if that makes this one wait longer.
+        behind_until: When the earlier messages of the stream are due. None if they do not delay this message.
         held_by: The dead letter that blocks the stream.
         is_unreachable: The destination is unreachable.
         cycle: The delivery cycle, which starts at 1 and increases with each recovery.
         attempt: The number of the current attempt, or of the next one if none is running.
         failing_since: Set while the message is retrying, even during an attempt.
-        delay_reason: The last delivery log outcome of a delayed or retrying message, "sent" if the sender
-            delayed it, or "" if unknown.
+        delay_reason: Why a delayed or retrying message waits. This is normally the outcome of its last attempt, from
+            the delivery log. "sent" means that the sender scheduled the message for later, and "" means unknown.
         dead_letter_id: The letter that this message recovers, or None if it is not a recovery.
         event: Details of the event, if the message belongs to a perspective.
         body_id: The ID of the row that stores the payload: the message itself, or a perspective's event.
@@ -171,9 +171,12 @@ class QueuedMessage:
 
 @dataclass(frozen=True, kw_only=True)
 class MessagePage(CursorPage[QueuedMessage]):
-    """A page of messages, with the database time at which their states were determined.
+    """A page of queued messages.
 
-    `is_timed_out` and `unexamined` say that a search of the payloads was incomplete. See `body_search.Matches`.
+    Attributes:
+        now: The database time at which the states of the messages were determined.
+        is_timed_out: The filter includes a search of the payloads, and that search ran out of time.
+        unexamined: The number of messages whose payloads could not be searched. See `body_search.Matches`.
     """
 
     now: datetime
@@ -187,6 +190,7 @@ def get_page(source: str, filters: MessageFilter) -> MessagePage:
     messages = select_matching(source, filters, now)
     truncated = False
     has_search_term = filters.q or filters.stream or filters.subject or filters.payload
+    # Computing the state of every message would be slow, so examine only the first `SCAN_LIMIT` messages.
     if filters.state not in _INDEXED_STATES and not has_search_term:
         candidates = _filter_by_index(source, get_queued(source), filters, now).order_by(*ORDER)
         messages = messages.filter(pk__in=candidates.values("pk")[:SCAN_LIMIT])
@@ -425,7 +429,7 @@ def _get_last_outcomes(rows: Sequence[Any]) -> dict[UUID, str]:
 
 
 def _get_behind_until(row: Any, now: datetime) -> datetime | None:
-    """Return the latest due time of the earlier messages in the row's stream, or None if they do not delay the row."""
+    """Return the time until which the earlier messages of a stream delay this message, or None if they do not."""
     if row.held_by:  # A blocked stream waits for its dead letter instead.
         return None
     latest: datetime = max(row.earlier_due_times, default=now)
@@ -433,7 +437,12 @@ def _get_behind_until(row: Any, now: datetime) -> datetime | None:
 
 
 def _infer_delay_reason(row: Any) -> str:
-    """Return why a message without a logged outcome is delayed, or "" if the reason is unknown."""
+    """Guess why a message is delayed, when the delivery log has no entry for it.
+
+    Returns:
+        "sent" if the sender scheduled the message for later, "released" if a worker gave it back to the queue without
+        using up an attempt, or "" if the reason is unknown.
+    """
     if row.attempts:
         return ""
     if row.error_line:

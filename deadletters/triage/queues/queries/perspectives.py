@@ -30,9 +30,10 @@ class PerspectiveSummary:
 
     @property
     def behind(self) -> list[Status]:
-        """The perspectives that something keeps from being up to date, such as a pause or a blocked stream.
+        """The perspectives that are held up, for example by a pause or a blocked stream.
 
-        This leaves out perspectives that are retired, are just applying new events, or lack only given-up events.
+        A perspective does not count if it is retired, or is simply busy applying new events. It also does not count if
+        the only events that it lacks are those that an operator has given up.
         """
         settled = (State.RETIRED, State.APPLYING, State.INCOMPLETE, State.UP_TO_DATE)
         return [status for status in self.statuses if status.state not in settled]
@@ -47,7 +48,7 @@ class PerspectiveSummary:
 
 
 def summarize(now: datetime) -> PerspectiveSummary:
-    """Return the status of every perspective, retired ones last, and the subscriptions that no running code has."""
+    """Return the status of every perspective, retired ones last, and the subscriptions whose code has been removed."""
     missing = find_missing_everywhere()
     statuses = sorted(get_statuses(now=now, missing=missing), key=lambda status: status.state is State.RETIRED)
     return PerspectiveSummary(statuses=statuses, missing=missing)
@@ -60,7 +61,7 @@ class QueuedEvent:
     Attributes:
         name: The newest name of the perspective.
         stage: The `Stage` of the perspective.
-        unapplied_type: The event's type if no live worker can apply that type to the perspective, and otherwise "".
+        unapplied_type: Normally "". If no live worker can apply the event to the perspective, this is the event's type.
     """
 
     name: str

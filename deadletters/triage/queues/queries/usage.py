@@ -16,11 +16,13 @@ from queues.store.counters import get_counters
 def list_shown_queues() -> Sequence[str]:
     """Return the built-in queues (inbox, outbox and perspectives) that the dashboard should show.
 
-    All are shown if the team uses any of them: the project has handlers, perspectives or outbox routes, or a message
-    has ever been sent to the inbox or a perspective. Past outbox messages do not count, because recoveries and alerts
-    also pass through the outbox. If the team uses none, a queue is shown only while it is paused or has messages.
+    All three are shown if the team uses any of them. There are two signs of use:
 
-    If the database query fails or times out, all queues are shown.
+    - The project has handlers, perspectives or outbox routes.
+    - A message has ever been sent to the inbox or a perspective. The outbox does not count here, because the dashboard
+      sends its own recoveries and alerts through it.
+
+    Otherwise, a queue is shown while it is paused or has messages. If the database query fails, all three are shown.
     """
     if registry.types() or registry.projections() or conf().routes:
         return SOURCES

@@ -51,7 +51,10 @@ def get_handled_lanes(workers: Sequence[Any]) -> dict[str, set[str]]:
 
 
 def get_unhandled_lanes(workers: Sequence[Any], *, now: datetime) -> Sequence[str]:
-    """Return the unpaused types and perspectives that have due messages but no live worker to handle them."""
+    """Return the message types and perspectives that have due messages, but no live worker to handle them.
+
+    Paused types and perspectives are left out. `workers` must come from `get_workers`.
+    """
     names = []
     for source, handled in get_handled_lanes(workers).items():
         due = messages.get_queued(source).filter(scheduled_for__lte=now).order_by(*messages.ORDER)
