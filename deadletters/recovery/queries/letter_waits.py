@@ -63,32 +63,33 @@ def get_wait(letter: DeadLetter, *, now: datetime, with_error: bool = True) -> L
     Pass `with_error=False` to leave `LetterWait.error` empty. That avoids reading the letter's payload, which is needed
     to mask the secrets in the error.
     """
-    wait = decide([letter.pk], now=now).get(letter.pk)
-    if wait is None:
+    letter_decision = decide([letter.pk], now=now).get(letter.pk)
+    if letter_decision is None:
         return None
-    has_policy = wait.max_recoveries is not None or wait.decision is Decision.MANUAL
-    is_explained_by_policy = has_policy and wait.decision not in _NOT_BY_POLICY
+    has_policy = letter_decision.max_recoveries is not None or letter_decision.decision is Decision.MANUAL
+    is_explained_by_policy = has_policy and letter_decision.decision not in _NOT_BY_POLICY
     earlier_letter_id = None
-    if wait.decision is Decision.STREAM_BLOCKED:
+    if letter_decision.decision is Decision.STREAM_BLOCKED:
         earlier_letter_id = fetch_value("SELECT deadletters_get_earlier_letter(%s)", [letter.pk])
-    errors = read_retry_errors([letter.pk]) if with_error and wait.decision is Decision.RETRYING else {}
+    needs_error = with_error and letter_decision.decision is Decision.RETRYING
+    errors = read_retry_errors([letter.pk]) if needs_error else {}
     return LetterWait(
-        decision=wait.decision,
-        kind=wait.kind,
-        sentence=describe_waits([wait])[letter.pk],
-        until=wait.waits_until,
-        run_id=wait.run_id,
-        policy_id=wait.policy_id if is_explained_by_policy else None,
-        max_recoveries=wait.max_recoveries,
-        sends_left=wait.sends_left,
-        deploy_retry=wait.deploy_retry,
+        decision=letter_decision.decision,
+        kind=letter_decision.kind,
+        sentence=describe_waits([letter_decision])[letter.pk],
+        until=letter_decision.waits_until,
+        run_id=letter_decision.run_id,
+        policy_id=letter_decision.policy_id if is_explained_by_policy else None,
+        max_recoveries=letter_decision.max_recoveries,
+        sends_left=letter_decision.sends_left,
+        deploy_retry=letter_decision.deploy_retry,
         earlier_letter_id=earlier_letter_id,
         error=mask_error_line(get_secrets(letter).hide(errors[letter.pk])) if errors else "",
-        started_by=_get_manual_actor(letter, wait) if wait.kind is DecisionKind.AUTOMATIC else "",
+        started_by=_get_manual_actor(letter, letter_decision) if letter_decision.kind is DecisionKind.AUTOMATIC else "",
     )
 
 
-def _get_manual_actor(letter: DeadLetter, wait: LetterDecision) -> str:
+def _get_manual_actor(letter: DeadLetter, letter_decision: LetterDecision) -> str:
     """Return the name of the user who has sent the letter, or who has started the run in which it waits.
 
     Return "" if a policy or a deploy is recovering the letter.
@@ -100,9 +101,14 @@ def _get_manual_actor(letter: DeadLetter, wait: LetterDecision) -> str:
         latest_failure = letter.occurrences.filter(number=letter.occurrence_count, is_recovery_counted=False)
         recovered_manually = latest_failure.exclude(Exists(automatic_items))
         return recovered_manually.values_list("recovery_actor", flat=True).first() or ""
-    if wait.run_id is None:
+    if letter_decision.run_id is None:
         return ""
-    return RecoveryRun.objects.filter(pk=wait.run_id, kind=RunKind.MANUAL).values_list("actor", flat=True).first() or ""
+    return (
+        RecoveryRun.objects.filter(pk=letter_decision.run_id, kind=RunKind.MANUAL)
+        .values_list("actor", flat=True)
+        .first()
+        or ""
+    )
 
 
 def get_eta(letter: DeadLetter) -> datetime | None:

@@ -174,26 +174,26 @@ def find_task_risks(run_id: UUID) -> dict[str, Affected]:
     """  # noqa: S608 - built from constants
     linked_names: dict[str, None] = {}  # An ordered set. The rarest come first, because they are the surprising ones.
     refusals: Counter[str] = Counter()
-    linked = unchecked = unnamed = 0
+    linked_count = unchecked_count = unnamed_count = 0
     for links_json, is_unchecked, is_unnamed, refusal, count in query_items(sql, run_id):
         links = json.loads(links_json or "[]")  # [task name, queue] pairs
         known_names = [f"{name} ({queue})" if queue else name for name, queue in links if name != UNKNOWN_TASK]
         has_unknown_link = len(known_names) < len(links)
         linked_names |= dict.fromkeys(known_names)
         if known_names:
-            linked += count
+            linked_count += count
         if is_unchecked or has_unknown_link:
-            unchecked += count
+            unchecked_count += count
         if is_unnamed:
-            unnamed += count
+            unnamed_count += count
         if refusal is not None:
             refusals[refusal] += count
-    refused = sum(row.letters for row in find_refused_signatures(run_id)) if refusals else 0
+    refused_count = sum(row.letters for row in find_refused_signatures(run_id)) if refusals else 0
     return {
-        "linked": Affected(count=linked, names=_shorten(list(linked_names), MAX_LINKED_TASKS)),
-        "unchecked": Affected(count=unchecked),
-        "unnamed": Affected(count=unnamed),
-        "refused": Affected(count=refused, names=_shorten(list(refusals), MAX_NAMES)),
+        "linked": Affected(count=linked_count, names=_shorten(list(linked_names), MAX_LINKED_TASKS)),
+        "unchecked": Affected(count=unchecked_count),
+        "unnamed": Affected(count=unnamed_count),
+        "refused": Affected(count=refused_count, names=_shorten(list(refusals), MAX_NAMES)),
     }
 
 

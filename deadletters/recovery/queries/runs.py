@@ -312,9 +312,9 @@ def count_errors(run_id: UUID) -> Sequence[tuple[str, str, int]]:
     failed_differently = items.filter(~keeps_old_error, state=ItemState.FAILED_DIFFERENTLY)[:ERROR_SAMPLE_SIZE]
     sample = failed_again.union(failed_differently, all=True).order_by("-position")[:ERROR_SAMPLE_SIZE]
     states = {letter_id: state for letter_id, state, _position in sample}
-    lines: dict[UUID, str | None] = dict.fromkeys(states, translation.gettext("Deleted letter"))
-    lines |= {pk: letter.error_line for pk, letter in listing.get_summaries(states).items()}
-    errors = sorted((states[pk], line) for pk, line in lines.items() if line is not None)
+    line_by_letter: dict[UUID, str | None] = dict.fromkeys(states, translation.gettext("Deleted letter"))
+    line_by_letter |= {pk: letter.error_line for pk, letter in listing.get_summaries(states).items()}
+    errors = sorted((states[pk], line) for pk, line in line_by_letter.items() if line is not None)
     return [(state, line, count) for (state, line), count in Counter(errors).most_common(MAX_ERRORS)]
 
 

@@ -256,7 +256,8 @@ def _list_actions(group: FailureGroup, row: group_rows.GroupRow, *, is_muted: bo
             continue
         names.append(undo_action)
         # `covered_sources` is None if the mute or hold applies to every source.
-        if covered_sources is not None and row.all_sources.by_source.keys() - covered_sources:
+        has_uncovered_sources = covered_sources is not None and bool(row.all_sources.by_source.keys() - covered_sources)
+        if has_uncovered_sources:
             names.append(action)  # Repeating the action extends the mute or hold to the other sources.
     return names
 
