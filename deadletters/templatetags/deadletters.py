@@ -133,8 +133,11 @@ def icon(name: str) -> SafeString:
 def failure_label(letter: DeadLetter) -> str:
     """Return a short label that says why a letter failed, such as "No attempts left".
 
-    The label is the first of these that is known: the reason that the source reported, the classification of the error
-    (`failure_reason`), and the cause for which the message was dead-lettered.
+    The label comes from the first of these fields that has a known value:
+
+    - `source_reason`: The reason that the source, such as a broker, reported.
+    - `failure_reason`: The classification of the error.
+    - `cause`: The reason why the message was dead-lettered.
     """
     if letter.source_reason:
         return get_reason_title(letter.source_reason)
@@ -208,7 +211,7 @@ def filter_query(filters: ListFilter, **changes: Any) -> str:
 
 @register.filter
 def run_starter(run: RecoveryRun) -> str:
-    """Return the name of the operator who started a run or, for an automatic run, the label of the run's kind."""
+    """Return the name of the operator who started a run. For an automatic run, return the label of its kind."""
     return display_name(run.actor) if run.kind == RunKind.MANUAL else run.get_kind_display()
 
 
@@ -284,9 +287,9 @@ def subject_link(subject_type: str, subject_id: str) -> dict[str, str]:
 
 @register.inclusion_tag("deadletters/components/object_link.html", takes_context=True)
 def object_link(context: template.Context, subject_type: str, subject_id: str, css_class: str = "") -> dict[str, str]:
-    """Render a link to the page that the user's application has for a subject, such as an order.
+    """Render a link from a subject, such as an order, to its page outside the dashboard.
 
-    The URL comes from the `SUBJECT_LINKS` setting, or else from the Django admin.
+    The URL comes from the `SUBJECT_LINKS` setting. If the setting has none, the link goes to the Django admin.
     """
     url = links.get_object_url(subject_type, subject_id) or get_admin_url(context["request"], subject_type, subject_id)
     return {"url": url, "type": subject_type, "css_class": css_class}

@@ -60,8 +60,8 @@ class FrameLexer(RegexLexer):
 def highlight_frames(text: str, letter: DeadLetter | None = None) -> SafeString:
     """Highlight the stack frames in an error text that is already masked.
 
-    If `letter` is given and a "code" link is configured for it, each frame of the application's own code links to that
-    line in the build that failed.
+    Pass `letter` to link the application's own frames to their source code, in the build that failed. The links appear
+    only if a URL template named "code" is configured for that letter.
     """
     html = _highlight(text, FrameLexer(stripnl=False))
     if not letter:

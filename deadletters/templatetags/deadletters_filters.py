@@ -43,7 +43,7 @@ def source_names(tables: Collection[str]) -> str:
 
 @register.filter
 def with_source(url: str, source: str) -> str:
-    """Add the `source` parameter to a URL, unless it is empty."""
+    """Add the `source` query parameter to a URL. If `source` is empty, return the URL unchanged."""
     if not source:
         return url
     separator = "&" if "?" in url else "?"
@@ -60,9 +60,13 @@ def and_source(source: str) -> str:
 def filter_chips(
     filters: ListFilter, objects: Mapping[str, FilterObject] | None = None, **display_values: str
 ) -> list[Chip]:
-    """Return a chip (a small label) for each active parameter of a filter, with titles in place of IDs.
+    """Return a chip (a small label) for each active parameter of a filter.
 
-    Each keyword argument names a parameter, and gives the text to show instead of that parameter's value.
+    Args:
+        filters: The filter of a list.
+        objects: The groups, runs and letters that the filter refers to, by parameter name. Their chips show a title
+            instead of an ID.
+        **display_values: The text to show instead of a parameter's value, by parameter name.
     """
     return filters.chips(_get_titles(filters, objects) | display_values)
 

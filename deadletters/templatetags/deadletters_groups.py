@@ -18,15 +18,14 @@ SPARKLINE_HEIGHT = 24
 def sparkline_path(counts: Sequence[int], peak: int = 0) -> str:
     """Return the SVG path of a small bar chart, with one bar for each count.
 
-    The bars are 3 pixels wide with a gap of 1, and at least 2 pixels high unless their count is 0. A count of `peak`
-    reaches the full `SPARKLINE_HEIGHT`. By default, `peak` is the largest count.
+    `peak` is the count whose bar has the chart's full height. It defaults to the largest count.
     """
     peak = peak or max(counts, default=0)
     bars = []
     for index, count in enumerate(counts):
         if count:
-            height = max(ceil(count * SPARKLINE_HEIGHT / peak), 2)
-            # Start at the bottom edge, go up by `height`, 3 pixels to the right, and back down.
+            height = max(ceil(count * SPARKLINE_HEIGHT / peak), 2)  # A small count stays visible.
+            # A bar starts every 4 pixels. From the bottom edge, go up by `height`, 3 pixels to the right, and down.
             bars.append(f"M{index * 4} {SPARKLINE_HEIGHT}v-{height}h3V{SPARKLINE_HEIGHT}z")
     return "".join(bars)
 
@@ -35,7 +34,7 @@ def sparkline_path(counts: Sequence[int], peak: int = 0) -> str:
 def percent(share: float) -> int:
     """Convert a fraction between 0 and 1 to a whole percentage.
 
-    Only exactly 0 gives 0, and only exactly 1 gives 100. For example, 0.001 gives 1, and 0.999 gives 99.
+    The result is never rounded to 0 or 100, which would suggest "none" or "all". So 0.001 gives 1, and 0.999 gives 99.
     """
     percentage = round(share * 100)
     if share in (0, 1):

@@ -46,7 +46,7 @@ def get_health(context: Any) -> Section[Health] | None:
 
 @register.simple_tag(takes_context=True)
 def explain_empty(context: Any, *, needs_grouping: bool = False) -> str:
-    """Return a sentence that warns why failures may be missing from an empty list, or "" if there is no such reason.
+    """Return a warning that explains why an empty list may be missing failures. Return "" if nothing is wrong.
 
     Pass `needs_grouping=True` for a list that shows letters only after a background job has assigned them to groups.
     """
@@ -73,13 +73,14 @@ def explain_empty(context: Any, *, needs_grouping: bool = False) -> str:
 def recovery_pause(context: Any, rows: Sequence[SourcePause]) -> dict[str, Any]:
     """Render the notice that says who has paused recovery and why, with a Resume button if the user may resume it.
 
-    `rows` is one pause, with a row for each source that it covers. The button resumes only those of the sources that
-    the user may recover.
+    `rows` describes a single pause, with one `SourcePause` for each paused source. The button resumes only the sources
+    for which the user has the recover permission.
     """
     allowed = get_allowed_sources(context["request"].user, permissions.RECOVER)
     paused_sources = [row.value for row in rows]
-    # An empty name (`ALL_SOURCES`) stands for every source, for which `covers` expects None.
+    # A pause of every source is stored with an empty name (`ALL_SOURCES`), but `covers` expects None for that case.
     resumable_sources = [source for source in paused_sources if allowed.covers([source] if source else None)]
+    # The rows of all the recovery pauses that the page shows, including this one.
     shown_pauses = chain.from_iterable(context["health"].value.recovery_pauses)
     return {
         "pause": rows[0],
@@ -95,8 +96,8 @@ def recovery_pause(context: Any, rows: Sequence[SourcePause]) -> dict[str, Any]:
 def pause_recovery_button(context: Any) -> dict[str, Any]:
     """Render the button that pauses recovery for all the sources that the user may recover.
 
-    The button is hidden if this user has already paused them all. It is still shown during another user's pause,
-    because that pause can end at any moment, for example if a deploy script made it.
+    The button is hidden if this user has already paused all those sources. It stays visible while someone else has
+    paused them. That other pause can end at any moment, so the user may want to add their own.
     """
     user = context["request"].user
     allowed = get_allowed_sources(user, permissions.RECOVER)

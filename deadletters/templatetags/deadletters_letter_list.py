@@ -29,7 +29,7 @@ from deadletters.web.common.http import get_list_url
 register = template.Library()
 
 _get_triage_key = attrgetter("source_table", *TRIAGE_COLUMNS)
-"""Returns the fields of a letter that determine its status and actions. Letters with equal keys share both."""
+"""Returns a tuple of the fields that determine a letter's status and actions, for use as a cache key."""
 
 
 class _OncePerNode(template.Node):
@@ -80,6 +80,7 @@ def describe_rows(context: template.Context, rows: Sequence[LetterRow]) -> list[
     query = f"?{urlencode({'in': filters.query()})}" if filters else ""
     detail_url = _reverse_for_any_id("letter_detail")
     action_url = _reverse_for_any_id("letter_row_action")
+    # These caches last for one call, and save repeating the work for rows that have the same values.
     get_name = cache(lambda text: escape(display_name(text)))
     get_route = cache(_describe_route)
     triage_by_key: dict[object, dict[str, Any]] = {}
@@ -129,7 +130,8 @@ def _describe_route(source: str, destination: str | None) -> str:
 def _describe_triage(letter: DeadLetter, user: Any) -> dict[str, Any]:
     """Return the display values for a letter's status, its Recover button and its menu of actions.
 
-    The menu has only the actions that the user may apply, and that need no further input.
+    The menu lists the actions that the user may apply with one click. Actions that need a reason or other input are
+    left out.
     """
     actions = [
         action

@@ -1,6 +1,6 @@
 """The overview's notice about tasks that log an error and then return normally.
 
-Such a task does not fail, so it gets no dead letter unless a developer opts the task in to that. See
+Such a task does not fail, so by default it gets no dead letter. A developer can change that for each task. See
 `reports.logged_errors`.
 """
 

@@ -64,8 +64,8 @@ def may_act_on(context: template.Context, row: GroupRow, *permissions: str) -> b
 def refusal(context: template.Context, sources: Iterable[str] | str | None, *permissions: str) -> dict[str, Any]:
     """Render a notice that explains why actions are unavailable to a user whose permissions cover only some sources.
 
-    The notice appears if the user has one of the `permissions`, but not for all of `sources`. `sources` is the name of
-    one source, several names, or None for every source.
+    `sources` are the sources that the actions affect: one name, several names, or None for every source. The notice
+    describes the first of the `permissions` that the user has, but that does not cover all those sources.
     """
     names = [sources] if isinstance(sources, str) else sources
     for permission in permissions:

@@ -88,7 +88,8 @@ def perspective_state(state: State) -> dict[str, Any]:
 def is_all_streams(stream_id: UUID | None) -> bool:
     """Return True if `stream_id` is the placeholder `ALL_STREAMS`, rather than the ID of a real stream.
 
-    A sequential perspective queues the events of all streams under that one ID.
+    A perspective (a read model) can be configured to apply the events of all streams in a single sequence. It then
+    queues all its events under this placeholder.
     """
     return stream_id == ALL_STREAMS
 
@@ -125,8 +126,11 @@ def capped_count(count: int) -> str:
 def state_counts(depth: Depth, lanes: CursorPage[Lane] | None) -> list[tuple[str, Any, str]]:
     """Return a (state, label, formatted count) tuple for each state of a queue's messages.
 
-    `depth` may be based on a scan of only part of the queue. An incomplete count is shown as "12+", or as "?" if the
-    scan found no such message. The exact number of retrying messages is taken from `lanes`, if they were loaded.
+    Args:
+        depth: The queue's message counts by state. They may come from a scan of only part of the queue. An incomplete
+            count is formatted as "12+", and an incomplete count of 0 as "?".
+        lanes: The result of `list_lanes` for the queue, or None if that query failed. Its `total` is the exact number
+            of retrying messages, and replaces the count in `depth`.
     """
     rows = []
     for state, count in {**depth.counts, "paused": depth.paused}.items():
@@ -152,7 +156,7 @@ def lane_url(lane: Lane) -> str:
 
 @register.filter
 def is_nameable(lane: Lane) -> bool:
-    """Return True if a lane has a name that contains no secret, so that a link or form may include the name."""
+    """Return True if a lane's name can be used in a link or form. The name must be non-empty and free of secrets."""
     return bool(lane.name) and mask_text(lane.name) == lane.name
 
 

@@ -86,7 +86,7 @@ def run_title(run: RecoveryRun, group: FailureGroup | None) -> str:
             title = f"{title}: {quoted}"
         elif run.scope == {"filter": {"group": str(run.group_id)}}:  # The group is the only filter.
             title = _("Group %(title)s") % {"title": quoted}
-        elif run.group_id:
+        elif run.group_id:  # The description contains the group's ID, with or without hyphens.
             title = title.replace(str(run.group_id), quoted).replace(run.group_id.hex, quoted)
         elif fingerprint := get_scope_fingerprint(run.scope):
             title = title.replace(fingerprint, f"{fingerprint}, {quoted}")

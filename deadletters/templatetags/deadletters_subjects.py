@@ -18,7 +18,7 @@ _PLURALS = ((r"(ss|us|x|ch|sh)$", r"\1es"), (r"([^aeou])y$", r"\1ies"), (r"([a-r
 
 @register.filter
 def type_noun(subject_type: str, count: int) -> str:
-    """Return the masked name of a subject type, in the plural unless `count` is 1."""
+    """Return the masked name of a subject type: "order" if `count` is 1, and otherwise the plural, "orders"."""
     name = display_name(subject_type)
     if count == 1:
         return name
@@ -30,8 +30,8 @@ def type_noun(subject_type: str, count: int) -> str:
 
 @register.filter
 def type_parameter(subject_type: str) -> str:
-    """Return the value of the `subject_type` query parameter that filters by this type, or "" if there is none.
+    """Return `subject_type` if it can be used as a query parameter to filter a list, and otherwise "".
 
-    A type has no such value if it contains a secret, has surrounding whitespace or is too long for the filter.
+    A type cannot be used if it contains a secret, has surrounding whitespace or is too long for the filter.
     """
     return subject_type if subject_type == mask_text(subject_type).strip()[:MAX_NAME] else ""

@@ -3,8 +3,8 @@
 A *build retry* is a run that retries the letters of one group on a newly deployed build, which may have fixed their
 error. `lifecycle/sql/recovery/build_retries.sql` has the rules that decide which letters are eligible.
 
-A build belongs either to one source, such as a connected service, or to this project. The source "" stands for this
-project. In the models, a build is called a *generation*.
+A *build* is one deployed version of some code. The models call it a *generation*. A build belongs either to this Django
+project or to one source of letters, such as a connected service. The source "" stands for this project.
 """
 
 from collections import Counter
@@ -63,6 +63,8 @@ def simulate_retries(policies: Sequence[RecoveryPolicy], limit: int) -> dict[UUI
     Returns:
         The ID of the matching policy, by letter ID.
     """
+    # `b` is each deployed build that no later build has replaced, `c` is a letter to retry on that build, and `p` is
+    # the letter's policy.
     sql = """
         SELECT c.dead_letter_id, p.policy_id
           FROM (SELECT DISTINCT build, source FROM deadletters_generations
@@ -88,12 +90,16 @@ def simulate_retries(policies: Sequence[RecoveryPolicy], limit: int) -> dict[UUI
 
 
 def get_deploy_retries(policies: Sequence[RecoveryPolicy]) -> list[DeployRetry]:
-    """Return a `DeployRetry` for each policy, which says whether a deploy would retry the policy's letters.
+    """Return, for each policy, whether a deploy would retry the policy's letters.
 
-    The result is `OFF` if the policy does not ask for such retries, and `NO_BUILD` if the latest build of its source is
-    unknown or has no name. Otherwise it is `ON`.
+    Each entry of the list is one of these values:
+
+    - `OFF`: The policy does not ask for retries after a deploy.
+    - `NO_BUILD`: The policy asks for retries, but no build name is known for its source, so no deploy can be detected.
+    - `ON`: A deploy would retry the letters.
     """
     latest = Generation.objects.order_by("source", "-last_seen_at").distinct("source")
+    # The name of the latest build, by source.
     builds = {"": queues_conf().generation, **dict(latest.values_list("source", "build"))}
 
     def get_retry(policy: RecoveryPolicy) -> DeployRetry:
@@ -128,8 +134,9 @@ class BuildRetrySummary:
 def summarize_recent_builds(limit: int = 10, source: str | None = None) -> Sequence[BuildRetrySummary]:
     """Summarise the retries after each of the latest `limit` deploys, newest first.
 
-    With `source`, include only the builds that concern that source. If several services of this project run the same
-    build, each service has its own summary, but all of them have the same counts.
+    With `source`, include only the builds that can have handled that source's tasks.
+
+    A build that several services of this project run is listed once for each service, with the same counts.
     """
     generations = get_builds(source).order_by("-first_seen_at", "-id")[:limit]
     builds = {generation.build for generation in generations}

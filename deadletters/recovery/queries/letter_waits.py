@@ -1,7 +1,8 @@
 """Explain why a letter has not been recovered yet, and what will end its wait.
 
-`decide` applies the rules of automatic recovery to the letter. `get_wait` adds the details that a user needs to
-understand that decision, such as a sentence to display and the earlier letter that blocks the stream.
+`lifecycle.policies.decisions.decide` applies the rules of automatic recovery to a letter, and returns a
+`LetterDecision`. `get_wait` adds the details that a user needs to understand that decision, such as a sentence to
+display.
 """
 
 from dataclasses import dataclass
@@ -20,7 +21,7 @@ from deadletters.triage.letters.queries.sentences import describe_waits
 from queues.db import fetch_value
 
 _NOT_BY_POLICY = (Decision.IN_RUN, Decision.GIVEN_UP)
-"""The decisions that result from an operator's action or a deploy, and that the letter's policy does not explain."""
+"""The decisions that an operator's action or a deploy has caused, rather than the letter's policy."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -34,7 +35,7 @@ class LetterWait:
         until: When the wait ends by itself, if that is known.
         policy_id: The letter's policy, or None if no policy explains the wait.
         earlier_letter_id: The earlier letter that blocks this letter's stream, if that is the reason for the wait.
-        error: The masked error of the last attempt if the letter's recovery is being retried, or "".
+        error: The masked error of the last attempt, while the letter's recovery is being retried. Otherwise "".
         started_by: The user whose manual recovery is under way, or "". Not masked.
     """
 
@@ -58,14 +59,17 @@ class LetterWait:
 
 
 def get_wait(letter: DeadLetter, *, now: datetime, with_error: bool = True) -> LetterWait | None:
-    """Return the reason why a letter is waiting, or None if the letter is recovered or unconfirmed.
+    """Return the reason why a letter is still waiting to be recovered.
 
-    Pass `with_error=False` to leave `LetterWait.error` empty. That avoids reading the letter's payload, which is needed
-    to mask the secrets in the error.
+    Return None if the letter is recovered, or unconfirmed (delivered to a consumer that does not report results).
+
+    Pass `with_error=False` to leave the result's `error` empty. This is faster, because masking the secrets in an error
+    requires reading the letter's payload.
     """
     letter_decision = decide([letter.pk], now=now).get(letter.pk)
     if letter_decision is None:
         return None
+    # A manual policy has no `max_recoveries`, because it never recovers a letter automatically.
     has_policy = letter_decision.max_recoveries is not None or letter_decision.decision is Decision.MANUAL
     is_explained_by_policy = has_policy and letter_decision.decision not in _NOT_BY_POLICY
     earlier_letter_id = None
@@ -90,13 +94,13 @@ def get_wait(letter: DeadLetter, *, now: datetime, with_error: bool = True) -> L
 
 
 def _get_manual_actor(letter: DeadLetter, letter_decision: LetterDecision) -> str:
-    """Return the name of the user who has sent the letter, or who has started the run in which it waits.
+    """Return the name of the user who is recovering the letter, either directly or through a run.
 
     Return "" if a policy or a deploy is recovering the letter.
     """
     if letter.recovery_status == RecoveryStatus.RECOVERING:
-        # The letter's latest occurrence (failure) records who sent the recovery. That recovery is manual if it neither
-        # counts towards a policy's limit nor belongs to an automatic run.
+        # The letter's latest occurrence (failure) records who sent the recovery. Two kinds of recovery are automatic,
+        # and are left out: those that count towards a policy's limit, and those of an automatic run.
         automatic_items = RecoveryItem.objects.filter(pk=OuterRef("recovery_item_id")).exclude(run__kind=RunKind.MANUAL)
         latest_failure = letter.occurrences.filter(number=letter.occurrence_count, is_recovery_counted=False)
         recovered_manually = latest_failure.exclude(Exists(automatic_items))
@@ -112,7 +116,7 @@ def _get_manual_actor(letter: DeadLetter, letter_decision: LetterDecision) -> st
 
 
 def get_eta(letter: DeadLetter) -> datetime | None:
-    """Return the time for which a letter's Celery task is scheduled (its ETA), or None unless that is in the future.
+    """Return the future time for which a letter's Celery task is scheduled (its ETA). Return None if there is none.
 
     By default, a recovery of the letter waits until that time.
     """

@@ -1,8 +1,8 @@
 """Find the operators' notes about the letters that a run would send, so that they can be read before it starts.
 
 A letter *has a note* if a note was written on the letter itself or on any of its subjects, such as its order. This
-includes notes about earlier failures, because a message keeps its letter when it fails again. Notes on a group concern
-no particular letter, so they are returned separately.
+includes notes about earlier failures, because a message keeps its letter when it fails again. Notes on a failure group
+concern no particular letter, so they are returned separately.
 """
 
 from collections import defaultdict
@@ -43,8 +43,11 @@ query also covers the items that were skipped only because their task might stil
 recovery may send those again.
 """
 
-# Selects one page of the letters that have a note. The first letter of each note (`rank` 1) is listed before the other
-# letters. Otherwise a note on a customer with many letters could push the note on a single order to a late page.
+# Selects one page of the letters that have a note. One note can apply to many letters: a note on a customer applies to
+# all that customer's letters, which could push every other note to a late page. So the order is:
+# - First, one letter for each note (`rank` 1), newest note first.
+# - Then the remaining letters, in the run's order.
+# `max(max(note_id)) OVER ()` is the ID of the newest note on all pages.
 _PAGE_SQL = f"""
 SELECT dead_letter_id, count(*) OVER () AS total, max(max(note_id)) OVER () AS latest_note_id
   FROM (SELECT *, row_number() OVER (PARTITION BY note_id ORDER BY position) AS rank FROM ({NOTED_ITEMS_SQL}) i) noted
@@ -88,9 +91,11 @@ class RunNotes:
     """One page of a run's letters that have notes, and the notes on the run's groups. The notes are not masked.
 
     Attributes:
+        letters: The letters on this page.
+        on_groups: The notes on the failure groups of the run's unsent letters.
         page: The page number, starting at 1.
         total: The number of letters that have notes, on all pages.
-        latest_id: The ID of the newest note on any of those letters or groups, or 0 if there is none.
+        latest_id: The ID of the newest note on any page or in `on_groups`, or 0 if there are no notes.
     """
 
     letters: Sequence[NotedLetter]
@@ -106,7 +111,10 @@ class RunNotes:
 
 
 def get_run_notes(run: RecoveryRun, page: int) -> RunNotes:
-    """Return a page of a run's notes, or the first page if there is no such page."""
+    """Return one page of the operators' notes about the letters that a run would send.
+
+    `page` starts at 1. If it is past the last page, return the first page.
+    """
     matches = fetch_all(_PAGE_SQL, {"run": run.pk, "limit": PAGE_SIZE, "offset": (page - 1) * PAGE_SIZE})
     if not matches and page > 1:
         return get_run_notes(run, 1)
@@ -141,6 +149,7 @@ def _load_letters(letter_ids: Sequence[UUID]) -> list[NotedLetter]:
     for letter in sorted(letters, key=lambda letter: letter_ids.index(letter.pk)):
         subjects_by_key = {subject.subject_key: subject for subject in subjects if subject.dead_letter_id == letter.pk}
         threads = []
+        # One thread for the letter itself, and one for each of its subjects.
         for key in (letter.pk, *subjects_by_key):
             newest_notes = by_target.get(key)
             if newest_notes:

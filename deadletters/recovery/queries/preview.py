@@ -1,8 +1,8 @@
 """Count and summarise the letters that a run would send, for the preview that an operator reads before starting it.
 
 A run has one *item* for each letter, which is *waiting* until it is sent. To bound their cost, most queries cover only
-the first `MAX_ITEMS` waiting items. They run through `query_items`, which provides those items as the CTE `items`. A
-query that starts with a comma adds its own CTEs to the same WITH clause.
+the first `MAX_ITEMS` waiting items. `query_items` provides those items by putting `WITH items AS (...)` in front of a
+query. A query that needs more CTEs therefore starts with a comma.
 
 The `*_SQL` constants are fragments of queries. In them, `l` is the letter's row in `wh_dead_letters`.
 """
@@ -41,11 +41,12 @@ SIGNATURE_SQL = "jsonb_build_array(source_table, message_type, metadata -> 'para
 KEEPS_ORDER_SQL = """
 l.source_table = ANY (%(ordered_sources)s) AND l.origin ->> 'message_format' IS DISTINCT FROM 'celery'
 """
-# True if the letter *may not return*: should its recovery fail, the failure might not come back as a letter.
+# True if the letter *may not return*. This means that a failed recovery might not be reported as a dead letter.
 MAY_NOT_RETURN_SQL = """(l.warnings @> '[{"code": "may_not_return"}]') IS TRUE"""
-# The text with which a worker refused the letter's last recovery because the task's parameters have changed, or NULL. A
-# refusal is ignored if the letter has changed since the run selected it (`row_version` differs), because the operator
-# may not have seen that refusal.
+# A worker can refuse a recovery because the task's parameters have changed. This expression is the worker's explanation
+# if the letter's last recovery was refused in that way, and otherwise NULL.
+# It is also NULL if the letter has changed since the run selected it (`row_version` differs). The refusal could then be
+# newer than the preview that the operator saw.
 SIGNATURE_REFUSAL_SQL = f"""
 CASE WHEN l.recoveries_total > 0 AND l.row_version = items.row_version THEN (
      SELECT t.refusal_text FROM deadletters_get_refusal(l.dead_letter_id) t
@@ -96,7 +97,8 @@ class Unsendable:
     """The numbers of letters that a run would skip, by reason.
 
     Attributes:
-        changed: Letters that have changed since the run selected them, or that are rejected for any other reason.
+        changed: Letters that have changed since the run selected them. This count also includes every reason other than
+            the two below.
         held: Letters that are held.
         in_flight: Letters whose task may still be running elsewhere.
     """
@@ -129,11 +131,11 @@ class Order:
     """The facts that decide whether a run's letters will be processed in their original order.
 
     Attributes:
-        streams: The number of streams that the letters belong to.
-        unordered: The number of letters that have neither a stream nor a destination that keeps messages in order.
-        has_early_canaries: True if a trial letter (a canary) may overtake older letters in a destination that keeps
-            messages in order. That happens if some, but not all, of the destination's letters match
-            `MAY_NOT_RETURN_SQL`, because those letters get a canary of their own.
+        streams: The number of streams (ordered sequences of messages) that the letters belong to.
+        unordered: The number of letters that can be processed in any order. They have no stream, and their destination
+            does not keep messages in order.
+        has_early_canaries: True if a trial letter (a canary) may be sent ahead of older letters, to a destination that
+            keeps messages in order.
     """
 
     streams: int
@@ -164,7 +166,7 @@ def query_items(sql: str, run_id: UUID, **params: Any) -> Sequence[Row]:
 
 
 def is_truncated(run_id: UUID) -> bool:
-    """Return True if the run has more than `MAX_ITEMS` waiting letters."""
+    """Return True if the preview covers only part of a run, because more than `MAX_ITEMS` letters are unsent."""
     waiting = RecoveryItem.objects.filter(run=run_id, state=ItemState.WAITING).order_by("position")
     return waiting[MAX_ITEMS : MAX_ITEMS + 1].exists()
 
@@ -218,6 +220,9 @@ def summarize_failures(run_id: UUID, now: datetime) -> tuple[Sequence[ErrorCount
 def summarize_order(run_id: UUID) -> Order:
     """Find out whether a run's letters will be processed in their original order. `Order` explains the result."""
     # `destinations` has one row for each destination that keeps its messages in order.
+    # The letters that may not return get a canary of their own. If a destination has both such letters and ordinary
+    # ones, that canary may overtake older letters (`has_early_canaries`).
+    # `unordered` counts the letters without a stream, minus those that go to one of `destinations`.
     sql = f"""
         , destinations AS MATERIALIZED (
             SELECT count(*) FILTER (WHERE items.stream_id IS NULL) AS without_stream,
@@ -250,23 +255,24 @@ def count_identical_calls(run_id: UUID) -> IdenticalCalls:
 
 
 def find_refused_signatures(run_id: UUID) -> Sequence[Row]:
-    """Return the task signatures for which a worker has refused to recover one of the run's letters.
+    """Return the task signatures of a run's letters that a worker has refused to recover.
 
-    A signature is a source, a task and the parameter names that were stored with the letter. A worker can refuse a
-    recovery if the task's parameters have changed since. The operator can then choose to pass the arguments by name or
-    by position. That choice applies only to the signatures returned here, because the preview shows no others.
+    A *signature* is a source, a task, and the parameter names that the task had when the letter failed. A worker can
+    refuse a recovery if those parameters have since changed. The operator can then choose to pass the arguments by name
+    or by position. That choice applies only to the signatures returned here, because the preview shows no others.
 
     Returns:
         Up to `MAX_SIGNATURES` rows, most letters first, with these fields:
 
-        - `signature`: The value of `SIGNATURE_SQL`.
+        - `signature`: The signature, as the text of a JSON array.
         - `letters`: The number of letters with this signature, whether or not they were refused.
         - `held`: How many of those letters are held.
         - `fits_by_name`: True if the worker would accept the arguments of a refused letter by name.
         - `letter_id`: One of the refused letters, as an example.
     """
-    # `t` is the letter's refusal, or NULLs if it has none. `array_agg(...)[1]` picks the example, and prefers a letter
-    # whose arguments fit by name.
+    # `t` is the letter's refusal, or NULLs if it has none. `OFFSET 0` keeps PostgreSQL from inlining that subquery.
+    # `array_agg(...)[1]` picks the example. It prefers a letter whose arguments fit by name, then a refusal that lists
+    # the worker's parameter names, and then the newest refusal.
     sql = f"""
         SELECT {SIGNATURE_SQL} AS signature, count(*) AS letters, bool_or(t.fits_by_name) AS fits_by_name,
                count(*) FILTER (WHERE l.recovery_status = {RecoveryStatus.HELD}) AS held,
@@ -282,9 +288,10 @@ def find_refused_signatures(run_id: UUID) -> Sequence[Row]:
 
 def count_unsendable(run_id: UUID) -> Unsendable:
     """Count the letters that would be skipped if the run started now."""
-    # `deadletters_get_rejection` returns the reason why a letter cannot be recovered. It is called with `include_held`
-    # true and then false, so that a letter counts as held only if there is no other reason. `OFFSET 0` keeps PostgreSQL
-    # from inlining the subquery, which would repeat those calls for each of the three counts.
+    # `deadletters_get_rejection` returns the reason why a letter cannot be recovered. The first call ignores a hold
+    # (`include_held` is true), and the second does not. A letter therefore counts as held only when the hold is the
+    # only reason.
+    # `OFFSET 0` keeps PostgreSQL from inlining the subquery, which would repeat the calls for each of the three counts.
     sql = f"""
         SELECT count(*) FILTER (WHERE rejection NOT IN ('held', 'in_flight')) AS changed,
                count(*) FILTER (WHERE rejection = 'held') AS held,

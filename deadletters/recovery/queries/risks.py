@@ -3,9 +3,9 @@
 Each `find_*` function counts the run's letters that one risk affects. `deadletters.recovery.preview` calls them, and
 has the title and description of each risk.
 
-Some checks work on `type_counts`, the run's letter counts from `count_by_type`. The others call `query_items`, which
-prefixes their SQL with `WITH items AS (...)`, the run's unsent letters. A query that starts with a comma adds its own
-CTEs to that clause.
+Some checks take `type_counts`, the run's letter counts by source, message type and destination. Most others call
+`query_items`, which puts `WITH items AS (...)` in front of their SQL. `items` has the run's unsent letters. A query
+that needs more CTEs starts with a comma.
 """
 
 import json
@@ -64,16 +64,20 @@ class Affected:
 
 
 class _Lane(NamedTuple):
-    """The part of a built-in queue that has one message type, destination or perspective, which `name` identifies."""
+    """The part of a built-in queue that has one message type, destination or perspective.
+
+    `name` is the name of that message type, destination or perspective.
+    """
 
     queue: str
     name: str
 
 
 def find_handled_before(run_id: UUID) -> Affected:
-    """Count the letters whose message has already been handled, published or received, and would be repeated.
+    """Count the letters whose message has already been processed, so that a recovery would repeat it.
 
-    Only the letters of the built-in queues are checked, because no other source records this.
+    Only the letters of the built-in queues are checked, because no other source records which messages it has
+    processed.
     """
     # The three alternatives: the outbox has published the message, the inbox has received it from a broker, or the
     # delivery log records a success.
@@ -136,7 +140,10 @@ def find_failing_now(errors: Sequence[ErrorCount], now: datetime) -> Affected:
 
 
 def find_scheduled(run_id: UUID, now: datetime) -> Affected:
-    """Count the letters whose task is scheduled for a future time (its ETA). This check covers the whole run."""
+    """Count the run's unsent letters whose task is scheduled for a future time (its ETA).
+
+    Most other checks stop at `preview.MAX_ITEMS` letters, but this one covers the whole run.
+    """
     return Affected(
         count=RecoveryItem.objects.filter(run=run_id, state=ItemState.WAITING, delayed_until__gt=now).count()
     )
@@ -161,9 +168,10 @@ def find_task_risks(run_id: UUID) -> dict[str, Affected]:
         - "linked": The task can start other tasks, such as the rest of a chain.
         - "unchecked": The task's arguments, or the names of its linked tasks, could not be read.
         - "unnamed": The task has positional arguments whose names are unknown.
-        - "refused": A worker has refused this letter, or one with the same task and parameter names, because the task's
-            parameters have changed.
+        - "refused": A worker has refused a recovery because the task's parameters have changed. All the letters with
+            the same task and parameter names as the refused letter are counted.
     """
+    # The rows are ordered by their count (column 5), smallest first.
     sql = f"""
         SELECT l.origin ->> 'linked_tasks', l.origin ? 'is_unchecked', {_IS_UNNAMED_SQL}, {SIGNATURE_REFUSAL_SQL},
                count(*)
@@ -200,11 +208,13 @@ def find_task_risks(run_id: UUID) -> dict[str, Affected]:
 def find_warnings(run_id: UUID) -> dict[str, Affected]:
     """Return the distinct warnings of the run's letters, and the number of letters that they affect.
 
-    Most warnings have to be acknowledged by an operator, but a *notice* is only informative.
+    An operator has to acknowledge most warnings. A *notice* is a warning that needs no acknowledgement.
 
     Returns:
-        A dictionary with one entry. If all the warnings are notices, its key is "notices". Otherwise its key is
-            "warnings", and the letters that have only notices are not counted.
+        A dictionary with one of these two keys:
+
+        - "notices": There are warnings, and all of them are notices. The count is the number of letters with a notice.
+        - "warnings": Every other case. The count is the number of letters whose warnings must be acknowledged.
     """
     run = RecoveryRun.objects.only("warnings", "warned_count").get(pk=run_id)
     if run.warned_count or not run.warnings:
@@ -227,10 +237,11 @@ def find_unhandled(type_counts: Sequence[TypeCount], handled: Mapping[str, set[s
 
 
 def find_exchange_changes(run_id: UUID) -> Affected:
-    """Count the RabbitMQ letters whose original routing key is not the name of the queue that they are sent to.
+    """Count the RabbitMQ letters that could be lost if their consumer retries them after the recovery.
 
-    A recovery arrives through the default exchange, but with its original routing key. If the consumer retries by
-    publishing to that exchange and routing key, the retry reaches no queue and is lost.
+    A recovery reaches its queue through the default exchange, but keeps its original routing key. A consumer may retry
+    a message by publishing it to the same exchange with the same key. The default exchange treats the key as a queue
+    name. So the retry is at risk whenever the key differs from the name of the letter's queue.
     """
     sources = [name for name, connector in get_connectors().items() if connector.uses_default_exchange]
     sql = f"""
@@ -244,9 +255,9 @@ def find_exchange_changes(run_id: UUID) -> Affected:
 
 
 def find_unclaimed(type_counts: Sequence[TypeCount]) -> Affected | None:
-    """Count the imported letters whose destination queue has no consumer, according to their broker.
+    """Count the letters from external brokers that would be sent to a queue that has no consumer.
 
-    Return None if a broker cannot be asked.
+    Each broker is asked about its queues. Return None if one of those requests fails.
     """
     counts: Counter[_Lane] = Counter()
     for source, connector in load_all_connectors().items():
@@ -262,9 +273,9 @@ def find_unclaimed(type_counts: Sequence[TypeCount]) -> Affected | None:
 
 
 def find_rerouted(run_id: UUID) -> Affected:
-    """Count the letters that would go to a destination chosen for the run, instead of to their own.
+    """Count the letters that the run would redirect, because an operator has chosen another destination for it.
 
-    The result's `names` are the letters' own destinations.
+    The result's `names` are the letters' original destinations.
     """
     sql = """
         SELECT left(l.destination, 500), count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
@@ -276,10 +287,9 @@ def find_rerouted(run_id: UUID) -> Affected:
 
 
 def find_moved(run_id: UUID, type_counts: Sequence[TypeCount]) -> Affected:
-    """Count the letters that would go to their old queue, although Celery now routes their task to another one.
+    """Count the letters that would go to their old queue, although Celery now routes their task to another queue.
 
-    The result's `names` are the new queues. A letter does not count if its task already had the current route when it
-    failed, because the sender then chose the letter's queue on purpose.
+    The result's `names` are the new queues.
     """
     routes = load_routes({row.source for row in type_counts}, {row.type for row in type_counts})
     moved: dict[str, dict[str, str]] = {}  # {source: {task: current queue}}
@@ -287,6 +297,8 @@ def find_moved(run_id: UUID, type_counts: Sequence[TypeCount]) -> Affected:
         current_queue = routes.get((row.source, row.type), row.target)
         if current_queue != row.target:
             moved.setdefault(row.source, {})[row.type] = current_queue
+    # `FAILED_ROUTE_SQL` is the queue to which Celery routed the task when it failed. If that is also the current queue,
+    # the route has not changed. The sender then chose the letter's different queue on purpose, so it is not counted.
     sql = f"""
         SELECT queue, count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
          CROSS JOIN LATERAL (SELECT %(moved)s::jsonb -> l.source_table ->> l.message_type) AS moved(queue)
@@ -305,6 +317,7 @@ def find_paused(type_counts: Sequence[TypeCount], now: datetime) -> Affected:
         names = {lane.name for lane in lanes if lane.queue == queue}
         if not names:
             continue
+        # `exclude_paused` returns the names that are not paused.
         paused_names = names - pauses.exclude_paused(queue, names, now)
         for name in paused_names:
             paused[_Lane(queue, name)] = lanes[_Lane(queue, name)]
@@ -312,7 +325,7 @@ def find_paused(type_counts: Sequence[TypeCount], now: datetime) -> Affected:
 
 
 def find_unreachable(type_counts: Sequence[TypeCount]) -> Affected:
-    """Count the letters whose outbox destination is unreachable, which means that its circuit breaker is not closed."""
+    """Count the letters whose outbox destination is unreachable, according to its circuit breaker."""
     lanes = _count_by_lane(row for row in type_counts if row.target)
     destinations = Destination.objects.filter(name__in=[lane.name for lane in lanes if lane.queue == OUTBOX])
     names = destinations.exclude(state=CircuitState.CLOSED).values_list("name", flat=True)
@@ -320,10 +333,10 @@ def find_unreachable(type_counts: Sequence[TypeCount]) -> Affected:
 
 
 def _count_by_lane(type_counts: Iterable[TypeCount]) -> Counter[_Lane]:
-    """Count the letters by the lane in which their recovery would be queued.
+    """Count the letters by the queue and the lane (message type, destination or perspective) of their recovery.
 
-    An imported letter is sent through the outbox, with its connector as the destination. A letter of the `BROKER`
-    source is sent to the inbox.
+    A letter that a connector has imported is recovered through the outbox, with that connector as the destination. A
+    message that this project received from a broker (the source `BROKER`) is recovered through the inbox.
     """
     connectors = load_all_connectors()
     counts: Counter[_Lane] = Counter()

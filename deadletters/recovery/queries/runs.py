@@ -1,7 +1,7 @@
 """List recovery runs and their items, and count the items' outcomes.
 
 An *item* is one letter in a run. A run's *scope* describes the letters that it was created for, for example by a
-filter. Its *snapshot* is the selection of those letters, which is made once, before the run starts.
+filter. The run selects those letters once, before it starts, and records that time as `snapshot_at`.
 """
 
 import json
@@ -61,12 +61,14 @@ FAILURES_FIRST = (
     ItemState.WAITING,
 )
 
-# Selects the newest runs that included letters of a group, each with its item counts by state as `counts_json`.
-# - A run that was created for the group has its ID, or the ID of a group that was merged into it. All the items of such
-#   a run are counted.
-# - A "mixed" run is found by the group's error fingerprints (`wanted`). Only its items with those fingerprints are
-#   counted. The ID of an item starts with a hash of the run's ID (see `recovery.snapshot`), so a range of item IDs
-#   reads the run's first items from the primary key.
+# Selects the newest runs that included letters of a group, each with its item counts by state as `counts_json`. There
+# are two kinds of such runs:
+# - A run that was created for the group. Its `group_id` is the ID of the group, or of a group that was merged into it.
+#   All its items are counted.
+# - A "mixed" run, which can cover several groups. It is found by the group's error fingerprints (`wanted`). Only its
+#   first `MAX_SCANNED_ITEMS` items are read, and those with a wanted fingerprint are counted.
+# The `BETWEEN` lets the query read a run's first items from the primary key. This works because the ID of each item
+# starts with a hash of the run's ID (see `recovery.snapshot`).
 _GROUP_RUNS_SQL = """
 WITH wanted (fingerprint) AS MATERIALIZED (
     SELECT DISTINCT fingerprint::text FROM deadletters_group_fingerprints
@@ -99,8 +101,9 @@ SELECT r.run_id, r.kind, r.state, r.scope, r.scope_label, r.plan, r.group_id, r.
  ORDER BY r.created_at DESC LIMIT %(runs)s
 """
 
-# Selects a page of a run's items, ordered by the rank of their state and then by position. The index on a run's items
-# is ordered by state first, so the query reads one page for each state and merges those pages.
+# Selects a page of a run's items, ordered by the rank of their state and then by position. `list_items` gives each
+# state a rank, and states with equal ranks are interleaved. The index on a run's items is ordered by state first, so
+# the query reads one page for each state and merges those pages.
 _ITEM_PAGE_SQL = """
 SELECT i.*
   FROM unnest(%(states)s::text[], %(ranks)s::int[]) AS s(state, rank)
@@ -124,7 +127,10 @@ class RunRow:
 
 
 def list_runs(filters: RunFilter) -> CursorPage[RunRow]:
-    """Return a page of runs, newest first. The total is at most `COUNT_CAP` + 1."""
+    """Return a page of runs, newest first.
+
+    Counting the matching runs stops early, so a `total` of `COUNT_CAP` + 1 means "more than `COUNT_CAP`".
+    """
     lookups = {name: getattr(filters, name) for name in ("state", "kind", "actor", "group_id", "generation")}
     matching = RecoveryRun.objects.filter(**{name: value for name, value in lookups.items() if value})
     queryset = matching.defer("fingerprints", "patch").order_by("-created_at", "-run_id")
@@ -151,7 +157,8 @@ def build_rows(runs: Sequence[RecoveryRun]) -> list[RunRow]:
 def list_group_runs(group_id: UUID, all_ids: list[UUID] | None = None) -> Sequence[RunRow]:
     """Return the newest runs that included letters of a group. Each row's `totals` count only that group's letters.
 
-    `all_ids` is the group's ID and the IDs of the groups that were merged into it. If omitted, they are queried.
+    `all_ids` lists the ID of the group and the IDs of the groups that were merged into it. Pass it to save the queries
+    that look them up.
     """
     limits = {"runs": MAX_GROUP_RUNS, "items": MAX_SCANNED_ITEMS, "fingerprints": lookup.MAX_FINGERPRINTS}
     params = {"group": group_id, "group_ids": all_ids or lookup.list_ids(lookup.get_group(group_id)), **limits}
@@ -163,8 +170,10 @@ def list_group_runs(group_id: UUID, all_ids: list[UUID] | None = None) -> Sequen
 def list_waiting_runs(group_id: UUID, source: str | None, now: datetime) -> Sequence[RunRow]:
     """Return the newest automatic runs that recovery policies have started for a group, optionally for one source.
 
-    Such a run keeps its letters waiting until a trial letter (a canary) has succeeded. The result has the unfinished
-    runs if there are any, and otherwise the runs that have ended within `ENDED_WAIT_AGE`.
+    These runs keep their letters waiting until a trial letter (a canary) has succeeded.
+
+    If there are unfinished runs, only those are returned. Otherwise the result has the runs that ended within the last
+    `ENDED_WAIT_AGE`.
     """
     fingerprints = GroupFingerprint.objects.filter(group=group_id).values("fingerprint")[: lookup.MAX_FINGERPRINTS]
     runs = RecoveryRun.objects.filter(
@@ -307,11 +316,13 @@ def count_errors(run_id: UUID) -> Sequence[tuple[str, str, int]]:
     )
     # One subquery per state, so that each reads the index in order.
     failed_again = items.filter(state=ItemState.FAILED_AGAIN)[:ERROR_SAMPLE_SIZE]
-    # After these two kinds of failure, the letter still has its error from before the run, so it is left out.
+    # If the recovery was refused, or its failure was stored as another letter, the letter still has its error from
+    # before the run. Such items are left out.
     keeps_old_error = Q(reason__in=[ItemReason.REFUSED, ItemReason.OTHER_LETTER])
     failed_differently = items.filter(~keeps_old_error, state=ItemState.FAILED_DIFFERENTLY)[:ERROR_SAMPLE_SIZE]
     sample = failed_again.union(failed_differently, all=True).order_by("-position")[:ERROR_SAMPLE_SIZE]
     states = {letter_id: state for letter_id, state, _position in sample}
+    # A letter that no longer exists keeps the text "Deleted letter".
     line_by_letter: dict[UUID, str | None] = dict.fromkeys(states, translation.gettext("Deleted letter"))
     line_by_letter |= {pk: letter.error_line for pk, letter in listing.get_summaries(states).items()}
     errors = sorted((states[pk], line) for pk, line in line_by_letter.items() if line is not None)
@@ -321,8 +332,8 @@ def count_errors(run_id: UUID) -> Sequence[tuple[str, str, int]]:
 def count_new_matches(run: RecoveryRun) -> int:
     """Count the letters that match a run's filter, but failed after the run had selected its letters.
 
-    Counting stops at `COUNT_CAP` + 1. The result is 0 for a run without a filter, and for a run of the recovery
-    policies, which keeps gaining letters.
+    Counting stops at `COUNT_CAP` + 1. The result is 0 for a run that was not created from a filter. It is also 0 for a
+    run that the recovery policies started, because that run adds new letters by itself.
     """
     try:
         scope = parse_scope(run.scope)

@@ -98,8 +98,9 @@ def triage(request: HttpRequest, group_id: UUID) -> HttpResponse:
         return invalid_request(request, _("Unknown action. Reload the page and try again."))
     form = form_class(request.POST, group=group, user=request.user)
     is_valid = form.is_valid()
-    # If the group has been merged, `group` is the one that it was merged into. The submitted `row_version` belongs to
-    # the old group and cannot be compared, so a merge always counts as a conflict.
+    # If the submitted group has been merged into another, `group` is that other group. Its `row_version` cannot be
+    # compared with the submitted one, so a merge always counts as a conflict. A missing `row_version` (None) is a
+    # validation error rather than a conflict.
     if group.pk != group_id or form.cleaned_data.get("row_version") not in (None, group.row_version):
         form.reject_as_stale(group)
     elif is_valid:
@@ -208,8 +209,8 @@ def _get_header_context(
 def _may_release(request: HttpRequest, group: FailureGroup) -> bool:
     """Return True if the user may release the group's hold.
 
-    After a release, the recovery policies may send the held letters, so the user needs the recover permission for all
-    their sources.
+    After a release, the recovery policies may send the letters that were held. The user therefore needs the recover
+    permission for the sources of all those letters.
     """
     allowed = get_allowed_sources(request.user, permissions.RECOVER)
     return allowed.is_all or (bool(allowed) and allowed.covers(list_released_sources(group)))
@@ -232,6 +233,7 @@ def _build_action_forms(
     if not allowed.covers(row.all_sources.sources):
         if not allowed:
             return {}
+        # The user may triage only some of the group's sources. Offer to end a mute or hold that covers no others.
         undo_forms = (ACTION_FORMS[name](group=group, user=request.user) for name in ("unmute", "release"))
         return {form.name: form for form in undo_forms if ends_own_decision(request.user, group, form.get_changes())}
 
@@ -271,11 +273,12 @@ def _get_activity_context(
     # too coarse for a shorter span.
     rates_start = min(span.axis(now).start for span in (trend.span, trends.LAST_DAY))
     newest = recent.get_recent_letters(filters)
-    # A step says what happens next to some of the unfinished letters. Its `waits` give the reason why they wait.
+    # Each step has the unfinished letters that wait for the same reason. Its `waits` split those letters by source and
+    # message type.
     steps = load_section("next_steps", lambda: list_next_steps(row.group.pk, source=row.source, now=now))
     waits = [wait for step in steps.value or () for wait in step.waits]
-    # These letters are the sample for `coverage`, which says which policies recover the group's tasks. The letters of
-    # the waits are added because a task may have no letter among the newest ones.
+    # `coverage` says which policies recover the group's tasks, judging by a sample of letters. The newest letters may
+    # not include every task, so the sample also has one letter from each wait.
     letter_ids = [*(letter.pk for letter in newest.letters), *(wait.letter_id for wait in waits)]
     has_automatic_step = any(wait.is_automatic for wait in waits)
     return {

@@ -76,12 +76,16 @@ def describe_group(group: FailureGroup) -> str:
 
 
 class GroupActionForm(VersionedActionForm):
-    """The base class of the actions on a group's page, such as Hold or Resolve.
+    """The base class of the forms on a group's page, one for each action such as Hold or Resolve.
 
-    A subclass sets `name` and `success_message`. It either sets `fixed_changes` or overrides `get_changes`.
+    A subclass sets the action's `name` and its `success_message`. It also gives the new values of the group's fields:
+    in `fixed_changes` if they are constant, and otherwise by overriding `get_changes`.
 
-    The hidden field `action` submits `name`, by which the view chooses the form class. The hidden field `seen` submits
-    the values that the page showed, so that the response to a conflict can list the differences.
+    Each form has two extra hidden fields:
+
+    - `action` contains `name`. The view uses it to choose the form class.
+    - `seen` contains the group's values as the page showed them. If the group has changed since, the error lists the
+      differences.
     """
 
     name: ClassVar[str]
@@ -193,8 +197,9 @@ class ReleaseForm(GroupActionForm):
 class ResolveForm(GroupActionForm):
     """Mark a group's error as fixed, optionally in a particular build.
 
-    A new failure does not change the group's `row_version`. To detect failures that the user has not seen, the form
-    also submits `open_count`, the number of open letters that the page showed.
+    The group may have gained failures since the user loaded the page. The usual `row_version` check misses those,
+    because a new failure does not change the version. The form therefore also submits `open_count`, the number of open
+    letters that the page showed.
     """
 
     name = "resolve"
@@ -219,6 +224,7 @@ class ResolveForm(GroupActionForm):
         current_count = services.count_open(group)
         if seen_count != current_count:
             self.changes = [*self.changes, FieldChange(str(_("Open letters")), seen_count, current_count)]
+            # Put the current count into the hidden field, so that the user can submit the form again.
             self.data = {**dict(self.data.items()), "open_count": str(current_count)}
 
 

@@ -1,7 +1,7 @@
 """The list of failure groups, and the actions on the groups that a user selects in it.
 
 `group_list` renders the list, and the open page polls `refresh_rows` to keep its rows up to date. `bulk_triage` applies
-an action to the selected groups, or redirects to `merge`.
+an action to the selected groups. Merging needs a confirmation, so it has its own view, `merge`.
 
 A selection includes the `row_version` that the user saw for each group. If a group has changed since then, the
 selection is *stale*, and the whole action is rejected with 409.
@@ -79,7 +79,8 @@ def group_list(request: HttpRequest) -> HttpResponse:
             visits.record_visit(request.session)
             context["suggestions"] = listing.get_suggestions()
         page = listing.get_page(filters, now=now, previous_visit=visits.get_previous_visit(request.session))
-        # `add_shares` adds to each row how many of its letters need attention, or else are left to automation.
+        # `add_shares` adds to each row the most urgent part of its unfinished letters, such as those that need
+        # attention.
         context["page"] = replace(page, rows=group_rows.add_shares(page.rows, now=now, source=filters.source_table))
     query = filters.query(after=str(filters.after or ""))
     page_url = f"{request.path}?{query}" if query else request.path
@@ -113,9 +114,9 @@ def _count_new_groups(request: HttpRequest) -> int:
 @allow_params(ids=_check_ids_param, since=check_timestamp, source=check_source_param)
 @skip_unchanged(lambda request: (get_groups_state(_get_requested_ids(request)), _count_new_groups(request)))
 def refresh_rows(request: HttpRequest) -> HttpResponse:
-    """Render the up-to-date rows of the groups in the `ids` parameter, for a poll of the group list.
+    """Answer a poll of the group list with up-to-date rows for the groups in the `ids` parameter, in that order.
 
-    The rows keep the order of `ids`. Groups that have appeared after the time in `since` are only counted.
+    The response also says how many groups have appeared since the time in the `since` parameter. Those get no rows.
     """
     if not wants_fragment(request):
         return redirect("deadletters:group_list")
@@ -159,8 +160,9 @@ def bulk_triage(request: HttpRequest) -> HttpResponse:
     cancellation = Cancellation()  # Collects the queued recoveries that holding the groups cancels.
     with transaction.atomic():
         regrouping.lock_grouping()
-        # Change the newest group first. Holding an older group can also hold a newer one (see `shared_holds`), and the
-        # submitted `row_version` of the newer group would then look stale.
+        # Change the newest group first, because holding an older group can also hold a newer one (see `shared_holds`).
+        # In the opposite order, that shared hold would change the newer group's `row_version`, and this loop would then
+        # reject the newer group as stale.
         groups = FailureGroup.objects.filter(pk__in=[seen.id for seen in selection]).order_by("-first_seen_at")
         positions = {pk: position for position, pk in enumerate(groups.values_list("pk", flat=True))}
         for seen in sorted(selection, key=lambda seen: positions.get(seen.id, 0)):
@@ -175,7 +177,7 @@ def bulk_triage(request: HttpRequest) -> HttpResponse:
             except (StaleChange, FailureGroup.DoesNotExist):
                 stale_ids.append(seen.id)
             else:
-                if result:
+                if result:  # False if the action changed nothing.
                     changed_count += 1
                 cancellation |= result.cancellation
         transaction.set_rollback(bool(stale_ids))

@@ -109,7 +109,7 @@ def _get_context(selection: bulk.Selection) -> dict[str, Any]:
 
 
 def _describe_result(selection: bulk.Selection) -> str:
-    """Return the summary of a finished action: how many messages it has changed, held and skipped."""
+    """Return the summary of a finished bulk action: how many messages it changed, and what happened to the rest."""
     changed = selection.changed
     if selection.action == bulk.DEAD_LETTER:
         summary = ngettext("Dead-lettered %(count)s message.", "Dead-lettered %(count)s messages.", changed)
@@ -139,14 +139,15 @@ def _describe_result(selection: bulk.Selection) -> str:
 def _get_result_url(selection: bulk.Selection) -> str:
     """Return the URL to redirect to after the last batch.
 
-    If the action has made or held dead letters, this is the list of those letters, where the user can recover any that
-    were selected by mistake. Otherwise it is the queue's list of messages.
+    After Dead-letter, this is the list of the resulting letters, where the user can recover any that were selected by
+    mistake. After Run now, or if no letters resulted, it is the queue's list of messages.
     """
     source = SHORT_NAMES[selection.source]
     has_letters = selection.action == bulk.DEAD_LETTER and (selection.changed or selection.held)
     if not has_letters:
         return reverse("deadletters:message_list", args=[source])
-    # `held` counts the messages that had already failed by themselves. Their letters have another cause than
-    # "operator", so a filter by cause would hide them.
+    # The letters that the action has created have the cause "operator". But a selected message may have failed by
+    # itself first, and the action has then only held its letter (`held`). That letter has another cause, so a filter by
+    # cause would hide it.
     cause = "" if selection.held else "operator"
     return get_list_url(LetterFilter(status="held", cause=cause, source=source, since=selection.selected_at))

@@ -48,10 +48,9 @@ class PauseForm(ActionForm):
     reason = ReasonField()
 
     def limit_scopes(self, allowed: AllowedSources) -> None:
-        """Remove the choices of `scope` that the user may not pause.
+        """Limit the choices of the `scope` field to the ones that the user may pause.
 
-        `allowed` is the set of sources for which the user has the triage permission. The choice "destination" stays if
-        that set is not empty. Its permission depends on the destination's name, so the service checks it on submission.
+        `allowed` is the set of sources for which the user has the triage permission.
         """
         field: Any = self.fields["scope"]
         # The outbox is offered even if the project does not use it, because it also carries recoveries.
@@ -61,6 +60,7 @@ class PauseForm(ActionForm):
             if source not in queues:
                 continue
             if kind == PauseKind.DESTINATION:
+                # The permission depends on the destination's name, so the service checks it on submission.
                 may_pause = bool(allowed)
             else:
                 may_pause = allowed.covers(get_affected_sources(source, ""))
@@ -102,7 +102,8 @@ class RetryDestinationForm(forms.Form):
 class RetireForm(ActionForm):
     """Retire a subscription that is stored in the database, but is missing from the running code.
 
-    The subscription's names may contain a secret, so the form identifies it by a salted hash, `digest`.
+    A subscription connects a perspective to the events that it reads. Its key or event type may contain a secret, so
+    the form identifies the subscription by a salted hash, `digest`.
     """
 
     digest = forms.CharField(widget=forms.HiddenInput)
@@ -112,8 +113,8 @@ class RetireForm(ActionForm):
 class MessageActionForm(ActionForm):
     """Run, stop or dead-letter one queued message.
 
-    `digest` is the value of `QueuedMessage.digest` when the page was loaded. The view compares it with the current
-    value, to detect that the message has since been stopped, restarted or recovered.
+    `digest` is a hash of the message's state when the page was loaded. The view rejects the action if the hash has
+    changed, which happens when the message is stopped, restarted or recovered.
     """
 
     digest = forms.CharField(widget=forms.HiddenInput)
@@ -138,8 +139,10 @@ class MessageIdsField(forms.Field):
 class SelectMessagesForm(forms.Form):
     """Choose a bulk action, and the queued messages to apply it to.
 
-    Depending on `scope`, those are either the ticked messages (`message`), or all the messages that match `filter`,
-    which is the query string of the message list.
+    `scope` says how the messages are selected:
+
+    - `SELECTED`: The user has ticked them in the list. The field `message` has their IDs.
+    - `MATCHING`: They are all the messages that match `filter`, the query string of the list.
     """
 
     action = forms.ChoiceField(choices={name: name for name in PERMISSIONS})

@@ -72,10 +72,10 @@ def message_list(request: HttpRequest, source: str) -> HttpResponse:
 
 
 def _may_act(request: HttpRequest, permission: str, source: str) -> bool:
-    """Return True if the user has `permission` for at least some of the queue's messages.
+    """Return True if the user has `permission` for at least some of the messages in the queue `source`.
 
-    Permissions can be limited to some sources. The outbox also carries the recoveries of other sources, so a permission
-    for any source counts there.
+    A permission can be limited to the letters of some sources. The outbox also carries the recoveries of external
+    sources, such as brokers, so a permission for any one source is enough there.
     """
     allowed = get_allowed_sources(request.user, permission)
     return bool(allowed) if source == "outbox" else SOURCES[source] in allowed
@@ -85,7 +85,11 @@ def _may_act(request: HttpRequest, permission: str, source: str) -> bool:
 @require_safe
 @allow_params()
 def detail(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
-    """Show a queued message. A poll gets 204 if its `X-Version` header shows that nothing has changed."""
+    """Show a queued message.
+
+    The page polls this view, and sends the version that it shows in the `X-Version` header. If that version is still
+    current, the response is 204 (No Content).
+    """
     return _render_message(request, source, message_id)
 
 
@@ -115,8 +119,8 @@ def _apply(
 ) -> HttpResponse:
     """Validate the form of `action`, call `service` for the message, and respond with the result.
 
-    Respond with 409 if, since the page was loaded, the message has left the queue or has been stopped, restarted or
-    recovered. The form's `digest` detects those last three changes.
+    Respond with 409 if the message has left the queue. Also respond with 409 if the message has been stopped, restarted
+    or recovered since the page was loaded. The form's `digest` field, a hash of the message's state, detects this.
     """
     form = FORMS[action](request.POST, auto_id=f"{action}_%s")
     try:
@@ -177,11 +181,13 @@ def _render_message(
             status = HTTPStatus.NOT_FOUND
     else:
         message = details.message
-        # `version` is a hash of the values that the page shows, so that a poll can skip an unchanged page. It leaves
-        # out the lease expiry, because a worker keeps renewing its lease while nothing else changes.
+        # `progress` and `obstacles` are values that the page shows. They are hashed into `version` below, so that a
+        # poll can skip an unchanged page. The lease expiry is left out, because a worker keeps renewing its lease while
+        # nothing else changes.
         progress = (message.state, message.due_at, message.attempt, message.delays, details.error, len(history.events))
         obstacles = (message.worker_id, message.held_by, message.is_behind, message.is_unreachable, message.pause)
-        # `effects` says what dead-lettering this message would do to hooks and to the rest of its stream.
+        # `effects` says what dead-lettering this message would do: which dead-letter hooks would be called, and which
+        # messages of its stream would be blocked or released.
         facts = list(select_facts(SOURCES[source], get_queued(SOURCES[source]).filter(pk=message_id)))
         effects = get_effects(SOURCES[source], facts, makes_letters=True)
         version = get_digest(progress, obstacles, message.behind_until, message.event, effects)

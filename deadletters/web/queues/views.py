@@ -82,9 +82,10 @@ def pause(request: HttpRequest) -> HttpResponse:
 @require_permission(permissions.TRIAGE)
 @require_POST
 def resume(request: HttpRequest, pause_id: int) -> HttpResponse:
-    """End the pause `pause_id`, and any earlier pauses of the same queue, message type, destination or perspective.
+    """End the pause `pause_id` of a queue, message type, destination or perspective. Respond with 409 if it has ended.
 
-    Respond with 409 if that pause has already ended.
+    Several users can pause the same thing. Their earlier pauses end too, but later pauses remain, because the user has
+    not seen them.
     """
     try:
         message = pauses.resume_shown(newest_id=pause_id, user=request.user, reason=request.POST.get("reason", ""))
@@ -241,7 +242,7 @@ def worker_list(request: HttpRequest) -> HttpResponse:
 def _render(
     request: HttpRequest, template: str, context: dict[str, Any], status: HTTPStatus = HTTPStatus.OK
 ) -> HttpResponse:
-    """Render a whole page or, for an htmx poll, only the part of the page that changes.
+    """Render a whole page. For an htmx poll, render only the part of the page that changes.
 
     The template of that part has a leading underscore: "_workers.html" belongs to "workers.html".
     """

@@ -92,9 +92,10 @@ def start(request: HttpRequest, run_id: UUID) -> HttpResponse:
 @require_permission(permissions.RECOVER)
 @require_POST
 def change_state(request: HttpRequest, run_id: UUID) -> HttpResponse:
-    """Pause, resume, stop or discard a run, or make a waiting run continue now ("end_wait").
+    """Handle a button that changes a run's state. Respond with 409 if the state no longer allows the action.
 
-    The POST field `action` names the button. Respond with 409 if the run's state no longer allows the action.
+    The POST field `action` is "pause", "resume", "stop", "discard" or "end_wait". The last of these makes a waiting run
+    continue now.
     """
     form = RunActionForm(request.POST)
     if not form.is_valid():

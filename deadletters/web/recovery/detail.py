@@ -36,7 +36,8 @@ from deadletters.web.recovery.review import get_preview_context, get_review_cont
 def detail(request: HttpRequest, run_id: UUID) -> HttpResponse:
     """Show a run's review if the run has not been started, and otherwise its progress.
 
-    The same URL serves two htmx requests: one for another page of the review's notes, and the poll for the progress.
+    The view also answers two kinds of htmx request with a fragment: a request for another page of the operators' notes
+    in the review, and a poll that updates the progress.
     """
     run = get_object_or_404(RecoveryRun, pk=run_id)
     try:
@@ -52,7 +53,11 @@ def detail(request: HttpRequest, run_id: UUID) -> HttpResponse:
 
 
 def _answer_poll(request: HttpRequest, run: RecoveryRun, filters: RunPageFilter) -> HttpResponse:
-    """Render the progress, or return 204 if the `X-Version` header shows that the browser has the current version."""
+    """Answer a poll with the run's progress.
+
+    The browser sends the version that it shows in the `X-Version` header. If that version is still current, the
+    response is 204 (No Content).
+    """
     # The page of a large run polls while a worker selects its letters. Once that is done, load the review.
     if run.awaits_start:
         return HttpResponseClientRedirect(run.get_absolute_url())

@@ -44,7 +44,8 @@ PRESET_DESCRIPTIONS = {
 class StartForm(VersionedActionForm, NoteCheckingForm):
     """The options with which an operator starts a recovery run. `get_plan` converts them to a `Plan`.
 
-    The user chooses one of `PRESETS`. Each field in `ADVANCED` that is not blank overrides the preset's value.
+    The user chooses a preset, such as "Careful". The optional fields that are listed in `ADVANCED` override single
+    values of that preset.
     """
 
     preset = forms.ChoiceField(
@@ -148,10 +149,12 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
             self.fields["count"] = forms.IntegerField(label=label)
 
     def set_run_notes(self, notes: RunNotes | None) -> None:
-        """Tell the form which notes the page shows. `notes` is None if loading them failed.
+        """Tell the form which of the operators' notes the review page shows. `notes` is None if loading them failed.
 
-        The form remembers the newest note, so that `NoteCheckingForm` can reject the submission if another note is
-        added. The label of `skip_noted` gets the number of letters that have notes.
+        The form remembers the ID of the newest note. If another note is added before the user submits, the submission
+        is rejected, so that the user can read that note first.
+
+        This method also puts the number of letters with notes into the label of the `skip_noted` checkbox.
         """
         self.initial["latest_note"] = notes.latest_id if notes else NOTES_NOT_LOADED
         if notes:
@@ -192,9 +195,10 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
 
 
 class RunActionForm(forms.Form):
-    """The submission of a button that pauses, resumes, stops or discards a run, or ends its wait.
+    """The submission of a button that pauses, resumes, stops or discards a run, or makes a waiting run continue.
 
-    `seen_at` is the time at which the page was rendered. With it, "end_wait" cannot end a wait that began later.
+    `seen_at` is the time at which the page was rendered. It keeps the action "end_wait" from ending a wait that began
+    later, and that the user has therefore not seen.
     """
 
     action = forms.ChoiceField(choices=[(name, name) for name in ("pause", "resume", "end_wait", "stop", "discard")])

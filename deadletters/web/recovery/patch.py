@@ -72,8 +72,8 @@ def _render_patch(
 def add_patch_conflict(form: VersionedActionForm, run: RecoveryRun) -> None:
     """Add a conflict error to a form whose run has changed since the page was loaded.
 
-    The error lists who has set the run's patch, and the run's destination, because those are the only options that can
-    change before a run starts.
+    Only two options can change before a run starts: its JSON Patch and its destination. The error shows who has set the
+    current patch, and the current destination.
     """
     run.refresh_from_db()
     patch = _("Set by %(user)s") % {"user": run.patched_by} if run.patch else _("None")

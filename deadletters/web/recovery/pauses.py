@@ -31,7 +31,7 @@ def pause(request: HttpRequest) -> HttpResponse:
 @require_permission(permissions.RECOVER)
 @require_POST
 def resume(request: HttpRequest) -> HttpResponse:
-    """Resume recovery for the submitted `source` values or, if there are none, for all of the user's sources."""
+    """Resume recovery for the sources in the POST field `source`. By default, resume all that the user may recover."""
     form = ResumeRecoveryForm(request.POST)
     if not form.is_valid():
         return invalid_request(request, error_message(ValidationError(form.errors.as_data())))
@@ -47,8 +47,11 @@ def resume(request: HttpRequest) -> HttpResponse:
 def _report(request: HttpRequest, result: pausing.Result) -> HttpResponse:
     """Show the result of a pause or resume as a message, and redirect to the previous page.
 
-    A pause cancels the recoveries that are still queued. The message is a warning if some could no longer be cancelled,
-    if an operator will have to start some again, or if the action changed nothing.
+    The message is a warning in these cases:
+
+    - The action changed nothing.
+    - The pause came too late to cancel some of the queued recoveries.
+    - The pause cancelled recoveries that an operator will have to start again.
     """
     is_complete = result.is_changed and not (result.withdrawals.too_late or result.withdrawals.need_attention)
     messages.add_message(request, messages.SUCCESS if is_complete else messages.WARNING, result.message)

@@ -69,10 +69,9 @@ def load_status(run: RecoveryRun) -> dict[str, Any]:
 
 
 def _is_build_missing(run: RecoveryRun, progress: Progress) -> bool:
-    """Return True if a run has letters left to retry on a particular build, but no live worker runs that build.
+    """Return True if a run has letters left to retry after a deploy, but no live worker runs the deployed build.
 
-    This applies only to the runs that retry letters after a deploy of this project. A run for the build of another
-    service has a `generation_source`, and is not checked.
+    Only this project's builds are checked. For the build of another service (`run.generation_source`), return False.
     """
     if not run.is_build_retry or run.generation_source:
         return False
@@ -118,10 +117,13 @@ def get_run_context(
 
 
 def _can_estimate_end(status: dict[str, Any]) -> bool:
-    """Return True if the time until the run ends can be estimated.
+    """Return True if the time until the run ends can be estimated. `status` is the result of `load_status`.
 
-    There is no estimate if no worker runs the build that the run needs, if recovery is paused, or if the run is waiting
-    and has no letters left to send.
+    There is no estimate in these cases:
+
+    - The run needs a build that no worker runs.
+    - Recovery is paused.
+    - The run has no letters left to send, but is still waiting.
     """
     if status["is_build_missing"]:
         return False
@@ -149,8 +151,8 @@ def _get_new_matches_context(run: RecoveryRun) -> dict[str, Any]:
 def _get_policy_url(request: HttpRequest, run: RecoveryRun) -> str:
     """Return the URL of the form that adds a recovery policy, or "" if the user may not add one for this run.
 
-    The page offers a policy after the run has stopped because its canaries (the letters that it tried first) failed. If
-    possible, the URL fills in the form with the group, source and task of one of those letters.
+    The page suggests a policy when a run has stopped because its trial letters (canaries) failed. Unlike the run, a
+    policy would keep trying. If possible, the URL fills in the form with the group, source and task of a failed letter.
     """
     allowed = get_allowed_sources(request.user, permissions.ADD_POLICY, permissions.RECOVER)
     canaries = run.items.filter(state__in=[*FAILED, ItemState.TIMED_OUT]).values("dead_letter_id")

@@ -29,13 +29,13 @@ MAX_OPEN_REVIEWS = 5
 
 
 def remember_growth(request: HttpRequest, run_id: UUID, growth: dict[str, int] | None) -> None:
-    """Store in the session that the run's filter matches more letters than the user saw in the letter list.
+    """Remember in the session that a new run's filter matches more letters than the user saw in the letter list.
 
-    The review shows this *growth* as a warning. Django's messages framework cannot carry the warning, because the
-    review of a large run is shown only several requests later.
+    The run's review page warns about this *growth*. Django's messages framework would show the warning on the very next
+    page. That is too early for a large run, whose review appears only after a worker has selected its letters.
 
-    `growth` is the result of `selection.measure_growth`: the counts "shown", "total" and "added", or None if there is
-    nothing to warn about.
+    `growth` has the letter counts "shown" (in the list), "total" (now) and "added" (the difference). If it is None,
+    nothing is stored.
     """
     if growth:
         pairs = [*request.session.get(GROWTH_KEY, []), [str(run_id), growth]]
@@ -71,8 +71,8 @@ def get_review_context(
         "notes": notes,
         "group_notes": notes.on_groups if notes else None,
         "growth": growth_by_run.get(str(run.pk)),
-        # A function, so that its query runs only if the template needs the result. The template needs it only if
-        # several letters may call the same task with the same arguments.
+        # The template needs this value only if the run has identical calls (the same task with the same arguments).
+        # Passing a function saves the query for all other runs.
         "unconfirmed_sources": cache(lambda: services.describe_unconfirmed_calls(run)),
     }
     if with_preview or letter_count <= MAX_INLINE_PREVIEW:
@@ -88,6 +88,7 @@ def get_preview_context(run: RecoveryRun) -> dict[str, Any]:
     errors = preview.errors or ()
     shown_errors = errors[:MAX_BREAKDOWN_ROWS]
 
+    # Load the groups of all the fingerprints that the page shows, in one lookup.
     fingerprints: list[str] = []
     for risk in preview.risks:
         if risk.key == "failing_now":  # The names of this risk are error fingerprints.
@@ -95,11 +96,13 @@ def get_preview_context(run: RecoveryRun) -> dict[str, Any]:
     fingerprints.extend(error.fingerprint for error in shown_errors)
     groups = lookup.get_groups_by_fingerprint(fingerprints)
 
+    # Several fingerprints can belong to one group, so add up their counts.
     letters_by_group: Counter[FailureGroup] = Counter()
     for error in shown_errors:
         if error.fingerprint in groups:
             letters_by_group[groups[error.fingerprint]] += error.count
 
+    # Pair each name of a risk with the group to link to. The group is None for a name that is no fingerprint.
     risks = []
     for risk in preview.risks:
         names_with_groups = [(name, groups.get(name)) for name in risk.names[:MAX_RISK_NAMES]]
