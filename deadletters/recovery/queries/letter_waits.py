@@ -107,12 +107,8 @@ def _get_manual_actor(letter: DeadLetter, letter_decision: LetterDecision) -> st
         return recovered_manually.values_list("recovery_actor", flat=True).first() or ""
     if letter_decision.run_id is None:
         return ""
-    return (
-        RecoveryRun.objects.filter(pk=letter_decision.run_id, kind=RunKind.MANUAL)
-        .values_list("actor", flat=True)
-        .first()
-        or ""
-    )
+    manual_run = RecoveryRun.objects.filter(pk=letter_decision.run_id, kind=RunKind.MANUAL)
+    return manual_run.values_list("actor", flat=True).first() or ""
 
 
 def get_eta(letter: DeadLetter) -> datetime | None:
