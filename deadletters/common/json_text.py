@@ -169,8 +169,9 @@ def read_document(text: str, *, max_values: int, is_complete: bool = True) -> tu
     The gap says why the text was not read to its end, and is None if it was. `JSONReader` describes the arguments and
     the types in the value.
     """
-    if is_complete and len(text) < max_values and text.count("[") + text.count("{") < MAX_DEPTH:
-        with suppress(ValueError):  # No limit can be reached, so the much faster standard parser gives the same value.
+    is_within_limits = is_complete and len(text) < max_values and text.count("[") + text.count("{") < MAX_DEPTH
+    if is_within_limits:
+        with suppress(ValueError):  # For valid JSON, the much faster standard parser gives the same value.
             return _DECODER.decode(text), None
     reader = JSONReader(text, max_values=max_values, is_complete=is_complete)
     value = reader.read()

@@ -342,9 +342,11 @@ class Spool:
     def _list_in_order(self) -> Iterator[tuple[str, str]]:
         """Yield (ID, suffix) for each waiting file, oldest first. A backlog is listed in pages, to bound the memory."""
         files = heapq.nsmallest(PAGE_SIZE, self._scan(_WAITING, _INCOMPLETE))
-        # All files are listed, so forget the unsynced records that another worker on this host has sent.
         if len(files) < PAGE_SIZE:
-            self._unsynced.difference_update(self._unsynced.copy() - {name for name, _ in files})
+            # This page has all waiting files. A record that is missing from it needs no fsync any more, for example
+            # because another worker on this host has sent the record.
+            no_longer_waiting = self._unsynced.copy() - {name for name, _ in files}
+            self._unsynced.difference_update(no_longer_waiting)
         while len(files) == PAGE_SIZE:
             yield from files
             # The next page starts after the last file of this page.

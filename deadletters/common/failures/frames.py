@@ -122,7 +122,7 @@ def read_statement(file: str, code: CodeType, line_number: int, instruction: int
     statement = [lines[number - 1].rstrip() for number in span]
     if position.end_column:
         _insert_carets(statement, span.index(line_number), position)
-    return dedent("\n".join(filter(None, statement)))
+    return dedent("\n".join(line for line in statement if line))
 
 
 def _find_position(code: CodeType, line_number: int, instruction: int) -> _Position:

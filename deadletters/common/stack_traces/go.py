@@ -37,7 +37,8 @@ def parse(lines: Sequence[str]) -> list[ParsedException]:
                 frames.append(_CLOSURE_NUMBER.sub(".func", function))
     if not has_stack:
         return []
-    panic = next(filter(None, map(_PANIC.search, lines)), None)
+    panic_matches = (_PANIC.search(line) for line in lines)
+    panic = next((match for match in panic_matches if match), None)
     kind, message = panic.groups() if panic else ("error", lines[0])
     # Go prints no error type, so the kind of runtime error serves as the code.
     runtime_error = _RUNTIME_ERROR.search(message)
