@@ -5,8 +5,8 @@ dashboard then masks those arguments too.
 
 Celery always writes both headers, and nothing says whether the sender has overridden them. The default text cannot be
 rebuilt for comparison, because serialization changes types. Instead, `_Reader` searches the header for each value of
-the arguments. A header hides the arguments if a value is missing, unless the default limits on depth and length of
-Celery's `saferepr` explain the gap.
+the arguments. A missing value means that the header hides it. There is one exception: Celery itself shortens long or
+deeply nested arguments, so a value that lies beyond Celery's default limits may be missing.
 """
 
 import ast
@@ -25,7 +25,7 @@ _MAX_DEPTH = 50
 _SHOWN_LEVELS = 3
 """Celery shows this many levels of nested containers, and writes "..." for the content of deeper ones."""
 _SHOWN_LENGTH = 900
-"""Truncation can explain a missing value only after this position. Celery cuts a repr at 1,024 characters."""
+"""Celery cuts a repr at about 1,024 characters. A value that is missing after this position may have been cut off."""
 _BRACKET = re.compile(r"[(\[{]")
 _REST_OF_CALL = re.compile(r"(?:[\w.]{0,12}\()?[\w.,'=+ -]{0,100}\)")
 """Matches the rest of a repr such as `datetime.date(2026, 1, 2)`, so that it is not mistaken for the next value."""
@@ -53,8 +53,10 @@ def find_hiding_reprs(headers: Mapping[str, Any], args: Any, kwargs: Any) -> dic
 def list_shown_arguments(header: Any, values: Any) -> list[int | str]:
     """Return the positions or keywords of the arguments that a repr header still shows in full.
 
-    For example, the header "(42, '***')" for the `values` `[42, "secret"]` gives `[0]`. The result is empty unless the
-    header is a Python tuple or list with one item per argument, or a dict for keyword arguments.
+    For example, the header "(42, '***')" for the `values` `[42, "secret"]` gives `[0]`.
+
+    The header must be a Python tuple or list with one item per argument, or a dict of keyword arguments. Any other
+    header gives an empty list.
     """
     if not isinstance(header, str) or len(header) > _MAX_PARSED_LENGTH:
         return []
@@ -97,7 +99,7 @@ class _Reader:
         self.is_in_object = False
 
     def omits(self, values: Any) -> bool:
-        """Return True if the header lacks one of the values, and truncation does not explain that."""
+        """Return True if the header hides one of the values. A value that may merely be cut off does not count."""
         if self.find(values, level=0):
             return False
         may_be_cut_off = self.is_cut and (self.position >= _SHOWN_LENGTH or self.is_in_object)
@@ -132,6 +134,7 @@ class _Reader:
         if not bracket:
             return False
         self.position = bracket.end()
+        # At this depth, Celery writes "..." in place of the members.
         if level >= _SHOWN_LEVELS and (self.is_in_object or self.text.startswith("...", self.position)):
             return True
         if not isinstance(value, dict):
@@ -160,8 +163,9 @@ class _Reader:
         return bool(_ISO_DATE.fullmatch(value)) and self.find_object(f"({value[:4]}, ")
 
     def find_cut_string(self, escaped: str) -> bool:
-        """Find a string that Celery has truncated with "...", at the length limit or at the last space before it.
+        """Find a long string of which the header shows only the beginning, followed by "...".
 
+        Celery cuts such a string either at its length limit or at the last space before that limit.
         `escaped` is the whole string, with its single quotes escaped as in the repr.
         """
         first_word = escaped[:8].partition(" ")[0]
@@ -173,6 +177,7 @@ class _Reader:
         if end < 0:
             return False
         shown = self.text[start:end]
+        # A cut that comes before the length limit must be at a space.
         expected_prefix = shown if end >= _SHOWN_LENGTH else f"{shown} "
         if not escaped.startswith(expected_prefix):
             return False
@@ -183,7 +188,8 @@ class _Reader:
     def find_bytes(self, text: str) -> bool:
         """Find a bytes value. `text` is its decoded content, or "" if the content is binary.
 
-        If Celery has truncated the bytes or written them in hexadecimal, a bytes literal of that form is enough.
+        Celery may have truncated the bytes, or written them in hexadecimal. The content then cannot be compared in
+        full, so the start of a bytes literal counts as a match.
         """
         if (start := self.text.find("b'", self.position)) < 0:
             return False

@@ -2,14 +2,14 @@
 
 A message has no names for its positional arguments, but masking needs names to recognise secrets. A process that has
 the task's code therefore lists the names in a *parameters text*, such as "user, password, *rest". The text is stored as
-`parameters` in the message's metadata. If the message contains the signatures of other tasks, as a Celery chain does,
-these *linked* tasks follow: "order_id; shop.login(user, password)".
+`parameters` in the message's metadata. A message can also contain other tasks, as a Celery chain does. The
+parameters of these *linked* tasks are appended: "order_id; shop.login(user, password)".
 
 For masking only, more sections can be appended to the text, in this order. Each starts with `BUILD_SEPARATOR`, and the
 functions in this module ignore them:
 
 1. `HIDDEN`, with the arguments that the sender has hidden from logs.
-2. The parameters texts of later builds, whose workers have refused a recovery of the task.
+2. The parameters texts of later builds of the application. A worker reports its text when it refuses a recovery.
 3. `UNREGISTERED`, if a worker has reported that it does not know the task.
 """
 

@@ -3,9 +3,15 @@
 A recovered task that catches and logs the same error again has not succeeded. To detect that, the message carries short
 hashes of the error (`digest_error`), which the worker compares with the errors that the task logs (`contains_error`).
 
-Two errors match if they have the same class, and either the same message or the same failing line in the same function.
+A logged exception matches the letter's error in either of two cases:
+
+- Both have the same class and the same message.
+- Both have the same class, and failed on the same line of code in the same function.
+
+The causes of a logged exception are compared too, but only by the second rule, because unrelated errors can wrap the
+same "Connection refused".
+
 Comparing fingerprints would be too strict, because a fix that only adds `try` and a logging call can change the frames.
-Inner exceptions match only by their line, because unrelated errors wrap the same "Connection refused".
 """
 
 import re
@@ -20,7 +26,10 @@ _ADDRESS = re.compile(r"0x[0-9a-f]+")
 _MESSAGE_LENGTH = 200
 """Only this many characters of a message are compared, because a traceback truncates the messages of causes."""
 _DIGEST_LENGTH = 4
-"""A digest is too short to confirm a guessed secret. At worst, a collision holds a letter that has succeeded."""
+"""An error's message may contain a secret, and a long hash would let an attacker confirm a guess of that secret.
+
+Short hashes can collide. At worst, an unrelated logged error then matches, and a successful recovery counts as failed.
+"""
 
 
 @lru_cache(maxsize=32)  # The letters of an outage often have the same text.
@@ -39,7 +48,11 @@ def contains_error(text: str, digests: str) -> bool:
 
 
 def _list_digests(headline: ParsedException, chain: Sequence[ParsedException]) -> set[str]:
-    """Hash the main exception's class and message, and each exception's class, innermost frame and failing line."""
+    """Return the short hashes by which an error can be recognised.
+
+    One hash covers the class and message of `headline`, the main exception. Each exception whose failing line is known
+    adds a hash of its class, its innermost application frame and that line.
+    """
     keys = [[headline.type, _ADDRESS.sub("", headline.message[:_MESSAGE_LENGTH])]]
     for exception in (headline, *chain):
         if exception.source:

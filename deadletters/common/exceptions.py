@@ -13,7 +13,14 @@ class Terminal(WrapperError):
     When a handler or a task raises it, the message becomes a dead letter at once, without further retries.
 
     Args:
-        cause: An error message, or an exception whose class, subjects and details are stored with the dead letter.
+        cause: An error message or an exception. For an exception, the dead letter shows that exception's class and
+            message, and keeps any subjects and detail that are attached to it.
+
+    Example:
+        try:
+            gateway.charge(order)
+        except CardDeclined as error:
+            raise Terminal(error)
     """
 
     def __init__(self, cause: BaseException | str = "") -> None:

@@ -1,7 +1,7 @@
 """Constants about heartbeats, the periodic status reports that workers send to the dashboard. Both sides use them."""
 
 REPLACED_OPTIONS = ("fail_on_logged_error", "fail_on_logged_exception", "ignore_logged_errors")
-"""The options that `logged_errors` has replaced. Clients of version 0.3.0 report them."""
+"""Old client options, which the option `logged_errors` has replaced. Clients of version 0.3.0 still report them."""
 
 DESCRIPTION_FIELDS = (
     *("name", "build", "destinations", "routes", "brokers", "visibility_timeout", "spool_id", "checks"),

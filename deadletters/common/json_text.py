@@ -44,8 +44,8 @@ class JSONObject(list[tuple[str, Any]]):
 class Gap(StrEnum):
     """A placeholder for a part of a JSON document that was not read. Its value is the reason.
 
-    `TOO_DEEP` replaces one container. The other gaps end the reading, and are appended to each array and object that
-    was still open.
+    `TOO_DEEP` replaces one array or object, and reading continues after it. `TOO_LARGE` and `INVALID` end the reading.
+    They are appended to each array and object that was still open.
     """
 
     TOO_DEEP = "nested too deeply"
@@ -74,11 +74,11 @@ class JSONReader:
 
     def read(self) -> Any:
         """Return the value, with objects as `JSONObject`, numbers as `RawJSON` and a `Gap` for each unread part."""
-        root: list[Any] = []
+        root: list[Any] = []  # Receives the top-level value as its only item.
         stack = [root]
         while self._read_value(stack) and self._close_containers(stack):
             pass
-        for container in stack[1:]:
+        for container in stack[1:]:  # These containers were still open when reading stopped at a gap.
             container.append(("…", self.gap) if isinstance(container, JSONObject) else self.gap)
         return root[0] if root else self.gap
 
@@ -100,7 +100,7 @@ class JSONReader:
     def _read_member(self, stack: list[list[Any]], kind: str | None, token: str) -> Any:
         """Read the array item or object member that starts with `token`, and add it to the innermost open container.
 
-        Return its value, or the gap if reading has stopped. A nested container is returned empty, to be filled later.
+        Return the value, or a `Gap` if reading has stopped. A nested container is returned empty, and filled later.
         """
         parent = stack[-1]
         key = None
@@ -136,7 +136,7 @@ class JSONReader:
         if kind == "string":
             return _read_string(token)
         # A number at the end of an incomplete text is left out. It may be the beginning of a card number, which masking
-        # would not recognise.
+        # would not recognise. Up to two characters may follow the token of a cut number, as in "1.5e+".
         if kind == "number" and (self.is_complete or self.index < len(self.text) - 2):
             return RawJSON(token)
         if token in ("[", "{"):
@@ -166,8 +166,8 @@ _DECODER = json.JSONDecoder(object_pairs_hook=JSONObject, parse_int=RawJSON, par
 def read_document(text: str, *, max_values: int, is_complete: bool = True) -> tuple[Any, Gap | None]:
     """Parse a text that should hold exactly one JSON value, and return (value, gap).
 
-    The gap says why the text was not read to its end, and is None if it was. `JSONReader` describes the arguments and
-    the types in the value.
+    The gap is None if the whole text was read. Otherwise it says why reading stopped, and the value is the part that
+    was read. `JSONReader` describes the arguments and the types in the value.
     """
     is_within_limits = is_complete and len(text) < max_values and text.count("[") + text.count("{") < MAX_DEPTH
     if is_within_limits:

@@ -35,7 +35,10 @@ LIMIT_NOTICE = re.compile(r'"\$omitted": ?"(?:too large|[\d,]+ (?:characters|mor
 """Matches the places in a view's JSON text where a limit has left something out: `"$omitted": "3 more items"`."""
 
 _SHORT_LENGTH = 200
-"""A string up to this length is always kept with its container, because it may be the name of the next value."""
+"""A string up to this length is never omitted for its size alone, but only together with its container.
+
+Such a string may name the next value, as in `["password", "x"]`, and masking needs that name.
+"""
 _MAX_INTEGER_BITS = 256
 _MAX_KEY_PARTS = 5
 _BINARY = re.compile(r"[\x00-\x08\x0e-\x1a\x1c-\x1f\ud800-\udfff]")
@@ -227,8 +230,8 @@ def _convert_container(value: Any, limit: int) -> tuple[list[Any] | dict[str, An
             return _convert_sequence(value, cls, limit)
         else:
             pairs = _read_attributes(value)
-        # A mapping is kept or omitted as a whole. With only its first key, {"value": "x", "name": "password"} would no
-        # longer be masked.
+        # A mapping is kept or omitted as a whole. If {"value": "x", "name": "password"} were cut after its first key,
+        # masking would not know that "x" is a secret.
         pairs = list(islice(pairs, limit + 1))
         return (_convert_pairs(pairs), True) if len(pairs) <= limit else (_TOO_LARGE, False)
     except Exception:  # For example, a task that is still running has changed the value.
@@ -274,8 +277,10 @@ def _read_attributes(value: object) -> Iterator[tuple[str, Any]]:
 def _convert_pairs(pairs: Sequence[tuple[Any, Any]]) -> dict[str, Any]:
     """Convert (key, value) pairs to a dict with unique string keys.
 
-    A value is omitted if masking could not see its name: either its key has no text, or the name is given as bytes, as
-    in `{"name": b"password", "value": "x"}`.
+    Masking recognises a secret by its name, so a value is omitted if its name cannot be shown. There are two cases:
+
+    - The key cannot be converted to text.
+    - The name is in another field, as bytes: `{"name": b"password", "value": "x"}`.
     """
     members = [(_convert_key(key), item) for key, item in pairs]
     has_hidden_name = any(name and name.lower() in _NAME_FIELDS and _may_be_name(item) for name, item in members)

@@ -30,12 +30,13 @@ class RecordFactory:
 
     @classmethod
     def install(cls) -> None:
-        """Make this class the log record factory, unless it already is.
+        """Wrap the current log record factory in this class. Do nothing if it is a `RecordFactory` already.
 
         Call this before each task, because the application can replace the factory at any time.
         """
         factory = logging.getLogRecordFactory()
-        # The application may keep wrapping this factory in the same way, so limit the number of layers.
+        # The application may wrap this factory in its own before each task too. The two would then wrap each other
+        # without end, so limit the number of layers.
         if type(factory) is not cls and cls.count < _MAX_FACTORIES:
             cls.count += 1
             logging.setLogRecordFactory(cls(factory))

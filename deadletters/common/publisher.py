@@ -64,7 +64,7 @@ class Publisher:
         """Publish a message once, with exactly these headers and properties, and wait for the broker's confirmation.
 
         Args:
-            must_be_declared: On Redis, raise `DestinationMissing` unless the queue `routing_key` has been declared.
+            must_be_declared: On Redis, require a declared queue named `routing_key`, or raise `DestinationMissing`.
             trust_seconds: Skip the checks of the connection and the queue if the broker has confirmed another message
                 within this time.
 
@@ -112,9 +112,9 @@ class Publisher:
         disconnect(self.connection)
 
     def _prepare(self, queue: str) -> bool:
-        """Verify the connection with a round trip, and replace it once if it went stale while idle.
+        """Check the connection with a round trip to the broker. If a reused connection fails, reconnect once.
 
-        Returns False if the round trip showed that the queue is not declared.
+        Return False if `queue` is known to be missing. On AMQP the queue is not checked, so the result is True.
         """
         is_reused = self._channel is not None
         try:
@@ -145,7 +145,7 @@ class Publisher:
         return None
 
     def _on_return(self, *_: Any) -> None:
-        """Record that the queue is missing: an AMQP broker returns an unroutable message, then confirms it."""
+        """Note that the queue is missing. An AMQP broker sends an unroutable message back before it confirms it."""
         self._was_returned = True
 
 

@@ -35,7 +35,8 @@ class Redelivery:
         headers: The headers to send with the message.
         properties: Any other values that the connector stored in `ImportedMessage.properties`.
         is_edited: The body was edited, so a consumer must not discard the message as a duplicate of the original.
-        is_rerouted: The destination was chosen, or has changed since the import. Ignore any route in the properties.
+        is_rerouted: An operator has chosen the destination, or it has changed since the import. The connector must then
+            ignore any route in `properties`.
     """
 
     id: UUID

@@ -7,9 +7,9 @@ from deadletters.common.introspect import class_name
 
 MASK = "••••••"
 
-# Matches a control character other than a tab or a line break. That includes any \r without \n, and the bidirectional
-# overrides, which can make one name look like another.
-# A search is several times faster if its pattern starts with one set of characters.
+# Matches a control character other than a tab or a line break. It also matches the bidirectional overrides, which can
+# make one name look like another. The final lookahead skips the \r of \r\n. It comes last, because a search is several
+# times faster if its pattern starts with one set of characters.
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069](?!(?<=\r)\n)")
 _PLAIN_BYTES = b"\t\n" + bytes(range(0x20, 0x7F))
 
@@ -31,7 +31,7 @@ def make_storable(text: str) -> str:
 
 
 def escape_controls(text: str) -> str:
-    """Like `make_storable`, but also escape all control characters except tabs and line breaks."""
+    """Replace control characters and lone surrogates with backslash escapes. Tabs and line breaks are kept."""
 
     def escape(match: re.Match[str]) -> str:
         code_point = ord(match[0])
@@ -63,7 +63,7 @@ def excerpt(text: str, limit: int) -> str:
 
 
 def excerpt_ends(text: str, limit: int) -> str:
-    """Like `excerpt`, but keep the beginning and the end, and drop the middle."""
+    """Escape the control characters in `text`, and shorten it to about `limit` characters by dropping its middle."""
     if len(text) <= limit and len(escaped := escape_controls(text)) <= limit:
         return escaped
     half = limit // 2

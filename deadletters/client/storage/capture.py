@@ -95,7 +95,8 @@ class Options:
             "all" (any logged error), "exceptions" (only errors logged with an exception) or "none" (the default). The
             first matching pattern decides.
         shutdown_seconds: How long a worker that is shutting down keeps trying to send its spool.
-        broker_aliases: Other addresses of the app's broker, written as in the error of a refused recovery.
+        broker_aliases: Other addresses of the app's broker. Copy an address from the error of a recovery that was
+            refused because of its broker.
         max_spool_bytes: The size of the spool above which new failures are lost.
         warn_if_temporary: Whether to warn about a spool that a restart or a new container would delete.
         report_arguments: Whether to report the decoded arguments of a task that the dashboard cannot decode.
@@ -132,9 +133,10 @@ class Options:
             raise ValueError(f"max_worker_deaths must be a whole number from 1 to {MAX_CRASHES}.")
 
     def get_logged_reason(self, task_name: str) -> SourceReason | None:
-        """Return the `logged_errors` setting of a task, as the reason that its letter would get.
+        """Return the failure reason for a task that logs an error and returns, or None if that is not a failure.
 
-        The result is `ERROR_LOGGED` for "all", `EXCEPTION_LOGGED` for "exceptions", and None for "none".
+        The task's value in the `logged_errors` option decides: "all" gives `ERROR_LOGGED`, "exceptions" gives
+        `EXCEPTION_LOGGED`, and "none" gives None.
         """
         names = {task_name, escape_controls(task_name)}  # The dashboard knows only the escaped name.
         for pattern, value in self.logged_errors.items():
@@ -162,7 +164,8 @@ class Capture:
         build: The version of the application, or "" if that is unknown.
         tasks_with_own_strategy: The names of tasks that override Celery's `Strategy`, and so may not be captured.
         unknown_pool: The name of the worker's pool class if the client does not support it, or "".
-        find_spools: Lists the spools that may have records of this service, as (directory, is_own).
+        find_spools: Lists the spools that may have records of this service, as (directory, is_own). `is_own` is False
+            if the spool may belong to another service.
         uncertain_spools: Other spools with records that may belong to another service. They cause a warning, and their
             records are not sent.
         failure_ids: The record IDs of the latest failures, by task ID. An ID is None if the spool had no room.
@@ -192,7 +195,8 @@ class Capture:
     def is_excluded(self, task_name: str) -> bool:
         """Return True if a task's failures are not captured.
 
-        Deadletters' own tasks are always excluded, except the test task of the `check` command, which never is.
+        The `exclude` option names such tasks, and Deadletters' own tasks are excluded too. The test task of the `check`
+        command is always captured.
         """
         patterns = ("deadletters.*", *(value for value in self.options.exclude if isinstance(value, str)))
         return task_name != check_task.NAME and any(fnmatchcase(task_name, pattern) for pattern in patterns)
@@ -200,7 +204,7 @@ class Capture:
     def get_excluded_errors(self, recovery: Recovery | None) -> frozenset[str]:
         """Return the names of the exception classes that the `exclude` option ignores.
 
-        Nothing is ignored while a task is being recovered, because its letter needs an outcome.
+        For a task that is being recovered, the result is empty, because the task's letter needs an outcome.
         """
         return frozenset() if recovery else self._excluded_errors
 
@@ -316,8 +320,9 @@ class Capture:
         """Return the `argsrepr` and `kwargsrepr` headers that the record should keep, as a dict keyed by header name.
 
         A sender can override these headers to hide arguments from logs, and the dashboard then masks those arguments.
-        If the dashboard can decode the body, both headers are kept and the dashboard compares them with the arguments.
-        Otherwise only the headers that hide arguments are kept.
+
+        - If the dashboard can decode the body, both headers are kept. The dashboard compares them with the arguments.
+        - For any other body, the worker makes that comparison, and keeps only the headers that hide arguments.
         """
         if message.content_type in READABLE_TYPES:
             return ARGUMENT_HEADERS
@@ -366,10 +371,13 @@ class Capture:
     def adopt_records(self) -> None:
         """Move the records from this service's other spools into the current spool.
 
-        A service gets a new spool when its settings change (see `directories`). Spools that still have old records
-        afterwards, for example because they may belong to another service, are logged and kept in `uncertain_spools`.
+        A service gets a new spool when its settings change (see `directories`). A spool that may belong to another
+        service is left alone. Any spool that still has old records afterwards is logged, and listed in
+        `uncertain_spools`.
         """
-        cutoff = max(self.started_at, time.time() - 60)  # Newer records are about to be sent by their own worker.
+        # Leave the records of the last minute that were written since this worker started. The worker that wrote them
+        # is about to send them.
+        cutoff = max(self.started_at, time.time() - 60)
         uncertain: list[Path] = []
         with suppress(OSError):  # The spool reports an unusable directory itself.
             for directory, is_own in sorted(self.find_spools()):
@@ -400,15 +408,15 @@ class Capture:
 
 
 def _describe_parameters(app: Celery, task_name: str, payload: Any) -> str:
-    """Return the parameter names of a task, and of the other tasks whose signatures are in its payload.
+    """Return the parameter names of a task, and of the other tasks of its workflow, such as a chain.
 
     An example is "order_id; shop.login(user, password)". `common.calls` explains the format.
     """
     own_parameters = describe_parameters(app.tasks[task_name].run) if task_name in app.tasks else ""
     pending = [payload]
     linked_tasks: dict[str, Any] = {}
-    # The search starts at the end of the payload, where Celery puts the workflow. It is bounded because a pickle can
-    # contain itself.
+    # Search the payload for task signatures. Start at its end, where Celery puts the workflow. The loop is bounded,
+    # because a pickle can contain itself.
     for _ in range(_MAX_SEARCHED_VALUES):
         if not pending:
             break
@@ -428,7 +436,7 @@ def describe_decode_error(error: Exception) -> Failure:
     """Return the `Failure` for a message whose body cannot be decoded.
 
     Some serializers, such as YAML, quote the body in their errors, and the body may contain secrets. The error's text
-    is therefore kept only if it is known not to quote the body.
+    is therefore kept for a few safe errors, such as `JSONDecodeError`. Other errors are described by their class.
     """
     cause = error.args[0] if error.args and isinstance(error.args[0], Exception) else error  # kombu wraps it.
     if isinstance(cause, ContentDisallowed | SerializerNotInstalled | JSONDecodeError | zlib.error):

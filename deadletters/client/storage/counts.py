@@ -14,8 +14,8 @@ MAX_NAME_LENGTH = 1_000
 class TaskCounter:
     """Counts task outcomes, and returns the counts in numbered batches.
 
-    A batch is sent again until it is confirmed. Its number lets the dashboard ignore a batch that it already has. Only
-    registered tasks are counted, which bounds the memory.
+    Each heartbeat repeats the current batch until `confirm_batch` is called. The number lets the dashboard ignore
+    repeats. Only registered tasks are counted, which bounds the memory.
 
     Attributes:
         waiting: The counts that are not in a batch yet, by task name and then by outcome.
@@ -49,7 +49,8 @@ class TaskCounter:
         if self.waiting and not self.batch:
             self.sequence += 1
             size = 0
-            with self.lock:  # Tasks that log errors go first, and then those that have waited longest.
+            with self.lock:
+                # Tasks that have logged errors go first. The sort is stable, so ties go to the longest wait.
                 for name in sorted(self.waiting, key=lambda name: not self.waiting[name]["logged_error"]):
                     size += len(json.dumps({name: self.waiting[name]}))
                     if size > MAX_BATCH_BYTES:

@@ -16,7 +16,10 @@ from deadletters.client.storage.spool import RECORD_ID, open_own, read_own_file
 MAX_CRASHES = 100
 MAX_TASKS = 10_000
 MAX_AGE_SECONDS = 7 * 86_400
-"""Old counts are deleted, because nothing resets the count of a task that hits the cap or ends on another host."""
+"""A count is deleted at this age, because some counts are never reset.
+
+That happens if the task reaches `max_worker_deaths`, or if it ends on another host.
+"""
 _SUFFIX = ".deaths"
 
 TaskKey = tuple[str, str, str | None]
@@ -59,7 +62,7 @@ class Crashes:
             self._get_path(task).unlink()
 
     def prune(self) -> None:
-        """Delete the counts that are older than `MAX_AGE_SECONDS`, and all but the newest `MAX_TASKS`."""
+        """Delete the counts that are older than `MAX_AGE_SECONDS`. Keep at most the newest `MAX_TASKS` counts."""
         with suppress(OSError):
             paths = sorted(self.directory.glob(f"*{_SUFFIX}"), key=os.path.getmtime, reverse=True)
             for number, path in enumerate(paths):

@@ -75,8 +75,8 @@ class Delivery:
         values: The content of the journal entry, from `CapturingRequest.describe` in `client.hooks.worker`. Its "task"
             is (task name, task ID, recovery token).
         slot: The position of the journal entry. None if the entry could not be written, or has been erased.
-        is_reported: Whether a "running" record may have reached the dashboard.
-        is_answered: Whether the dashboard has stored or refused that record.
+        is_reported: Whether the dashboard may have a "running" record, its copy of the task in case of a crash.
+        is_answered: Whether the dashboard has stored or refused the "running" record.
     """
 
     record_id: str
@@ -87,7 +87,10 @@ class Delivery:
     is_answered: bool = False
 
     def read_progress(self) -> int:
-        """Return `journal.SENT_ITSELF` if this unfinished task has sent a task with its own name, or else `STARTED`."""
+        """Return the progress of this unfinished task, as a constant of `journal`.
+
+        The result is `SENT_ITSELF` if the task has sent another task with its own name. Otherwise it is `STARTED`.
+        """
         return journal.SENT_ITSELF if journal.has_mark(self.slot, journal.SENT_ITSELF) else journal.STARTED
 
 
@@ -97,8 +100,8 @@ class Deliveries:
     An unusable disk causes a warning, and never an exception.
 
     Attributes:
-        worker: The facts about this worker that start its journal. The worker that reads the journal needs them,
-            because it may run another release.
+        worker: The first entry of this worker's journal: its name, build, broker and task parameters. The worker that
+            reads the journal after a crash may run another release, and so cannot use its own values.
         active: The unfinished deliveries, by record ID.
         long_tasks: The names of the tasks whose latest run took at least `LONG_RUNNING_SECONDS`.
         last_loss: The monotonic time when this worker last found an unfinished task of a crashed worker.
@@ -144,8 +147,8 @@ class Deliveries:
     def end(self, delivery: Delivery, state: str, *, has_logged_problem: bool = False) -> None:
         """Stop tracking a delivery, and erase its journal entry.
 
-        If the dashboard may have a "running" record of the task, an "ended" record with the Celery `state` is added to
-        cancel it. The task's failure or receipt must be in the spool before this call.
+        The dashboard may have been told that the task is running. In that case, an "ended" record with the task's
+        Celery `state` is added to the spool. The task's failure or receipt must be in the spool before this call.
         """
         if self.active.pop(delivery.record_id, None) is None:
             return
@@ -153,12 +156,13 @@ class Deliveries:
         self.long_tasks.discard(task_name)
         if delivery.is_reported:
             record = _describe_end(delivery.values, state, has_logged_problem=has_logged_problem)
-            # "after" makes the "ended" record wait for the task's failure. If it arrived first and the machine were
-            # then lost, there would be no letter.
+            # "after" makes the "ended" record wait for the task's failure. Otherwise "ended" could arrive first and
+            # cancel the dashboard's copy. If the machine were then lost, the task would get no letter.
             failure_id = self.capture.failure_ids.get(task_id, "")
             if failure_id:
                 record["after"] = failure_id
-            # If the spool had no room for the failure, the dashboard's copy is all that is left of the task.
+            # None means that the spool had no room for the failure. The dashboard's copy is then all that is left of
+            # the task, so do not cancel the copy.
             is_failure_lost = failure_id is None and state == states.FAILURE
             if not is_failure_lost:
                 self.capture.spool.add(record)
@@ -176,7 +180,7 @@ class Deliveries:
     def begin_shutdown(self) -> None:
         """Note that the worker is shutting down. This is safe in a signal handler.
 
-        From now on, all running tasks are reported to the dashboard. If the worker is then killed, that does not count
+        From now on, all running tasks are reported to the dashboard. A kill during the shutdown does not count
         towards `max_worker_deaths`.
         """
         self.is_stopping = True
@@ -195,9 +199,13 @@ class Deliveries:
     def describe_running(self, *, early: bool = False) -> Iterator[Record]:
         """Yield a "running" record for each task that the dashboard needs a copy of, in case this worker crashes.
 
-        These are the tasks that have run for `LONG_RUNNING_SECONDS`, and all started tasks during a shutdown. With
-        `early`, a started task is included at once if its previous run was long. `mark_answered` stops a record from
-        being yielded again.
+        A started task is included in any of these cases:
+
+        - The task has run for `LONG_RUNNING_SECONDS`.
+        - The worker is shutting down.
+        - `early` is True, and the previous task with the same name ran for `LONG_RUNNING_SECONDS`.
+
+        Each call yields the record again, until the record is passed to `mark_answered`.
         """
         expected_long_tasks = self.long_tasks if early else set()
         for delivery in self.active.copy().values():
@@ -211,7 +219,8 @@ class Deliveries:
                 and request.time_start
                 and (self.is_stopping or _has_run_long(request) or task_name in expected_long_tasks)
             ):
-                # Set the flag before the check, because the task can end at any moment and `end` reads the flag.
+                # The task can end at any moment. If it ends after this line, `end` sees the flag and cancels the
+                # record. If it has ended already, the check below skips the record.
                 delivery.is_reported = True
                 if delivery.record_id in self.active:
                     entry = Entry(delivery.values, delivery.read_progress(), request.message.acknowledged)
@@ -231,8 +240,8 @@ class Deliveries:
     def count_lost_process(self, delivery: Delivery, payload: Any) -> None:
         """Count the crash of a pool process whose task Celery is going to requeue.
 
-        Celery requeues such a task without a limit, and never fails it. From `MIN_LOST_PROCESSES` crashes on, each
-        crash is therefore stored as a failure, including the earlier ones.
+        Celery requeues such a task without a limit and never fails it, so the task would get no letter. When the count
+        reaches `MIN_LOST_PROCESSES`, all crashes so far are therefore stored as failures. So is each later crash.
         """
         task = delivery.values["task"]
         try:
@@ -251,8 +260,8 @@ class Deliveries:
     def store_crash_loop(self, values: dict[str, Any], crashes: list[str], payload: Any) -> bool:
         """Store the failure of a task that has reached `max_worker_deaths`.
 
-        `crashes` are the record IDs of its crashes, oldest first. Return True if the failure is on the disk, so that
-        the task can be removed from the broker.
+        `values` is the task's journal entry, and `crashes` are the record IDs of its crashes, oldest first. Return True
+        if the failure is on the disk, so that the task can be removed from the broker.
         """
         # The record ID is that of the last crash plus one nanosecond. The record then sorts after that crash, and gets
         # the same ID if the broker delivers the task again.
@@ -277,14 +286,14 @@ class Deliveries:
                     self._warn("read", f"The tasks in the journal {path} could not be stored, and are kept ({error}).")
 
     def collect_others(self) -> None:
-        """Call `collect` on the other spools that may belong to this service. See `Capture.adopt_records`."""
+        """Turn the journals of crashed workers into records, in the other spools that may belong to this service."""
         with suppress(OSError):
             for directory, _ in self.capture.find_spools():
                 if directory != self.capture.spool.directory:
                     self.collect(Spool(directory, self.capture.spool.max_bytes))
 
     def _collect_journal(self, path: Path, spool: Spool) -> None:
-        """Store the records for the tasks in one journal and delete the journal, unless its worker is still alive."""
+        """Store records for the tasks in a crashed worker's journal, and delete it. Skip a live worker's journal."""
         # The journal's first entry describes its worker. This default is used if that entry is damaged.
         worker = Entry(self.worker | {"worker": "", "build": ""}, journal.STOPPING)
         crashes = Crashes(path.parent)
@@ -298,7 +307,7 @@ class Deliveries:
                     for record in _describe_finished(entry):
                         spool.store(record)
                     crashes.reset(entry.values["task"])
-                # A task that neither started nor was acknowledged needs no letter, because the broker still has it.
+                # A started or acknowledged task needs a letter. Any other has not run, and is still on the broker.
                 elif entry.progress in (journal.STARTED, journal.SENT_ITSELF) or entry.is_acknowledged:
                     spool.store(self._describe(entry, worker.values))
                     self.last_loss = time.monotonic()
@@ -308,7 +317,7 @@ class Deliveries:
     def _describe(
         self, entry: Entry, worker: dict[str, Any], payload: Any = None, reason: SourceReason = SourceReason.WORKER_DIED
     ) -> Record:
-        """Build the failure record for a journal entry, as a task whose worker has crashed.
+        """Build the failure record which says that the worker crashed while it had the task in a journal entry.
 
         `worker` describes the worker that ran the task, like `self.worker`. The body is never deserialized here.
         """
@@ -393,7 +402,8 @@ def _has_run_long(request: Request | None) -> bool:
 def _get_start(values: dict[str, Any]) -> str:
     """Return when a delivery began, in ISO 8601. The time is read from its record ID.
 
-    The time of a crash is unknown, so records use the start instead, which is certain to precede any redelivery.
+    The time of a crash is unknown, so records use this start time instead. It is always earlier than a redelivery of
+    the same message.
     """
     nanoseconds, _, _ = values["record_id"].partition("-")
     return datetime.fromtimestamp(int(nanoseconds) / 1e9, UTC).isoformat()

@@ -4,8 +4,8 @@ A spool's name is "SOURCE.URL_HASH.TOKEN_HASH.APP_HASH". The hashes stand for th
 source's token, and the Celery app with its broker. Changing a setting therefore starts a new spool, and may leave
 unsent records in the old one.
 
-A worker owns the spools of its source that differ from its own in at most one setting. Correcting a URL or rotating a
-token changes one setting, while another deployment differs in more.
+A worker treats an old spool as its *own* if the source is the same and at most one hash differs. Correcting a URL or
+rotating a token changes only one hash. A spool that differs in more may belong to another deployment.
 """
 
 import os
@@ -21,12 +21,14 @@ from deadletters.common.tokens import SOURCE_TOKEN_PATTERN
 
 
 class SpoolLocation:
-    """The path of a worker's spool, which is inside `root`, or inside the temporary directory if `root` is "".
+    """Builds the path of a worker's spool from the worker's settings.
+
+    The spool is a subdirectory of `root`. If `root` is "", the spool is in the system's temporary directory.
 
     Attributes:
         directory: The path of the spool.
-        source: The name of the worker's source on the dashboard, which is part of the token.
-        unknown_source: The name that replaces `source` while the token is malformed.
+        source: The name of the worker's source on the dashboard, as read from `token`.
+        unknown_source: The name that is used as `source` if `token` is malformed.
     """
 
     def __init__(self, app: Celery, root: str, url: str, token: str) -> None:
@@ -43,7 +45,10 @@ class SpoolLocation:
         self.directory = Path(root or default).absolute() / ".".join([self.source, *self.hashes])
 
     def find_spools(self) -> Iterator[tuple[Path, bool]]:
-        """Yield (directory, is_own) for each spool in the root directory that has this worker's source or app."""
+        """Yield (directory, is_own) for each spool in the root directory that has this worker's source or app.
+
+        `is_own` is True if the spool has this worker's source, and at most one of the hashes in its name differs.
+        """
         for path in filter(os.path.isdir, self.directory.parent.iterdir()):
             source, *hashes = path.name.split(".")
             has_same_source = source in (self.source, self.unknown_source)

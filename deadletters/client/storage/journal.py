@@ -47,15 +47,16 @@ SENT_ITSELF = 7
 SOFT_LIMIT = 8
 """The task has reached its soft time limit. The main process writes this value to the acknowledgement mark.
 
-The mark's checksum is not written, because that checksum alone says whether the message has been acknowledged.
+Only the value is written. Writing the mark's checksum too would make the message count as acknowledged.
 """
 
 _MARK = struct.Struct("<BI")
 """The layout of a mark: its value and the checksum of its entry.
 
-A process that is being killed can mark a slot that has since been reused. The checksum exposes such a stale mark.
+The checksum exposes a stale mark. For example, the main process erases the entry of a pool process that is being
+killed, and reuses the space for another task. The dying process then writes a mark there, with the old checksum.
 """
-_HEAD = struct.Struct("<BIBIII")
+_HEAD = struct.Struct("<BIBIII")  # The fields of `_Head`.
 _MARSHAL_VERSION = 4
 
 _descriptors: dict[str, int] = {}
@@ -164,7 +165,7 @@ def _get_descriptor(path: str) -> int:
 
 
 class Entry(NamedTuple):
-    """The content of a journal entry, with the state of its two marks."""
+    """A journal entry: its content, how far its task has got, and whether its message has been acknowledged."""
 
     values: dict[str, Any]
     progress: int = STARTED
@@ -175,8 +176,8 @@ class Entry(NamedTuple):
 def read_abandoned(path: Path) -> Iterator[Iterator[Entry | None]]:
     """Lock the journal of a dead worker, and provide an iterator over its entries. A damaged entry is None.
 
-    The file is deleted afterwards, unless the `with` block raises. If the worker is still alive, the iterator is empty
-    and the file is kept. Only one thread of a process may call this at a time.
+    The file is deleted when the `with` block ends without an exception. If the worker is still alive, the iterator is
+    empty and the file is kept. Only one thread of a process may call this at a time.
     """
     with ExitStack() as stack:
         descriptor = None
@@ -186,6 +187,7 @@ def read_abandoned(path: Path) -> Iterator[Iterator[Entry | None]]:
             if path.stat().st_size and not any(own.endswith(path.name) for own in list(_descriptors)):
                 file = stack.enter_context(open(path, "r+b", opener=open_own))
                 fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                # Another worker may have read and deleted the journal before this process got the lock.
                 descriptor = file.fileno() if path.exists() else None
         if descriptor is None:
             yield iter(())
@@ -195,7 +197,10 @@ def read_abandoned(path: Path) -> Iterator[Iterator[Entry | None]]:
 
 
 class _Head(NamedTuple):
-    """The header of an entry, in the layout of `_HEAD`. A mark is valid only if its checksum equals `checksum`."""
+    """The header of a journal entry: two status fields, the entry's length, and the `checksum` of its content.
+
+    Each status field has its own copy of the checksum. A copy that differs means that the field is unset or stale.
+    """
 
     progress: int
     progress_checksum: int
@@ -218,7 +223,7 @@ def _read_entries(descriptor: int) -> Iterator[Entry | None]:
     size = os.fstat(descriptor).st_size
     entry_end = 0
     for offset in range(0, size, BLOCK_BYTES):
-        if offset < entry_end:
+        if offset < entry_end:  # This block is a part of the previous entry.
             continue
         head = _read_head(descriptor, offset)
         if not head.length:

@@ -42,7 +42,10 @@ PAGE_SIZE = 20_000
 """The number of file names that are held in memory at a time while a backlog is read."""
 MAX_UNWRITTEN_BYTES = 64 * 2**20
 RESERVE = 1.1
-"""Records other than failures may fill this multiple of `max_bytes`, because they are small and end recoveries."""
+"""The spool may grow to this multiple of `max_bytes` for records other than failures, such as receipts.
+
+These records are small, and the dashboard needs them to finish recoveries.
+"""
 MIN_REFUSED_SECONDS, MAX_REFUSED_SECONDS = 5, 3600
 """A refused record is offered again at growing intervals, because the dashboard may have been fixed or upgraded."""
 ABANDONED_SECONDS = 600
@@ -51,9 +54,9 @@ URGENT_KINDS = ("acknowledgement", "receipt", "retry", "refusal", "ended")
 """The kinds of record that may be sent ahead of waiting failures, because they are small and cheap to store."""
 MAX_AWAITED = 10_000
 MAX_LOGGED = 1_000
-"""The most records that are logged one by one: unsent ones at a shutdown, or lost ones per kind and log period."""
+"""The maximum number of unsent or lost records that each get a log line."""
 LOSS_LOG_SECONDS = 60
-"""The length of a log period for lost records."""
+"""In a period of this length, up to `MAX_LOGGED` lost records of each kind are logged."""
 MAX_NAME_LENGTH = 200
 
 _WAITING, _REFUSED, _INCOMPLETE = ".json", ".refused", ".tmp"
@@ -101,8 +104,7 @@ class Spool:
         """Add a record to the spool. If the disk cannot be written, keep the record in memory.
 
         Args:
-            record: The record. It is awaited, unless it is a failure without a recovery token, or its "after" field
-                names a failure that must be sent first.
+            record: The record.
             sync: Whether to fsync the file, so that it survives a power cut as well as the end of the process. This is
                 off by default, because the record is about to be sent and an fsync would hold up the worker.
 
@@ -131,6 +133,8 @@ class Spool:
             self._note_write_error(error)
         self._size += len(content)
         self.waiting_count += 1
+        # Two sorts of record wait their turn: a failure without a recovery token, and a record whose "after" field
+        # names a failure that must be sent first. All others are awaited.
         is_awaited = "after" not in record and (record["kind"] != "failure" or record.get("token"))
         if is_awaited and len(self._awaited) < MAX_AWAITED:
             self._awaited[name] = record["kind"]
@@ -199,7 +203,7 @@ class Spool:
         self._add_dropped(1)
 
     def _add_dropped(self, count: int) -> None:
-        """Add to the count of lost records. The count is the size of a file, or is in memory if writing fails."""
+        """Add to the count of lost records. Append a byte per record to a file, or count in memory if that fails."""
         try:
             self.prepare_directory()
             with open(self.directory / _DROPPED, "ab", opener=open_own) as file:
@@ -236,7 +240,7 @@ class Spool:
     def measure(self, *, force: bool = False) -> None:
         """Scan the directory to update the spool's size, `waiting_count` and `refused_count`.
 
-        Unless `force` is set, calls are skipped so that scanning a large spool takes at most 1% of the time.
+        For a large spool, some calls do nothing, so that scanning takes at most 1% of the time. `force` always scans.
         """
         started = time.monotonic()
         if started < self._next_measurement and not force:
@@ -271,7 +275,7 @@ class Spool:
         return len(self._unwritten)
 
     def contains(self, name: str) -> bool:
-        """Return True if the record with the ID `name` is still waiting or postponed, and so has not been stored."""
+        """Return True if the record with the ID `name` is still in the spool, either waiting or postponed."""
         paths = (self.directory / (name + suffix) for suffix in (_WAITING, _REFUSED))
         return name in self._unwritten or any(os.access(path, os.F_OK) for path in paths)
 
@@ -284,7 +288,10 @@ class Spool:
         return any(int(name.partition("-")[0]) > cutoff for name in self._list_awaited(kinds))
 
     def _list_awaited(self, kinds: Container[str]) -> Iterator[str]:
-        """Yield the IDs of the awaited records of these kinds, and forget those that are no longer waiting."""
+        """Yield the IDs of this process's unsent records of these kinds that the dashboard is waiting for.
+
+        Records that have been sent or postponed in the meantime are removed from `_awaited`.
+        """
         for name in [name for name, kind in self._awaited.copy().items() if kind in kinds]:
             if name in self._unwritten or os.access(self.directory / (name + _WAITING), os.F_OK):
                 yield name
@@ -292,7 +299,10 @@ class Spool:
                 self._awaited.pop(name, None)
 
     def read_urgent(self) -> Iterator[tuple[str, bytes]]:
-        """Yield (ID, JSON bytes) for each of this process's awaited records in `URGENT_KINDS`, oldest first."""
+        """Yield (ID, JSON bytes) for the records that may be sent ahead of waiting failures, oldest first.
+
+        Only records that this process has added are included. `URGENT_KINDS` lists their kinds.
+        """
         for name in self._list_awaited(URGENT_KINDS):
             if content := self._unwritten.get(name):
                 yield name, content
@@ -302,7 +312,8 @@ class Spool:
     def read_batches(self, *, with_urgent: bool = True) -> Iterator[list[Record]]:
         """Yield the waiting records in batches: first those in memory, then those on the disk, each oldest first.
 
-        Without `with_urgent`, the records of `read_urgent` are left out. Raises OSError if the directory is unusable.
+        If `with_urgent` is False, the records that `read_urgent` yields are left out. Raises OSError if the directory
+        is unusable.
         """
 
         def is_wanted(name: str) -> bool:
@@ -372,10 +383,13 @@ class Spool:
                     break
 
     def postpone(self, record: Record) -> bool:
-        """Keep a record out of the batches until `offer_refused` puts it back. The record counts as refused meanwhile.
+        """Mark a record as refused, so that it is not sent again until a delay has passed.
 
-        The delay doubles each time, up to `MAX_REFUSED_SECONDS`. Return True if this process has not postponed the
-        record before.
+        `offer_refused` then puts the record back among the waiting records. The delay doubles each time that the record
+        is postponed, up to `MAX_REFUSED_SECONDS`.
+
+        Returns:
+            True if this process is postponing the record for the first time.
         """
         name = record["record_id"]
         self._awaited.pop(name, None)
@@ -475,7 +489,8 @@ def _is_private(directory: Path) -> bool:
 def _check_path_owners(directory: Path) -> None:
     """Raise PermissionError if another user could have planted a part of the path.
 
-    Such a part is inside a world-writable directory like /tmp, and belongs to neither this user nor root.
+    A part is suspicious if it is inside a world-writable directory like /tmp, and its owner is neither this user nor
+    root. Mount points are accepted.
     """
     target = Path(os.path.realpath(directory))
     for path in {directory, *directory.parents, target, *target.parents}:

@@ -32,9 +32,10 @@ class WrapperError(Exception):
 def walk(exc: BaseException) -> Iterator[BaseException]:
     """Yield `exc` and every exception chained to it, depth first, each once and at most MAX_NODES in total.
 
-    As in a traceback, `__context__` is followed only if there is no cause and it was not suppressed with `from None`.
-    Celery's `SoftTimeLimitExceeded` is followed in any case, because any `except Exception` can catch it and raise an
-    unrelated error.
+    As in a traceback, `raise ... from ...` hides the exception that was being handled (`__context__`).
+
+    Celery's `SoftTimeLimitExceeded` is yielded even if it is hidden in that way. Any `except Exception` block can catch
+    it and raise an unrelated error, and the time limit would then go unnoticed.
     """
     seen: set[int] = set()
     stack = [exc]
@@ -71,7 +72,7 @@ def _find_soft_limit(context: Any) -> Any:
 def _get_last_attempt_error(node: BaseException) -> BaseException | None:
     """Return the real error that a retry wrapper keeps in an attribute, or None if `node` is not such a wrapper.
 
-    Python's own chaining misses that error unless the wrapper was raised inside an `except` block.
+    A wrapper that is raised outside an `except` block has no `__context__`, so the attribute may be the only link.
     """
     if not RETRY_WRAPPER.fullmatch(qualified_name(type(node))):
         return None

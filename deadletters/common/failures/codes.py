@@ -13,8 +13,8 @@ _ERROR_STATUSES = range(400, 600)
 def get_error_code(exc: BaseException) -> str | None:
     """Return an exception's error code, or None if it has none.
 
-    The code is a SQLSTATE such as "23505", or else an HTTP status, a library's own code, or both, as in "HTTP 429,
-    insufficient_quota".
+    A database error gives its SQLSTATE, such as "23505". Other errors give an HTTP status ("HTTP 429"), a library's own
+    code ("card_declined"), or both ("HTTP 429, insufficient_quota").
     """
     sqlstate = get_sqlstate(exc)
     if not sqlstate and qualified_name(type(exc)).startswith("django.db."):
@@ -31,7 +31,8 @@ def get_error_code(exc: BaseException) -> str | None:
 def _find_library_code(exc: BaseException, status: int | None) -> str | None:
     """Return the error code that a client library has put on an exception, such as "card_declined", or None.
 
-    The code is the first candidate attribute that is a short name, or a number other than the HTTP `status`.
+    Attributes such as `code` and `error_code` are tried in turn. A short name or a number is accepted, but a number
+    that only repeats the HTTP `status` is skipped.
     """
     # If there is an HTTP status, do not run a `code` property. In aiohttp, for example, it is a deprecated alias of the
     # status, and issues a warning.

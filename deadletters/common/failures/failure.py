@@ -105,7 +105,7 @@ class Failure:
     def from_stored(cls, text: str | None, structure: Mapping[str, Any] | None) -> "Failure":
         """Rebuild a failure from the stored values of `text` and `structure()`. Malformed parts are ignored.
 
-        The message ends at the first Python traceback header or, if there is none, after the first line.
+        The message is the text before the first Python traceback. In a text without a traceback, it is the first line.
         """
         full_text = text or ""
         message, header, rest = full_text.partition(f"\n{HEADER}\n")
@@ -200,7 +200,8 @@ class _Attributed(AbstractContextManager[None, None]):
         self, exc_type: type[BaseException] | None, exc: BaseException | None, tb: TracebackType | None
     ) -> None:
         _active_contexts.set(tuple(context for context in _active_contexts.get() if context is not self._context))
-        # A timeout cancels an async handler, and the CancelledError becomes the cause of the TimeoutError.
+        # CancelledError is included for timeouts. A timeout cancels an async handler, so this block sees a
+        # CancelledError. That error then becomes the cause of the TimeoutError that is stored.
         if isinstance(exc, Exception | CancelledError):
             _attach(exc, self._context)
 
@@ -208,8 +209,8 @@ class _Attributed(AbstractContextManager[None, None]):
 def get_active_contexts() -> tuple[_Context, ...]:
     """Return the subjects and detail of the `attributed` blocks that are currently open, outermost first.
 
-    An exception that is caught inside a block never reaches the block's exit, so nothing is attached to it. Pass this
-    result to `attribution` as `outer_contexts` instead.
+    A block attaches its values to an exception when that exception leaves the block. An exception that is caught inside
+    the block therefore gets none. To include the values anyway, pass this result to `attribution` as `outer_contexts`.
     """
     return _active_contexts.get()
 
@@ -248,7 +249,7 @@ def attribution(
         limits: The size limits of the result.
         callers: For an exception that the application has caught, the (frame, line number) of each caller above the
             `except` block, outermost first. The exception's own traceback lacks these frames.
-        outer_contexts: For such an exception, the result of `get_active_contexts()` where it was caught.
+        outer_contexts: For a caught exception, the result of `get_active_contexts()` in the `except` block.
 
     Returns:
         A failure that can always be stored, because every part is escaped and truncated. Subjects are listed outermost

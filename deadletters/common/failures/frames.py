@@ -46,8 +46,9 @@ r"""Matches a backslash escape in source code, such as `\d`."""
 def find_application_path(frames: Sequence[tuple[str, str, str]]) -> str:
     """Return the directory of the application's package if it is installed in site-packages, and otherwise "".
 
-    Such an application would otherwise be mistaken for a library. It is recognised by the frame of the task or handler,
-    which is the first function called by Celery or the drainer that does not merely wrap another function.
+    Code in site-packages normally counts as a library, so such an application needs to be recognised. The application
+    is the package that contains the task or handler. To find that function, the frames are read from the outside in,
+    skipping frameworks such as Celery, and decorators.
 
     Args:
         frames: The (file, function name, source line) of each frame, outermost first.
@@ -65,6 +66,8 @@ def find_application_path(frames: Sequence[tuple[str, str, str]]) -> str:
             break
         if _WRAPPER_FUNCTION.search(function):
             continue
+        # The frame is the task if it is in a file such as "tasks.py". In a stack from Celery or the built-in queues,
+        # any frame qualifies that does more than pass on `*args, **kwargs`.
         if _TASK_PATH.search(path) or (has_runner and not _FORWARDED_ARGUMENTS.search(source)):
             return file[: package.end()]
     return ""
@@ -93,7 +96,7 @@ class _Position(NamedTuple):
 def read_statement(file: str, code: CodeType, line_number: int, instruction: int) -> str:
     """Return the whole statement at a line, or "" if its file is missing or has changed since it was imported.
 
-    If a comma precedes the expression that failed, carets mark it, as in Python's own tracebacks.
+    If a later argument or item failed, such as `b()` in `f(a, b())`, a line of carets (^^^) underlines it.
 
     Args:
         file: The code's file. It is part of the cache key, because code from different files can be equal.
@@ -149,14 +152,26 @@ def _find_statement_lines(nodes: Sequence[Any], line_number: int) -> range | Non
 
 
 def _insert_carets(statement: list[str], index: int, position: _Position) -> None:
-    """Insert a line of carets below `statement[index]`, to underline the expression at `position`.
+    """Underline the failing expression with carets, to show which of several arguments or items has failed.
 
-    Nothing is inserted unless the statement has a comma before the expression, as it does before a second argument.
+    For example:
+
+        charge(user, order["total"])
+                     ^^^^^^^^^^^^^^
+
+    The fingerprint counts the commas before the carets, to tell failures in different arguments apart. An expression
+    with no comma before it has nothing to count, and gets no carets.
+
+    Args:
+        statement: The lines of the statement. The line of carets is inserted into this list.
+        index: The index of the line on which the failing expression starts.
+        position: The position of the failing expression.
     """
-    line = statement[index].encode()
+    line = statement[index].encode()  # The columns in `position` count bytes.
     prefix = line[: position.column or 0].decode(errors="replace")
     if "," not in "".join([*statement[:index], prefix]):
         return
+    # An expression with several lines is underlined to the end of its first line.
     end_column = position.end_column if position.end_line == position.line else None
     expression = line[position.column : end_column].decode(errors="replace")
     statement.insert(index + 1, " " * len(prefix) + "^" * len(expression))

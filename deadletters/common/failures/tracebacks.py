@@ -118,7 +118,8 @@ def _get_frames(node: BaseException, callers: Sequence[tuple[FrameType, int]]) -
 def _format_stacks(stacks: tuple[tuple[_Frame, ...], ...], limit: int) -> list[str]:
     """Return the text of each stack, with at most `limit` frames.
 
-    A longer stack loses its middle. Two thirds of the frames are taken from its end, where the exception was raised.
+    A longer stack loses its middle. A third of `limit` is kept from its start, and two thirds from its end, where the
+    exception was raised.
     """
     frames = [frame for stack in stacks for frame in stack]
     for file in {frame.file for frame in frames}:

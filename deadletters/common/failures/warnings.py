@@ -6,11 +6,11 @@ A warning's code decides whether it restricts recovery. Its text is shown to the
 from enum import StrEnum
 from typing import NamedTuple
 
-# A stored warning can have a "delivery" key, which names the delivery that the warning is about, so that later news of
-# that delivery can clear it. These values stand for the original message, and for the deliveries that were lost in
-# crashes. A recovered message is named by the `cycle` number of its recovery token instead.
-ORIGINAL_MESSAGE = "original"
-LOST_DELIVERIES = "lost"
+# A stored warning can be about one delivery of a message, which its "delivery" key names. A later report about that
+# delivery can then clear the warning. For a recovered message, the value is the `cycle` number of its recovery token.
+# The other values are:
+ORIGINAL_MESSAGE = "original"  # The message as it was first sent.
+LOST_DELIVERIES = "lost"  # The deliveries that were lost in crashes.
 
 
 class WarningCode(StrEnum):

@@ -42,7 +42,8 @@ class ParsedException:
 def parse_exception_line(line: str, *, expect_type: bool = False) -> ParsedException:
     """Parse a line such as "shop.Declined [51]: no funds".
 
-    Plain text can contain a colon too, so the class name must be capitalized unless `expect_type` is True.
+    Plain text such as "note: no funds" has a colon too, so by default only a capitalized name counts as a class. With
+    `expect_type`, a lower-case name counts as well.
     """
     match = _EXCEPTION_LINE.fullmatch(line)
     if match is None or not (expect_type or match["type"].rpartition(".")[2][:1].isupper()):
@@ -55,7 +56,7 @@ def find_exception(lines: Sequence[str]) -> ParsedException:
     for line in lines:
         if match := _TYPE_IN_LOG_LINE.search(line):
             exception = parse_exception_line(line[match.start() :])
-            # In "Declined: Error: timeout", the first name is the type.
+            # In "Declined: Error: timeout", the first name is the type. A name in capitals, like "ERROR", is not.
             outer = parse_exception_line(line.strip())
             return outer if outer.type and not outer.type.isupper() else exception
     exceptions = [parse_exception_line(line.strip()) for line in lines if line.strip()] or [ParsedException()]
@@ -63,7 +64,10 @@ def find_exception(lines: Sequence[str]) -> ParsedException:
 
 
 def with_frames(exception: ParsedException, frames: Iterable[str], limit: int = ROOT_CAUSE_FRAMES) -> ParsedException:
-    """Return the exception with the first `limit` distinct frames, so that recursion depth does not matter."""
+    """Return a copy of the exception that has the first `limit` distinct `frames`.
+
+    Repeated frames are dropped, so that the same error gets the same frames at any depth of recursion.
+    """
     distinct: dict[str, None] = {}
     for frame in frames:
         distinct[frame] = None

@@ -26,7 +26,7 @@ def parse(lines: Sequence[str]) -> list[ParsedException]:
     start = next((index for index, line in enumerate(lines) if _FRAME.match(line)), None)
     if start is None:
         return []
-    # The messages are listed outermost first, separated by arrows. The frames follow, innermost first.
+    # The messages are listed outermost first, separated by "---> ". The frames follow, innermost first.
     header = "\n".join(lines[:start]).rpartition("---> ")[2].removeprefix("Unhandled exception. ")
     root_cause = find_exception(_NATIVE_ERROR_CODE.sub("", header).split("\n"))
     if root_cause.type == "Npgsql.PostgresException" and (sqlstate := _SQLSTATE.match(root_cause.message)):

@@ -34,7 +34,8 @@ def parse(lines: Sequence[str]) -> list[ParsedException]:
         text = line.lstrip()
         indent = len(line) - len(text)
         is_cause = text.startswith("Caused by: ")
-        # Suppressed exceptions and their causes come from cleanup code and do not identify the error.
+        # Skip suppressed exceptions and their causes, which come from cleanup code and do not identify the error. The
+        # main chain continues at the next "Caused by" that is indented less than the "Suppressed" line.
         if suppressed_indent is not None and not (is_cause and indent < suppressed_indent):
             continue
         suppressed_indent = indent if text.startswith("Suppressed: ") else None

@@ -41,7 +41,8 @@ def parse(lines: Sequence[str]) -> list[ParsedException]:
         elif match := _CODE.match(line):
             root_cause = replace(root_cause, code=root_cause.code or match[1])
         elif (match := _FRAME.match(line)) and not _LIBRARY_PATH.search(match["file"]):
-            # The directory is often named after the release, so it is used only to tell index files apart.
+            # The directory is left out, because it is often named after the release and would change with each deploy.
+            # An index file keeps its directory, as in "billing/index.js", because many files have that name.
             path = split_path(match["file"])
             is_index = path[-1].startswith("index.") and len(path) > 1 and path[-2].isalpha()
             file = _BUNDLE_HASH.sub("", "/".join(path[-2:]) if is_index else path[-1])

@@ -37,7 +37,7 @@ _END_OF_QUOTE = re.compile(r'|"""| +\+-+')
 # The line that replaces the middle of a long text: "… (truncated, 70,000 characters) …".
 _TRUNCATED_MIDDLE = re.compile(r"… \((?:cut|truncated), [\d,]+ characters\) …")
 _MARKERS = ("Traceback (", 'File "', "… (", *_OUTER_FOLLOWS)
-"""`trim_to_outermost` has nothing to do in a text without these, except to remove blank lines at its start."""
+"""Signs that a text may contain a traceback. `trim_to_outermost` uses them to return other texts quickly."""
 
 # Since Python 3.12 (PEP 709), most comprehensions have no frame.
 _COMPREHENSIONS = frozenset({"<listcomp>", "<setcomp>", "<dictcomp>", "<genexpr>"})
@@ -61,7 +61,7 @@ def parse_chain(lines: Sequence[str]) -> list[ParsedException]:
 
     The result always has at least one exception, even if the lines contain no traceback.
     """
-    # The lines on either side of a truncation marker may be incomplete.
+    # Drop the lines on either side of a truncation marker, which may be incomplete. The first line is always kept.
     markers = {index for index, line in enumerate(lines) if _TRUNCATED_MIDDLE.fullmatch(line)}
     has_group = any("Exception Group Traceback" in line for line in lines)  # Otherwise, "+" and "|" are operators.
     lines = [
@@ -120,8 +120,8 @@ def trim_to_outermost(text: str) -> str:
     if is_other_format or starts_with_summary(text):
         return text
     lines = _find_last_section(_remove_margin(text.split("\n")))
-    # `parse_chain` drops the line before a truncation marker as incomplete. If that line is "Type: message", its start
-    # is enough here, so insert a blank line to be dropped in its place.
+    # `parse_chain` will drop the line before a truncation marker, which may be incomplete. A "Type: message"
+    # line is useful even then. Protect it by inserting a blank line, which is dropped in its place.
     for index, (previous_line, line) in enumerate(pairwise(lines), 1):
         if _TRUNCATED_MIDDLE.fullmatch(line) and not previous_line.startswith(" ") and ": " in previous_line:
             lines.insert(index, "")
@@ -138,7 +138,8 @@ def trim_to_outermost(text: str) -> str:
 def _remove_margin(lines: list[str]) -> list[str]:
     """Remove a traceback's indentation or log prefix from every line.
 
-    The margin is the text before the first traceback header. It is removed only if the next line starts with it too.
+    The prefix is the text before "Traceback (most recent call last):". If the next line lacks that prefix, the lines
+    are returned unchanged.
     """
     for line, next_line in pairwise(lines):
         if header := HEADER.search(line):
@@ -155,7 +156,8 @@ def _find_last_section(lines: list[str]) -> list[str]:
     # `end` is the line where a quoted traceback or a group member begins, or None if there has been none.
     start, end, has_header = 0, None, False
     for index, line in enumerate(lines):
-        # A line such as "During handling of…" starts the next exception, unless it is inside a quoted traceback.
+        # A line such as "During handling of…" starts the next exception. Inside a quoted traceback, such a line is
+        # ignored. Python prints a blank line before it, so `index - 2` shows whether the quote has ended.
         if line.startswith(_OUTER_FOLLOWS) and (end is None or _END_OF_QUOTE.fullmatch(lines[index - 2])):
             start, end, has_header = index + 1, None, False
         elif end is None and has_header and (HEADER.match(line) or _INNER_FOLLOWS.match(line)):
@@ -168,8 +170,8 @@ def _find_last_section(lines: list[str]) -> list[str]:
 # complexipy: ignore (a parser with one branch per kind of line)
 def _read_stacks(lines: Iterable[str]) -> list[tuple[ParsedException, list[Frame]]]:  # noqa: C901 - one branch per kind of line
     """Return each exception with all of its frames, outermost exception first."""
-    # Python prints sections from the innermost to the outermost, separated by `_OUTER_FOLLOWS`. Within a section, the
-    # outermost exception comes first.
+    # Lines such as "During handling of…" divide the text into sections, and the outermost section comes last. A section
+    # has several exceptions if it has a group or "Caused by:" lines. There, the outermost exception comes first.
     sections: list[list[tuple[ParsedException, list[Frame]]]] = [[]]
     frames: list[Frame] | None = None  # None while no exception line is expected.
     # The further lines of the latest message. The exception shares this list, which is filled in afterwards.
@@ -192,8 +194,9 @@ def _read_stacks(lines: Iterable[str]) -> list[tuple[ParsedException, list[Frame
         elif frames and line.startswith("    "):
             frames[-1].source.append(line)
         elif frames is not None and line.strip() and not line.startswith(("  ", "… (")):
-            # Ignore the partial stack of an inner exception: how much of it survives depends on message lengths.
+            # This is the "Type: message" line that ends a stack.
             details = []
+            # Skip an inner exception whose stack was cut. How much of the stack survives depends on message lengths.
             if not after_truncation or not sections[-1]:
                 exception = replace(parse_exception_line(line, expect_type=True), details=details)
                 sections[-1].append((exception, frames))
