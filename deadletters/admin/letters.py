@@ -62,8 +62,8 @@ class ReasonFilter(admin.SimpleListFilter):
     parameter_name = "failure_reason"
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> Iterable[tuple[str, str]]:
-        stored = [(str(reason.value), get_label(reason_name(reason))) for reason in FailureReason]
-        return stored + [(name, get_reason_title(name)) for name in SOURCE_REASONS]
+        general = [(str(reason.value), get_label(reason_name(reason))) for reason in FailureReason]
+        return general + [(name, get_reason_title(name)) for name in SOURCE_REASONS]
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
         if reason := SOURCE_REASONS.get(self.value() or ""):

@@ -118,11 +118,11 @@ def attribute_to(request: HttpRequest) -> Iterator[None]:
 
     The request is kept in a context variable, so other threads and asyncio tasks are not affected.
     """
-    previous = _current_request.set(request)
+    reset_token = _current_request.set(request)
     try:
         yield
     finally:
-        _current_request.reset(previous)
+        _current_request.reset(reset_token)
 
 
 def record(
@@ -169,13 +169,13 @@ def record_many(
     rows = []
     for entry in entries:
         columns = dict(entry)
-        fixed_before, before = _split_values(action, columns.pop("before", None))
-        fixed_after, after = _split_values(action, columns.pop("after", None))
+        fixed_before, erasable_before = _split_values(action, columns.pop("before", None))
+        fixed_after, erasable_after = _split_values(action, columns.pop("after", None))
         text = None
-        if before or after or reason:
-            key = json.dumps([before, after])  # Entries with the same text share one `AuditText`.
+        if erasable_before or erasable_after or reason:
+            key = json.dumps([erasable_before, erasable_after])  # Entries with the same text share one `AuditText`.
             if key not in texts:
-                texts[key] = AuditText(before=before, after=after, reason=reason)
+                texts[key] = AuditText(before=erasable_before, after=erasable_after, reason=reason)
             text = texts[key]
         rows.append(OperatorAction(**shared, **columns, fixed_before=fixed_before, fixed_after=fixed_after, text=text))
     AuditText.objects.bulk_create(texts.values())

@@ -37,7 +37,8 @@ def estimate_cost(line: bytes) -> int:
 
     The estimate is the line's length plus `_VALUE_COST` for each value. Commas and opening brackets count as values.
     """
-    return len(line) + _VALUE_COST * sum(map(line.count, b",[{"))
+    value_count = line.count(b",") + line.count(b"[") + line.count(b"{")
+    return len(line) + _VALUE_COST * value_count
 
 
 def get_cost_limit(file_size: int) -> int:

@@ -95,7 +95,8 @@ def check_body(request: HttpRequest, content_types: Collection[str], *, max_byte
         raise _malformed_body() from error
 
     # Even under ASGI, Django parses a multipart form only if it has a length.
-    if was_ignored_by_django or (body and not length and request.content_type == MULTIPART):
+    is_multipart_without_length = body and not length and request.content_type == MULTIPART
+    if was_ignored_by_django or is_multipart_without_length:
         message = _("Send the body with a Content-Length header, and not in chunks.")
         raise UnreadableBody(HTTPStatus.LENGTH_REQUIRED, "length_required", message)
     if not 0 <= length <= len(body):

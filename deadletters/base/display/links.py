@@ -95,7 +95,8 @@ def _check_template(template: object, kind: str) -> str:
     if kind in LOG_KINDS and not names:
         return "must contain a placeholder, such as {id} or {trace_id}, whose braces are not percent-encoded"
     if unknown := [name for name in names if name not in required + optional]:
-        return f"has the unknown placeholder {{{unknown[0]}}}. Use {{{'}, {'.join(required + optional)}}}"
+        allowed = ", ".join("{" + name + "}" for name in required + optional)
+        return f"has the unknown placeholder {{{unknown[0]}}}. Use {allowed}"
     if missing := [name for name in required if name not in names]:
         return f"must contain {{{missing[0]}}}"
     if match := _UNESCAPED.search(_PLACEHOLDER.sub("_", template)):
