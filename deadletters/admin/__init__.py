@@ -24,8 +24,8 @@ def register_models(site: admin.AdminSite, *, base: "type[admin.ModelAdmin[Any]]
 
     Args:
         site: A project's own site, or the default site.
-        base: The `ModelAdmin` class of an admin theme, to add as a base class of each page. With `base`, any pages that
-            the site already has for these models are replaced. Without `base`, they are kept.
+        base: The `ModelAdmin` class of an admin theme. If given, it becomes a base class of each model admin, and
+            models that the site already has are registered again. By default, those models are left as they are.
     """
     models = [*apps.get_app_config("deadletters").get_models(), *apps.get_app_config("queues").get_models()]
     for model in models:

@@ -35,7 +35,7 @@ KINDS_BY_FIELD = {
     "minutes": (AlertKind.SPIKE, AlertKind.OLD_LETTER, AlertKind.WORKER_SILENT, AlertKind.CONNECTOR_SILENT),
     "threshold": (AlertKind.SPIKE,),
 }
-"""Maps each field that only some conditions use to the conditions for which the field is required."""
+"""The fields that only some conditions use, as `{field: the conditions that require it}`."""
 
 
 class AlertRuleForm(OptimisticLockForm):
@@ -56,7 +56,8 @@ class AlertRuleForm(OptimisticLockForm):
     def clean(self) -> None:
         """Require the fields that the chosen condition needs.
 
-        Any other empty field of `KINDS_BY_FIELD` keeps its stored value or, in a new rule, its default.
+        The other fields in `KINDS_BY_FIELD` may be left empty. Such a field keeps its stored value, or gets its default
+        in a new rule.
         """
         super().clean()
         kind = self.cleaned_data.get("kind")
@@ -101,6 +102,7 @@ class AlertRuleAdmin(AuditedAdmin):
             self.message_user(request, message, messages.WARNING)
             return {}
         return {
+            # The name and the message type are cut to the `max_length` of their fields.
             "name": f"Incidents of {letter.message_type}"[:100],
             "kind": AlertKind.INCIDENT,
             "source": letter.source_table,

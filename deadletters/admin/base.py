@@ -5,7 +5,7 @@
 - `AuditedAdmin` edits configuration, such as alert rules. It saves the row and writes the audit entry itself.
 
 A user's permissions can be limited to some sources (see `deadletters.base.source_permissions`). Such a user can change
-only the rows that affect no other source.
+a row only if all the sources that the row affects are among them.
 """
 
 import json
@@ -43,7 +43,8 @@ def _guard(view: Callable[..., Any]) -> Callable[..., Any]:
 
     The wrapper takes over two jobs from Django:
 
-    - It starts the transaction of a POST, because ATOMIC_REQUESTS would also roll back the audit entry of a denial.
+    - It starts the transaction of a POST, so that it can audit a denial after the rollback. With ATOMIC_REQUESTS, that
+      audit entry would be rolled back too.
     - It checks the CSRF token, because CsrfViewMiddleware would consume a multipart body before `check_body()` ran.
     """
     protected_view = csrf_protect(view)
@@ -68,11 +69,11 @@ def _guard(view: Callable[..., Any]) -> Callable[..., Any]:
 
 
 class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
-    """A read-only admin for all users with the dashboard's view permission, regardless of per-model permissions.
+    """A read-only admin. Viewing needs the dashboard's view permission, instead of Django's permission for the model.
 
     Attributes:
-        has_sources: True if a row can belong to particular sources, which `get_sources()` returns. If False, users
-            whose permissions are limited to some sources cannot change any row.
+        has_sources: True if `get_sources()` can tell which sources a row affects. If False, every row counts as
+            affecting all sources. In an editable subclass, a change then needs permission for all sources.
     """
 
     labels: Mapping[str, Any] = {"message_type": "Task"}
@@ -88,7 +89,7 @@ class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
     def get_form(self, request: HttpRequest, obj: Any = None, change: bool = False, **kwargs: Any) -> Any:
         """Return the form class, with this admin's `labels` and `help_texts` applied to all its fields.
 
-        Django applies them only to the fields that it generates from the model, and not to those that a form declares.
+        Django's own `labels` and `help_texts` options would skip the fields that the form class declares itself.
         """
         form_class = super().get_form(request, obj, change, **kwargs)
         form_class.base_fields = deepcopy(form_class.base_fields)  # Declared fields are shared between requests.
@@ -204,8 +205,8 @@ class TriageAdmin(ReadOnlyAdmin):
         return [field for fields in self.readonly_fieldsets.values() for field in fields]
 
     def get_form(self, request: HttpRequest, obj: Any = None, change: bool = False, **kwargs: Any) -> Any:
-        # The triage fields are left out of Meta.fields to skip model validation, whose errors are less clear than the
-        # service's. They stay on the form, because the form class declares them.
+        # Leave the triage fields out of Meta.fields, so that the service validates them instead of the model. The
+        # service's errors are clearer. The fields stay on the form, because the form class declares them.
         kwargs["fields"] = ["row_version"]
         form_class: Any = super().get_form(request, obj, change, **kwargs)  # A new class on every call.
         form_class.service_error = getattr(request, "triage_error", None)  # Set by `changeform_view()`.
@@ -229,8 +230,9 @@ class TriageAdmin(ReadOnlyAdmin):
         try:
             return super().changeform_view(request, *args, **kwargs)
         except ValidationError as error:
-            # The admin has no hook for errors from save_model(). Its transaction has rolled back, so process the
-            # request again with a form that reports the error and keeps the user's input.
+            # The service rejected the change in save_model(), and the admin rolled back its transaction. The admin has
+            # no hook for showing such an error, so process the request again. This time the form reports the error
+            # (see `get_form()`), and is shown with the user's input.
             request.triage_error = error  # type: ignore[attr-defined]
             return super().changeform_view(request, *args, **kwargs)
         except (StaleChange, self.model.DoesNotExist):
@@ -262,8 +264,8 @@ class AuditedAdmin(ReadOnlyAdmin):
     def apply_side_effects(self, before: Any, after: Any) -> Mapping[str, Any]:
         """Do any extra work that a change needs, and return extra values for its audit entry.
 
-        Subclasses override this hook, which runs in the transaction of the change. `before` and `after` are the row
-        before and after the change. `before` is None for a new row, and `after` is None for a deleted row.
+        Subclasses override this hook, which runs in the transaction of the change. `before` and `after` are the old and
+        new versions of the row. `before` is None for a new row, and `after` is None for a deleted row.
         """
         return {}
 

@@ -32,7 +32,8 @@ class TriageAdminForm(_ModelForm):
     Attributes:
         reason: The user's comment for the audit log.
         row_version: The version of the row when the form was rendered. The service refuses a stale version.
-        service_error: The error with which the service rejected this submission. The form shows it as its own.
+        service_error: Set by the admin after the service has rejected this submission. `clean()` adds it to the form's
+            errors.
     """
 
     reason = ReasonField(widget=AdminTextInputWidget)

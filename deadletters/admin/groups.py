@@ -40,8 +40,8 @@ class GroupAdminForm(build_triage_form(GroupTriageForm)):  # type: ignore[misc]
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        states = dict.fromkeys([self.instance.state, *SETTABLE_STATES])
-        if "state" in self.fields:
+        states = dict.fromkeys([self.instance.state, *SETTABLE_STATES])  # Removes a duplicate, keeping the order.
+        if "state" in self.fields:  # A read-only page has no fields.
             self.fields["state"].choices = [(state, GroupState(state).label) for state in states]
 
 
@@ -85,7 +85,7 @@ class FailureGroupAdmin(TriageAdmin):
 
     def prepare_rows(self, rows: Sequence[FailureGroup]) -> None:
         for group in rows:
-            described(group)  # Refreshes the group's description of its error in memory, if that is stale.
+            described(group)  # Recomputes a missing or stale title and error pattern, without saving them.
 
     def get_search_filter(self, term: str) -> Q:
         """Return a condition that matches a group by its ID or by one of its error fingerprints."""

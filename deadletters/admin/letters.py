@@ -52,10 +52,12 @@ class StatusFilter(admin.ChoicesFieldListFilter):
 
 
 class ReasonFilter(admin.SimpleListFilter):
-    """Filters by failure reason without querying the table for distinct values.
+    """Filters letters by failure reason. The choices are fixed, so the table is not queried for distinct values.
 
-    A choice is either the number of a general `FailureReason`, or the name of a more specific reason that a source
-    reports (a key of `SOURCE_REASONS`), such as "worker_lost".
+    There are two kinds of choice:
+
+    - The number of a general `FailureReason`.
+    - The name of a more specific reason that a source reports, such as "worker_lost" (see `SOURCE_REASONS`).
     """
 
     title = "reason"
@@ -183,7 +185,8 @@ class DeadLetterAdmin(TriageAdmin):
     def get_form(self, request: HttpRequest, obj: Any = None, change: bool = False, **kwargs: Any) -> Any:
         """Return the form class, with a menu of the actions that the user may apply to this letter."""
         form_class = super().get_form(request, obj, change, **kwargs)
-        # `action.values` are the field values that an action always sets. Actions without any are not offered.
+        # Offer the actions that set fixed column values (`action.values`), such as hold. The other actions, such as
+        # assign, only store user input, for which the form has its own fields.
         choices = [
             (action.name, action.label)
             for action in TRIAGE_ACTIONS.values()

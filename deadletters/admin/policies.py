@@ -1,7 +1,8 @@
 """The admins for three kinds of configuration.
 
 - A recovery policy decides which letters are recovered automatically.
-- A pause makes the messages of a built-in queue wait, either all of them or those of one type or destination.
+- A pause makes the messages of a built-in queue wait. It covers the whole queue, or one message type, perspective or
+  destination.
 - A legal hold keeps letters from being deleted.
 """
 
@@ -96,13 +97,14 @@ class RecoveryPolicyAdmin(AuditedAdmin):
     def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
         """Render the form with a preview of the policy's effect on existing letters.
 
-        Submitted values are previewed only if the user has permission to save them.
+        Raises:
+            PermissionDenied: The user submitted values that they may not save, and so may not preview either.
         """
         form = context["adminform"].form
         if form.is_bound and not form.errors:
             before = RecoveryPolicy.objects.filter(pk=form.instance.pk).first()
             policies.authorize_save(request.user, before, form.instance)
-        # Read the cached property now, because the superclass replaces `form.instance` with a masked copy.
+        # Compute the preview from the real values now. The superclass replaces `form.instance` with a masked copy.
         context["preview"] = form.preview
         return super().render_change_form(request, context, *args, **kwargs)
 
@@ -122,13 +124,14 @@ class RecoveryPolicyAdmin(AuditedAdmin):
 
     def delete_queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         cancellation = Cancellation()
-        # Do not lock the rows here. `delete_policy()` must take its lock on all policies before any row lock.
+        # Unlike the superclass, do not lock the rows. `delete_policy()` takes one lock that covers all policies, and
+        # that lock must come before any row lock.
         for policy in queryset:
             cancellation |= policies.delete_policy(policy.pk, user=request.user)
         self._report_cancellation(request, cancellation)
 
     def _report_cancellation(self, request: HttpRequest, cancellation: Cancellation) -> None:
-        """Tell the user about any recoveries in progress that the change cancelled, or came too late to cancel."""
+        """Tell the user how many recoveries a policy change has cancelled, and how many it was too late to cancel."""
         if cancellation:
             level = messages.WARNING if cancellation.too_late or cancellation.has_more else messages.INFO
             self.message_user(request, cancellation.describe(), level)
@@ -150,9 +153,11 @@ class PauseForm(OptimisticLockForm):
     def clean(self) -> None:
         super().clean()
         cleaned = self.cleaned_data
+        # These fields say what is paused. On an existing pause they are read-only, so their values come from the row.
         target = {name: cleaned.get(name, getattr(self.instance, name)) for name in ("source", "kind", "value")}
-        # An existing pause is not rejected for an unchanged end time, or for a target that is unknown.
+        # Check the end time only if the user changed it.
         until = cleaned.get("until") if "until" in self.changed_data else None
+        # A type or destination that the queue does not know is probably a typo. Check this only for a new pause.
         allow_unknown = bool(self.instance.pk or cleaned.get("allow_unknown"))
         try:
             pause_services.check_pause(**target, until=until, allow_unknown=allow_unknown)
@@ -234,7 +239,7 @@ class LegalHoldForm(OptimisticLockForm):
         entered_targets = [target for target in targets if target]
         is_subject_incomplete = bool(subject_type) != bool(subject_id)
         if len(entered_targets) != 1 or is_subject_incomplete:
-            # A field error, unlike a non-field error, stops Django from also reporting the database constraint.
+            # Attach the error to a field. Django then skips the check constraint, which would report it a second time.
             message = "Enter exactly one target: a letter ID, a group ID, or a subject type and ID."
             self.add_error("dead_letter_id", ValidationError(message, code="invalid_target"))
 
@@ -266,9 +271,10 @@ class LegalHoldAdmin(AuditedAdmin):
     }
 
     def get_sources(self, obj: LegalHold) -> list[str] | None:
-        """Return the source of the letter that the legal hold is on, or None (every source) if there is no such letter.
+        """Return the sources that a legal hold affects, or None for every source.
 
-        A hold on a group or subject affects every source, because it also covers future letters from any source.
+        A hold on an existing letter affects only that letter's source. A hold on a group or subject affects every
+        source, because it also covers future letters from any source.
         """
         letters = DeadLetter.objects.filter(pk__in=[obj.dead_letter_id])
         return list(letters.values_list("source_table", flat=True)) or None

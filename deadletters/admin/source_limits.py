@@ -22,9 +22,9 @@ from deadletters.models import SourceCount, SourceLimit
 from queues.core.sources import BROKER, SOURCES
 
 MAX_OTHER_SOURCES = 200
-"""The maximum number of source names that the form reads from the letter counts.
+"""The maximum number of source names that the form reads from `SourceCount`, the table of letter counts.
 
-The counts add the sources that have letters but are not configured, such as imported files and removed connectors.
+Besides the configured sources, the form offers those that only have letters, such as a connector that was removed.
 """
 
 
@@ -60,7 +60,8 @@ class SourceLimitAdmin(AuditedAdmin):
 
     audit_name = "source_limit"
     form = SourceLimitForm
-    # No bulk deletion: deleting a limit widens the group's permissions, and only a limit's own delete page says so.
+    # Deleting a limit widens the group's permissions. The delete page of a single limit warns about that, but the page
+    # for bulk deletion does not, so bulk actions are disabled.
     actions = None
     ordering = ("id",)
     list_display = ("auth_group", "source_names")

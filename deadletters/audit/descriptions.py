@@ -176,7 +176,7 @@ ACTIONS = {
 """`(label, summary)` by action code. A summary's placeholders are filled from the entry's `after` or `before`."""
 
 _CANCELLATION_KEYS = ("withdrawn", "too_late", "has_more")
-"""The keys of `after` that report how many recoveries in progress an action cancelled, or was too late to cancel."""
+"""The keys of `after` that report on an action's attempt to cancel recoveries. `withdrawn` counts the successes."""
 _ACTIONS_WITH_COUNTS = (
     "bulk_triage",
     "bulk_messages",
@@ -251,6 +251,7 @@ def describe(action: OperatorAction) -> str:
     """Summarize an entry in one line, such as "Changed owner: olga → vera". The caller must mask the result."""
     code = action.action
     before, after = _as_mapping(action.before), _as_mapping(action.after)
+    # Without `after`, the summary of a recovery or an export would lack its outcome or format.
     if code not in ACTIONS or (code in ("recover", "export") and not after):
         return get_action_label(code)
     if code == "triage" and after:
@@ -258,7 +259,7 @@ def describe(action: OperatorAction) -> str:
 
     summary = _get_summary_format(code, before, after) % _get_summary_values(code, before, after)
 
-    if _has_repeat_mode(before) != _has_repeat_mode(after):
+    if _has_repeat_mode(before) != _has_repeat_mode(after):  # A policy was switched to or from `PolicyMode.REPEAT`.
         summary = _describe_repeat_mode(summary, before, after)
     if code in ("edit", "restore"):
         versions = {"summary": summary, "old": before.get("version"), "new": after.get("version")}
@@ -277,7 +278,10 @@ def _describe_triage(action: OperatorAction, after: Mapping[str, Any]) -> str:
 
 
 def _has_repeat_mode(policy: Mapping[str, Any]) -> bool:
-    """Return True if the recorded policy also recovers tasks that may already have done their work."""
+    """Return True if a policy, as recorded in an audit entry, has the mode `PolicyMode.REPEAT`.
+
+    A policy in that mode recovers a task even if the task may already have done its work.
+    """
     # Old entries have the flag `is_safe_to_repeat`, which `PolicyMode.REPEAT` has replaced.
     return policy.get("mode") == PolicyMode.REPEAT or bool(policy.get("is_safe_to_repeat"))
 
@@ -341,7 +345,8 @@ def _format_counts(after: Mapping[str, Any]) -> list[str]:
     """Return a phrase such as "3 letters" for each non-zero count in an entry."""
     recorded = {**_as_mapping(after.get("plan")), **after}
     counts = defaultdict(int, {name: value for name, value in recorded.items() if isinstance(value, int)})
-    # Canaries are the letters that a run sends first, as a trial. Its plan can ask for more than the run will send.
+    # Canaries are the letters that a run sends first, as a trial. The run's settings (`plan`) can ask for more canaries
+    # than there are letters to send, so cap the number.
     counts["canary"] = min(counts["canary"], counts["letters"] - counts["to_skip"])
     formats = {
         "letters": ngettext("%(count)s letter", "%(count)s letters", counts["letters"]),

@@ -2,9 +2,11 @@
 
 A service calls `authorize()`, makes its change, and calls `record()` in the same transaction.
 
-An entry (`OperatorAction`) can never be changed, but it may mention a subject, such as a customer, whose data must
-later be erased. Each entry is therefore stored in two parts. The *fixed* part, such as codes, times and numbers, is in
-the entry itself. The *erasable* part, which is the comment and any other text, is in an `AuditText` row.
+An entry (`OperatorAction`) can never be changed. However, it may mention a customer or other subject whose data must
+later be erased. Each entry is therefore stored in two parts:
+
+- The *fixed* part is in the entry itself. It holds codes, times and numbers.
+- The *erasable* part is in an `AuditText` row. It holds the comment and any other text.
 """
 
 import json
@@ -67,7 +69,7 @@ def authorize(user: Any, permission: str, *, sources: Iterable[str] | None = Non
         sources: The sources that the action affects, or None if it affects every source.
 
     Raises:
-        PermissionDenied: The user is anonymous or lacks the permission, whose name is the exception's message.
+        PermissionDenied: The user is anonymous or lacks the permission. The message is the permission's name.
         SourceDenied: The user's permission is limited to other sources.
     """
     actor = authorize_ignoring_limits(user, permission)
@@ -96,7 +98,7 @@ def authorize_selection(user: Any, permission: str, *querysets: QuerySet[DeadLet
 
     Raises:
         PermissionDenied: The user is anonymous or lacks the permission.
-        SourceDenied: The permission is limited to sources that none of the letters comes from.
+        SourceDenied: All of the letters are from sources that the user's permission does not cover.
     """
     actor = authorize_ignoring_limits(user, permission)
     if refusal := explain_selection_refusal(user, permission, *querysets):
@@ -107,7 +109,7 @@ def authorize_selection(user: Any, permission: str, *querysets: QuerySet[DeadLet
 def authorize_letter(user: Any, permission: str, dead_letter_id: UUID) -> Actor:
     """Check that a user has a permission for the source of one letter, and return the actor.
 
-    The errors are those of `authorize()`. A letter that does not exist is not an error here, so the caller must check.
+    This raises the same errors as `authorize()`. It does not check that the letter exists.
     """
     return authorize_selection(user, permission, DeadLetter.objects.filter(pk=dead_letter_id))
 
@@ -143,8 +145,8 @@ def record(
         actor: The user who acted, as returned by `authorize()`.
         action: A code such as "recover", which `descriptions` turns into text.
         dead_letter_id, group_id, run_id, message_id: The objects that the action affected.
-        before, after: The old and new values, which must be JSON-serializable. Keys cannot be erased later, so they
-            must not come from a user or a message.
+        before, after: The old and new values, which must be JSON-serializable. An erasure of personal data cannot
+            remove their keys, so a key must not come from a user or a message.
         reason: The user's comment. Secrets in it are masked.
     """
     targets = {"dead_letter_id": dead_letter_id, "group_id": group_id, "run_id": run_id, "message_id": message_id}
@@ -163,7 +165,8 @@ def record_many(
     reason = mask_text(make_storable(reason))
     shared = {"actor": actor.name, "actor_id": actor.id, "action": action, **_describe_client()}
     entries = list(entries)
-    if len(entries) > 1:  # Django inserts many rows much faster if none of them uses a database default.
+    if len(entries) > 1:
+        # Set the columns that have a database default. Django inserts many rows much faster if every value is given.
         shared |= {"at": fetch_value("SELECT statement_timestamp()"), "fixed_reason": ""}
     texts: dict[str, AuditText] = {}
     rows = []
@@ -189,7 +192,8 @@ def has_recorded(*actions: str) -> bool:
 
 def select_entries(*actions: str) -> QuerySet[OperatorAction]:
     """Return the audit entries that have one of these action codes."""
-    entries = OperatorAction.objects.alias(action_prefix=Left("action", NAME_PREFIX))  # The indexed expression.
+    # The index covers only the start of `action`, so the query must use the same expression.
+    entries = OperatorAction.objects.alias(action_prefix=Left("action", NAME_PREFIX))
     return entries.filter(action_prefix__in=actions)
 
 
@@ -214,11 +218,12 @@ def record_denied(request: HttpRequest) -> None:
 def record_refusal(*, actor: Actor, action: str, after: Mapping[str, Any] | None = None) -> None:
     """Audit a refused request, such as a failed sign-in, with a rate limit so that a client cannot fill the log.
 
-    Within `DENIAL_WINDOW`:
+    Two limits apply to each actor and action within `DENIAL_WINDOW`:
 
-    - An actor gets at most `MAX_DENIALS` entries for `action`, although concurrent requests can exceed that limit. The
-      last entry has `limit_reached` in its `after`.
-    - A refusal is skipped if an entry already has the same non-empty `after`, IP address and API token.
+    - At most `MAX_DENIALS` entries are written, and the last one is marked with `limit_reached`. Concurrent requests
+      can exceed this limit.
+    - Repeats are skipped. A refusal is a repeat if it has the same details (`after`), IP address and API token as an
+      earlier one. A refusal without details never counts as a repeat.
     """
     client = _describe_client()
     recent = list(
@@ -254,6 +259,7 @@ def _split_values(action: str, values: Mapping[str, Any] | None) -> tuple[Any, A
     """
     if values is None or action.startswith(ACCESS_ACTIONS):
         return values, None
+    # Empty values and numbers contain no text, so they are fixed under any key.
     fixed = {
         key: value for key, value in values.items() if key in FIXED_KEYS or not value or isinstance(value, int | float)
     }

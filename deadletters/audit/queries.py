@@ -1,7 +1,9 @@
 """Read the audit log, newest entry first.
 
-The results depend on the `user` who reads the log. Without the `audit_accounts` permission, the entries about accounts
-are left out, and so are the IP addresses and API tokens of other users.
+The results depend on the `user` who reads the log. The `audit_accounts` permission is needed to see the entries about
+accounts, such as sign-ins, and to see the IP addresses and API tokens of other users.
+
+In this module, `actions` are `OperatorAction` rows, and `entries` are the `AuditEntry` objects that wrap them.
 
 The *targets* of an entry are the letter, group, recovery run or queued message that its action affected.
 """
@@ -38,7 +40,8 @@ MAX_JSON_LENGTH = 4_000
 
 _NEWEST_FIRST = ("-at", "-id")
 _TARGET_COLUMNS = {"letter": "dead_letter_id", "group": "group_id", "run": "run_id", "message": "message_id"}
-# The `fixed_` columns are left out. The model's manager includes them in `before`, `after` and `reason`.
+# An entry is stored in a fixed and an erasable part (see `log`). The model's manager merges the two into `before`,
+# `after` and `reason`, so the `fixed_` columns need not be loaded.
 _LOADED_COLUMNS = [field.attname for field in OperatorAction._meta.fields if not field.name.startswith("fixed_")]
 _QUEUE_NAMES = {table: name for name, table in SOURCES.items() if name != "broker"}
 
@@ -48,10 +51,10 @@ class AuditEntry:
     """An entry of the audit log, loaded for display or export.
 
     Attributes:
-        action: The stored row. `action.before` and `action.after` are None if they are too long or too deeply nested.
-            The IP address and API token are empty if the user may not see them.
-        before, after: The old and new values as unmasked JSON text, truncated to `MAX_JSON_LENGTH` + 1 characters. The
-            extra character shows that the text is too long.
+        action: The stored row. Its IP address and API token are empty if the user may not see them.
+        before, after: The old and new values as unmasked JSON text. Text longer than `MAX_JSON_LENGTH` has been cut
+            off. The parsed values are in `action.before` and `action.after`, which are None if the JSON is too long or
+            too deeply nested.
         letter, group, run: The objects that the action affected, if they still exist. `with_targets()` sets them.
     """
 
@@ -118,12 +121,15 @@ def iter_chunks(filters: AuditFilter, limit: int, *, user: Any, now: datetime) -
 
 
 def count_entries(filters: AuditFilter, cap: int, *, user: Any, now: datetime) -> int:
-    """Count the matching entries, stopping at `cap` + 1."""
+    """Count the matching entries, up to `cap`. A result of `cap` + 1 means that there are more."""
     return _filter_actions(filters, user, now).values("pk")[: cap + 1].count()
 
 
 def is_truncated(filters: AuditFilter, *, user: Any, now: datetime) -> bool:
-    """Return True if the results may be incomplete, because an unindexed filter examines only `SCAN_LIMIT` entries."""
+    """Return True if the results for these filters may be incomplete.
+
+    The filters by comment text and by target type have no index, so they examine only the newest `SCAN_LIMIT` entries.
+    """
     if not _get_unindexed_condition(filters):
         return False
     return _filter_by_indexes(filters, user, now).order_by(*_NEWEST_FIRST)[SCAN_LIMIT : SCAN_LIMIT + 1].exists()
@@ -182,8 +188,9 @@ def _filter_actions(filters: AuditFilter, user: Any, now: datetime) -> QuerySet[
         recent_ids = actions.order_by(*_NEWEST_FIRST).values("id")[:SCAN_LIMIT]
         actions = OperatorAction.objects.filter(condition, id__in=recent_ids)
     if filters.q and not filters.exact_id:
-        # Search the comments in Python, after masking them again. A stored comment can contain a secret that only
-        # newer masking rules hide. If SQL searched first, the response time would reveal whether a guess matched it.
+        # A comment was masked when it was stored, but newer masking rules may hide more of it. So mask each comment
+        # again, and search the result in Python. Narrowing the comments down in SQL first would be unsafe: a user could
+        # search for a guess at a secret, and tell from the response time whether it matched.
         reasons = actions.values_list("reason", flat=True).distinct()
         actions = actions.filter(
             reason__in=[reason for reason in reasons if filters.q.casefold() in mask_text(reason).casefold()]
@@ -194,7 +201,7 @@ def _filter_actions(filters: AuditFilter, user: Any, now: datetime) -> QuerySet[
 def _filter_by_indexes(filters: AuditFilter, user: Any, now: datetime) -> QuerySet[OperatorAction]:
     """Return the entries that the user may see, narrowed by those filters that an index supports."""
     if filters.action.startswith(_get_hidden_prefixes(user)):
-        # Run no query, because its duration would reveal how many hidden entries it had skipped.
+        # The user may not see this action. Run no query, because its duration would reveal how many entries exist.
         return OperatorAction.objects.none()
     actions = _filter_visible(OperatorAction.objects.all(), user)
     since, until = filters.times(now)

@@ -2,5 +2,5 @@
 
 Start with `permissions`. `filters/` parses the filters of lists, and `display/` has helpers for pages.
 
-This package needs Django. `deadletters.common` does not, because it is also a part of the client that services install.
+This package needs Django. Helpers that the client also uses are in `deadletters.common`, which works without Django.
 """

@@ -1,8 +1,8 @@
 """Hashes that are sent to the browser, for two purposes.
 
 - `get_digest()` detects that a form is stale, for data that has no version column.
-- `get_sort_key()` breaks ties in a paginated list. The cursor in the URL then holds a hash, instead of a value that may
-  have to be masked.
+- `get_sort_key()` breaks ties in a paginated list. The URL of the next page contains the last row's sort key. Sorting
+  by a hash keeps the value itself, which may be secret, out of that URL.
 """
 
 import json
@@ -15,7 +15,8 @@ from django.utils.crypto import salted_hmac
 def get_digest(*values: object) -> str:
     """Return a hash of the values, for detecting a stale form.
 
-    A form carries the hash of the data that it displayed. If the data has another hash on submission, it has changed.
+    A form carries the hash of the data that it displayed. On submission, the current data is hashed again. If the two
+    hashes differ, the data has changed in the meantime.
     """
     return sha256(json.dumps(values, sort_keys=True, default=str).encode()).hexdigest()[:32]
 

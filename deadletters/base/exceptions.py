@@ -28,7 +28,7 @@ class UnreadableBody(DeadLettersError):
 
 
 class AlreadyPaused(DeadLettersError):
-    """The user tried to pause something that the same user has already paused."""
+    """The user tried to add a pause that duplicates one of their own pauses."""
 
 
 def field_error(field: str, problem: str, *, code: str = "invalid") -> ValidationError:
@@ -56,7 +56,10 @@ def reason_required(purpose: str) -> ValidationError:
 
 
 def error_message(error: Exception) -> str:
-    """Return an exception's text for display. `str()` of a `ValidationError` is the repr of a list or dict."""
+    """Return an exception's text for display.
+
+    The messages of a `ValidationError` are joined with spaces, because `str()` would show them as a list or dict.
+    """
     return " ".join(error.messages) if isinstance(error, ValidationError) else str(error)
 
 

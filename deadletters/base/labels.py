@@ -1,8 +1,9 @@
 """Display labels for codes and names.
 
 A code is an identifier such as "given_up". URLs, filters and database rows hold the code, never its label.
-`get_label()` uses the label of the model choice with that value. For any other code, it replaces underscores with
-spaces, and translates the result if `_OTHER_CODES` lists it.
+
+If a code is the value of a model choice, such as a `RunState`, `get_label()` returns the label of that choice. In any
+other code, it replaces underscores with spaces. The result is translated if `_OTHER_CODES` lists it.
 """
 
 from collections.abc import Mapping
@@ -221,7 +222,7 @@ def format_time_unit(amount: int | str, unit: str) -> str:
 
 
 def display_name(text: str) -> str:
-    """Return a name truncated, with secrets masked and control characters escaped.
+    """Make a name, such as a message type, safe to show: mask secrets, truncate it and escape control characters.
 
     A name that is only whitespace is quoted, so that a link to it stays visible.
     """
@@ -243,5 +244,5 @@ _SOURCE_LABELS: Mapping[str, object] = {
 
 
 def source_label(source: str) -> str:
-    """Return the display name of a source, such as "Inbox" for "wh_inbox". Only built-in sources have such a name."""
+    """Return the display name of a built-in source, such as "Inbox" for "wh_inbox". Other sources keep their name."""
     return str(_SOURCE_LABELS[source]) if source in _SOURCE_LABELS else source

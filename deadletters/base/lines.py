@@ -18,12 +18,13 @@ MIN_COST = 16 * 1024 * 1024
 MAX_EXPANSION = 20
 """Above `MIN_COST`, a line may cost at most this many times the size of its file."""
 _VALUE_COST = 16
-"""The extra cost of each JSON value.
+"""The extra cost of each JSON value, in bytes.
 
-A byte of a line thus costs at most 1 + 16. This must stay below `MAX_EXPANSION`, so that the ratio never rejects an
-uncompressed file.
+In the worst case, every byte counts as a value, and a line costs 17 times its length. That factor must stay below
+`MAX_EXPANSION`, which is meant to reject only compressed files.
 """
 _MAX_BLANK_LINES = 10_000
+"""The most blank lines in a row. The cost limit applies to each line, so it would not stop a bomb of empty lines."""
 _CHUNK_BYTES = 1024 * 1024
 _GZIP_MAGIC = b"\x1f\x8b"
 
@@ -35,14 +36,15 @@ class UnreadableFile(Exception):
 def estimate_cost(line: bytes) -> int:
     """Estimate the bytes of memory that a line of JSON needs when it is parsed.
 
-    The estimate is the line's length plus `_VALUE_COST` for each value. Commas and opening brackets count as values.
+    The estimate is the line's length plus `_VALUE_COST` for each JSON value. The number of values is approximated by
+    counting commas and opening brackets.
     """
     value_count = line.count(b",") + line.count(b"[") + line.count(b"{")
     return len(line) + _VALUE_COST * value_count
 
 
 def get_cost_limit(file_size: int) -> int:
-    """Return the highest `estimate_cost()` that `read_lines()` accepts for a line in a file of `file_size` bytes."""
+    """Return how many bytes of memory one parsed line may need, in a file of `file_size` bytes."""
     return min(max(MIN_COST, MAX_EXPANSION * file_size), MAX_COST)
 
 

@@ -1,7 +1,8 @@
 """Helpers for HTTP requests: find the client's IP address, and check that the body is complete and can be parsed.
 
-The module also defines three keys of `request.META`, through which the views and the stand-alone product's web server
-(`deadletters.standalone.gateway`) exchange information. That server limits the threads and memory of each sender.
+The stand-alone product has its own web server (`deadletters.standalone.gateway`), which limits the threads and memory
+that each sender may use. That server and the views exchange information through three keys of `request.META`:
+`WAS_QUEUED`, `WAS_REFUSED` and `SENDER`.
 """
 
 import re
@@ -22,9 +23,9 @@ URLENCODED = "application/x-www-form-urlencoded"
 MULTIPART = "multipart/form-data"
 FORM_TYPES = (URLENCODED, MULTIPART)
 WAS_QUEUED = "deadletters.was_queued"
-"""Set by the server: it has already read the body and applied its limits, so the view needs no limit of its own."""
+"""Set by the server after it has read the body and queued the request. The view can skip its own concurrency limits."""
 WAS_REFUSED = "deadletters.was_refused"
-"""Set by the server: it may have refused earlier requests from this sender, for example under overload."""
+"""Set by the server if it may have refused earlier requests from this sender, for example under overload."""
 SENDER = "deadletters.sender"
 """Set by Django code to tell the server who sent the request: "user ID", "source NAME", "metrics", or "" if unknown."""
 
@@ -35,9 +36,10 @@ _ADDRESS_WITH_PORT = re.compile(r"\[(?P<ipv6>.+)\](?::[0-9]+)?|(?P<ipv4>[0-9.]+)
 def get_client_address(request: HttpRequest) -> str | None:
     """Return the client's IP address, or None if it is unknown, as on a Unix socket.
 
-    The setting PROXY_COUNT is the number of trusted proxies. Each appends the address that connected to it to
-    X-Forwarded-For, so the client's address is that many entries from the end. Earlier entries can be forged. Without
-    proxies, or if that entry is missing or malformed, the result is REMOTE_ADDR.
+    The setting PROXY_COUNT is the number of trusted proxies. Each proxy appends one address to X-Forwarded-For. With
+    two proxies, for example, the client's address is the second entry from the end. Earlier entries can be forged.
+
+    REMOTE_ADDR is used instead if there are no proxies, or if the expected entry is missing or malformed.
     """
     return read_client_address(request.META)
 
@@ -77,9 +79,11 @@ def check_body(request: HttpRequest, content_types: Collection[str], *, max_byte
             used afterwards.
 
     Raises:
-        UnreadableBody: Its status is 400 if the body is incomplete or is a malformed form, and 411 if Content-Length is
-            missing. It is 415 if the body has another type, is compressed, or is a multipart form that a middleware has
-            already consumed.
+        UnreadableBody: The exception's `status` gives the reason:
+
+            - 400: The body is incomplete, or is a malformed form.
+            - 411: Content-Length is missing.
+            - 415: The body has another type, is compressed, or is a multipart form that a middleware has consumed.
         RequestDataTooBig: The body exceeds the limit.
     """
     try:
@@ -111,7 +115,7 @@ def check_body(request: HttpRequest, content_types: Collection[str], *, max_byte
 
 
 def _read_body(request: HttpRequest, length: int, max_bytes: int | None) -> bytes:
-    """Return the body, whose announced size is `length`. Raises RequestDataTooBig."""
+    """Return the request's body, or raise RequestDataTooBig. `length` is the value of the Content-Length header."""
     if max_bytes is None:
         return request.body
     if length > max_bytes:
@@ -145,9 +149,10 @@ def _unsupported_type(content_types: Collection[str]) -> UnreadableBody:
 
 
 def _has_unread_body(request: HttpRequest) -> bool:
-    """Return True if a request that seems empty has a body, which Django ignored for lack of a Content-Length.
+    """Return True if a request has a body, although `request.body` is empty.
 
-    This happens only under WSGI, where Django reads just the announced number of bytes. Under ASGI, it reads them all.
+    Under WSGI, Django reads only as many bytes as Content-Length announces. It therefore ignores a body that is sent
+    without that header.
     """
     stream = request.META.get("wsgi.input")
     if stream is None:
@@ -155,6 +160,6 @@ def _has_unread_body(request: HttpRequest) -> bool:
     if "Transfer-Encoding" in request.headers:
         return True
     # An HTTP/2 body needs neither Content-Length nor Transfer-Encoding, so try to read a byte. In HTTP/1, that read
-    # could block until the client's next request, unless the server ends the stream (`wsgi.input_terminated`).
+    # could block until the client's next request. It is safe if the server ends the stream (`wsgi.input_terminated`).
     is_http2_or_later = not request.META.get("SERVER_PROTOCOL", "HTTP/1").startswith("HTTP/1")
     return bool((is_http2_or_later or request.META.get("wsgi.input_terminated")) and stream.read(1))

@@ -1,8 +1,12 @@
 """Work out the sources, such as services and queues, for which a user has a permission.
 
 A permission normally applies to every source. A `SourceLimit` restricts the permissions of one auth group to some
-sources. A user's permission is *limited* if the user has it only through such groups. It then applies to the sources of
-all those groups together. Viewing is never limited.
+sources. For each permission of a user, there are two cases:
+
+- The user has the permission directly, or through a group without a limit. It applies to every source.
+- The user has the permission only through groups with a limit. It is then *limited* to the sources of those groups.
+
+Viewing is never limited.
 
 Services enforce the limits with `audit.log.authorize()`, and pages call `get_allowed_sources()` before they offer an
 action.
@@ -67,7 +71,7 @@ class SourceDenied(PermissionDenied):
 def get_allowed_sources(user: Any, *permissions: str) -> AllowedSources:
     """Return the sources for which a user has every one of the permissions.
 
-    Like Django's permissions, the limits are cached on the user object.
+    The user's source limits are cached on the user object, like Django's permissions.
     """
     if not user.is_authenticated or not all(map(user.has_perm, permissions)):
         return AllowedSources(frozenset())
@@ -87,10 +91,11 @@ def combine_sources(first: list[str] | None, second: list[str] | None) -> list[s
 
 
 def explain_refusal(user: Any, permission: str, sources: Iterable[str] | None) -> str:
-    """Return an error message if the user's permission does not cover all of `sources`, or "" if it does.
+    """Return an error message if a source limit keeps the user from acting on any of `sources`. Otherwise return "".
 
-    `sources` is None for an action that affects every source. Only source limits are checked: the result is also "" if
-    the user lacks the permission altogether.
+    Pass None as `sources` for an action that affects every source.
+
+    The caller must check separately that the user has the permission. A user without it also gets "".
     """
     allowed = get_allowed_sources(user, permission)
     if allowed.names is None or not user.has_perm(permission):
@@ -123,6 +128,7 @@ def explain_selection_refusal(user: Any, permission: str, *querysets: QuerySet[D
 
 def describe_sources(sources: Iterable[str]) -> str:
     """Return a short list of sources for display, such as "billing, inbox"."""
+    # `BROKER` is shown as the inbox, because a permission for the inbox covers it (see `_load_limits()`).
     names = sorted({SHORT_NAMES.get(INBOX if source == BROKER else source, source) for source in sources})
     listed = [mask_and_truncate(name, 100) for name in names[:MAX_LISTED_SOURCES]]
     if len(names) > len(listed):
@@ -143,7 +149,7 @@ def _get_limits(user: Any) -> Mapping[str, frozenset[str]]:
 
 
 def _load_limits(user: Any) -> Mapping[str, frozenset[str]]:
-    # No join is possible, because a router may keep the groups in another database.
+    # The limits and the groups are read in two queries, because a router may keep them in different databases.
     sources_by_group = dict(SourceLimit.objects.values_list("auth_group_id", "sources"))
     if not sources_by_group:
         return {}
@@ -169,8 +175,8 @@ def _is_granted_without_groups(user: Any, permission: str) -> bool:
     for backend in get_backends():
         if permission in getattr(backend, "get_user_permissions", lambda _user: ())(user):
             return True
-        # Some backends implement only `has_perm()`. If that grants a permission that none of the user's groups has,
-        # the grant must be direct.
+        # Some backends implement only `has_perm()`, which does not say where a permission comes from. Treat its answer
+        # as a direct grant if the backend does not list the permission among those of the user's groups.
         if permission not in getattr(backend, "get_group_permissions", lambda _user: ())(user):
             try:
                 if hasattr(backend, "has_perm") and backend.has_perm(user, permission, None):

@@ -1,7 +1,9 @@
-"""Wake-ups, which start the Celery tasks for recovery without waiting for their next scheduled run.
+"""Start the two Celery tasks for recovery at once, without waiting for their schedule. This is called a *wake-up*.
 
-The *scheduler* finds due letters and adds them to recovery runs. The *dispatcher* sends the letters of each run (see
-`deadletters.recovery`). A wake-up is sent when the current transaction commits, so that the task sees its changes.
+- The *scheduler* finds the letters that are due for recovery, and adds them to recovery runs.
+- The *dispatcher* sends the letters of each run (see `deadletters.recovery`).
+
+A wake-up is sent when the current transaction commits, so that the task sees the committed changes.
 """
 
 from dataclasses import replace
@@ -15,20 +17,23 @@ from queues.workers.wakeups import Wakeup
 DISPATCHER = Wakeup(task="deadletters.dispatch_runs", role="recovery")
 SCHEDULER = Wakeup(task="deadletters.recover_due", role="recovery")
 APPLY_CHANGES = "apply changes"
-"""The name of the periodic job that `wake_scheduler()` makes due. `deadletters.periodic_work` defines the job."""
+"""The name of a periodic job (see `deadletters.periodic_work`). `wake_scheduler()` makes the job run early."""
 
 
 def wake_dispatcher() -> None:
-    """Ask the dispatcher to advance the active recovery runs."""
+    """Start the dispatcher, the Celery task that sends the letters of recovery runs, once the transaction commits."""
     wakeups.send_on_commit(DISPATCHER)
 
 
 def wake_dispatcher_after(seconds: float) -> None:
-    """Wake the dispatcher after a delay, for example when a run's rate limit allows more letters."""
+    """Start the Celery task that sends the letters of recovery runs, with a delay such as the wait for a rate limit."""
     wakeups.send_on_commit(replace(DISPATCHER, delay_seconds=seconds))
 
 
 def wake_scheduler() -> None:
-    """Ask the scheduler to apply pending policy changes, and to recover the letters that operators have requested."""
+    """Start the scheduler task once the transaction commits.
+
+    The task applies pending policy changes, and starts the recoveries that operators have requested.
+    """
     transaction.on_commit(lambda: periodic.make_due(APPLY_CHANGES), robust=True)
     wakeups.send_on_commit(SCHEDULER)

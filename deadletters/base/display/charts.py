@@ -4,7 +4,7 @@ A chart has one bar for each interval (*step*) of its time axis. A bar is a stac
 which is a named category of the counts.
 
 Horizontal coordinates are percentages, so a chart fills any width without scaling its labels. Vertical coordinates are
-pixels from the top. Both are strings because templates would localize numbers.
+pixels from the top. Both are strings, because a template could render the number 1.5 as "1,5", which is invalid in SVG.
 """
 
 from collections import Counter
@@ -75,7 +75,7 @@ class Axis:
 
 @dataclass(frozen=True, kw_only=True)
 class Segment:
-    """One series' part of a bar. `index` selects its colour and fill pattern."""
+    """The part of a stacked bar that shows the count of one series. `index` selects the colour and fill pattern."""
 
     series: str
     index: int
@@ -149,7 +149,14 @@ class _Scale:
 
 
 def build_bar_chart(buckets: Iterable[Bucket], axis: Axis, *, height: int, marks: Iterable[Mark] = ()) -> BarChart:
-    """Lay out a chart. Buckets in the same interval are summed; buckets and marks outside the axis are ignored."""
+    """Compute the coordinates and labels of a stacked bar chart.
+
+    Args:
+        buckets: The data, as `(time, series name, count)`. The counts of a series within one bar are summed.
+        axis: The time axis. Data and marks outside it are ignored.
+        height: The height of the chart in pixels.
+        marks: Events to show as vertical lines.
+    """
     series, merged = _limit_series(_sum_by_step(buckets, axis), MAX_SERIES)
     totals = [sum(counts.values()) for counts in merged]
     y_ticks = _get_y_values(max(totals, default=0))
@@ -184,7 +191,8 @@ def _limit_series(steps: Sequence[Counter[str]], limit: int) -> tuple[list[str],
     """Keep the `limit` largest series and merge the rest into OTHERS.
 
     Returns:
-        The series names in order of first appearance with OTHERS last, and the merged counts of each step.
+        `(names, counts)`. `names` lists the remaining series in order of first appearance, followed by OTHERS if it is
+        needed. `counts` has one counter for each time interval, like `steps`.
     """
     totals = sum(steps, Counter())
     largest = dict(totals.most_common(limit))
@@ -207,7 +215,7 @@ def _build_bar(step_index: int, counts: Counter[str], series: Sequence[str], sca
     at = scale.axis.at(step_index)
     total = counts.total()
     left, right = scale.x(at), scale.x(scale.axis.at(step_index + 1))
-    gap = (right - left) / 6
+    gap = (right - left) / 6  # The space between two bars.
     visible = [(index, _get_series_label(name), counts[name]) for index, name in enumerate(series) if counts[name]]
     subtotals = accumulate((number for _index, _name, number in visible), initial=0)
     # The boundaries between the segments, in pixels above the base of the bar.

@@ -20,7 +20,7 @@ from queues.core.sources import SHORT_NAMES
 from queues.masking.text import MASK, mask_subject, mask_text
 
 MAX_URL_LENGTH = 4_000
-"""About half the length that common servers accept, because a redirect to a sign-in page encodes the URL again."""
+"""About half the length that common servers accept. A sign-in redirect encodes a URL again, which makes it longer."""
 
 LOG_KINDS = ("logs", "trace")
 HEADER = "header:"
@@ -84,7 +84,7 @@ def _find_entry_problems(name: str, entry: object) -> Iterator[str]:
 
 
 def _check_template(template: object, kind: str) -> str:
-    """Return the first problem with a URL template as the end of a sentence ("must contain {id}"), or "" if valid."""
+    """Return the first problem of a URL template, such as "must contain {id}", or "" if it is valid."""
     if not isinstance(template, str) or not _ORIGIN.match(template):
         return "must start with http:// or https:// and a host without placeholders or credentials"
     required, optional = _PLACEHOLDERS[kind]
@@ -103,6 +103,7 @@ def _check_template(template: object, kind: str) -> str:
         return f"contains {match[0]!r}, which must be written as {quote(match[0])}"
     if kind == "issue" and "{" in template.partition("?")[0]:
         return "must have its placeholders in the query string"
+    # Leave room in the URL for the values of the placeholders.
     limit = MAX_URL_LENGTH // 2 if kind in LOG_KINDS else MAX_URL_LENGTH // 4
     if len(template) > limit:
         return f"must have at most {limit:,} characters"
@@ -112,7 +113,7 @@ def _check_template(template: object, kind: str) -> str:
 def _encode_literals(template: str) -> str:
     """Percent-encode the braces, quotes and spaces in a log template, except for the placeholders themselves.
 
-    Log viewers put JSON or a query in their URLs, and this lets users write such a template without encoding it.
+    The URL of a log viewer often contains JSON or a query. Users can thus write that part of the template unencoded.
     """
     parts = _LOG_PLACEHOLDER.split(template)  # Literal text is at the even indexes, and placeholders at the odd ones.
     parts[::2] = [quote(part, safe="%/:?#[]@!$&'()*+,;=") for part in parts[::2]]
@@ -138,8 +139,8 @@ def get_code_url(templates: Mapping[str, str], build: str, file: str, line: str)
     """Return the URL of a line of code in the repository, or "" if there is no safe link.
 
     Args:
-        templates: The result of `get_templates()`. Its "root" is the repository's directory in tracebacks, such as
-            "/app", and may contain wildcards. A file outside that directory gets no link.
+        templates: An entry of the `LINKS` setting. Its "root" is the path under which the repository's files appear in
+            tracebacks, such as "/app". The root may contain wildcards. A file outside the root gets no link.
         build: The build on which the task failed.
         file, line: The path and line number of a frame in a masked traceback.
     """
@@ -148,6 +149,7 @@ def get_code_url(templates: Mapping[str, str], build: str, file: str, line: str)
     root_patterns = re.split(r"[/\\]", templates["root"].rstrip("/\\"))
     segments = re.split(r"[/\\]", file)
     path = segments[len(root_patterns) :]
+    # Compare each leading segment of the file's path with the corresponding segment of the root.
     is_below_root = all(map(fnmatchcase, segments, root_patterns))
     if not is_below_root or "" in path:
         return ""
@@ -176,7 +178,7 @@ def get_log_url(template: str, get_value: Callable[[str], str]) -> str:
 
 
 def get_object_url(subject_type: str, subject_id: str) -> str:
-    """Return the URL of a subject, such as an order, in the user's own application, or "" if there is no safe link."""
+    """Return the URL of an order or other subject in an external application, or "" if there is no safe link."""
     if any(find_problems()) or subject_type not in conf().subject_links:
         return ""
     is_masked = mask_subject(subject_type, subject_id) != subject_id
@@ -184,16 +186,16 @@ def get_object_url(subject_type: str, subject_id: str) -> str:
 
 
 def _clean_build(build: str) -> str:
-    """Return a build's masked name for use in a URL, or "" if the build is unversioned or its name is too long."""
+    """Return a build's masked name for use in a URL, or "" if the build has no name or its name is too long."""
     return "" if build == UNVERSIONED or len(build) > MAX_URL_LENGTH else mask_text(build)
 
 
 def _fill(template: str, **values: str) -> str:
-    """Return the template with its placeholders replaced by percent-encoded values, or "" if the link is unusable.
+    """Replace the placeholders of a URL template with percent-encoded values, and return the URL.
 
-    A link is unusable if it is too long, or if a value is empty, redacted or has a "." or ".." path segment. An issue's
-    `title` and `body` are free text, so their values are not checked. Slashes are encoded, except in `path`.
+    Return "" if the URL is too long, or if a value is empty, is redacted, or has a "." or ".." path segment.
     """
+    # The title and body of a new issue are free text, so they are not checked.
     for name in set(_PLACEHOLDER.findall(template)) - {"title", "body"}:
         value = values[name]
         if not value:
@@ -204,5 +206,6 @@ def _fill(template: str, **values: str) -> str:
             return ""
         if any(marker in value for marker in _REDACTION_MARKERS):
             return ""
+    # Slashes are encoded too, except in a file's path.
     url = _PLACEHOLDER.sub(lambda match: quote(values[match[1]], safe="/" if match[1] == "path" else ""), template)
     return url if len(url) <= MAX_URL_LENGTH else ""

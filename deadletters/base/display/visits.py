@@ -1,4 +1,7 @@
-"""Track dashboard visits in the session, in order to mark groups as new since the user's previous visit."""
+"""Track dashboard visits in the session, in order to mark groups as new since the user's previous visit.
+
+A *visit* is a series of page views. It ends when the user has viewed no page for `GAP`.
+"""
 
 from datetime import datetime, timedelta
 
@@ -36,7 +39,8 @@ def record_visit(session: SessionBase) -> None:
         session[PREVIOUS_VISIT] = seen_at.isoformat()
     session[SEEN_AT] = now.isoformat()
     # Save here instead of in SessionMiddleware, which would fail the request if the session store is read-only.
-    # With cookie sessions, `save()` sets `modified` again, so the middleware still sends the cookie.
+    # Resetting `modified` keeps the middleware from saving again. Cookie sessions still work: their `save()` sets
+    # `modified`, so the middleware sends the cookie.
     session.modified = was_modified
     try:
         session.save()
@@ -50,7 +54,7 @@ def get_previous_visit(session: SessionBase) -> datetime | None:
 
 
 def is_new(group: FailureGroup, since: datetime | None) -> bool:
-    """Return True if the group first appeared or regressed after `since`."""
+    """Return True if the group first appeared after `since`, or has regressed (failed again after a fix) since then."""
     if since is None:
         return False
     has_regressed = group.state == GroupState.REGRESSED and group.state_at > since

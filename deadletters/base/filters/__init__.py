@@ -17,8 +17,8 @@ To add a filter parameter, for example to the list of dead letters:
 
        region: str = term(TextField(label=_("Region"), help_text=_("Region that sent the message")))
 
-   That provides the URL parameter, validation, the filter chip and, for dead letters, the `region:` search key and
-   the `--region` command-line option. The field classes are in `fields.py`.
+   That provides the URL parameter, its validation and its chip. On `LetterFilter`, it also provides the `region:`
+   search key and the `--region` command-line option. The field classes are in `fields.py`.
 2. Apply `filters.region` to the queryset, here in `deadletters/triage/letters/queries/`.
 
 To add a list, subclass `ListFilter`, choose a cursor from `pagination.py` and return a `CursorPage` from the query.

@@ -35,7 +35,7 @@ from queues.masking.text import mask_text
 SIZES = (25, 50, 100)
 DEFAULT_SIZE = 50
 EXACT_TERMS = ("type", "source", "destination", "perspective", "generation", "owner", "subject_type")
-"""The terms that are compared for equality with a column that is stored unmasked. See `ListFilter.names_secret`."""
+"""The terms whose value is compared with an unmasked column, and so could be used to confirm a guess at a secret."""
 
 
 def term(form_field: TextField) -> Any:
@@ -127,13 +127,14 @@ class Chip:
 class ListFilter:
     """The query parameters of a list, which select its rows and the current page.
 
-    Subclasses declare parameters with `term()` and `option()`. Use `parse()` for user input. The constructor checks the
-    format of values, but neither normalizes them nor limits their length.
+    Subclasses declare parameters with `term()` and `option()`. Build a filter from user input with `parse()`, which
+    normalizes the values and limits their length. The constructor checks only their format.
 
     Attributes:
         after: Cursor of the last row of the previous page, or None for the first page.
         size: Rows per page.
-        title, unfiltered_title: The name of the list in `describe()`, with and without active terms.
+        title: The name of the list while it is filtered, such as "Dead letters".
+        unfiltered_title: The name of the whole list, such as "All dead letters".
     """
 
     after: AnyCursor | None = None
@@ -175,7 +176,7 @@ class ListFilter:
 
     @classmethod
     def get_cursor_class(cls, _cleaned_data: Mapping[str, Any]) -> type[AnyCursor]:
-        """Return the cursor class that parses the `after` parameter. Override this if the sort order determines it."""
+        """Return the cursor class that parses the `after` parameter. Override this if it varies by sort order."""
         return cls.cursor_class
 
     @property
@@ -192,8 +193,8 @@ class ListFilter:
     def names_secret(self) -> bool:
         """True if the filter searches for an exact value that the pages would mask as a secret.
 
-        Queries must then return nothing, without reading any row. Otherwise a user could confirm a guess at a masked
-        value by filtering for it.
+        The database stores these values unmasked, so a user could confirm a guess at a secret by filtering for it. To
+        prevent that, a query with such a filter must return nothing, without reading any row.
         """
         values = [getattr(self, name, "") for name in EXACT_TERMS]
         stream = getattr(self, "stream", "")
@@ -202,13 +203,13 @@ class ListFilter:
         return any(mask_text(value) != value for value in values if value)
 
     def query(self, **changes: str) -> str:
-        """Return this filter as a URL query string, without "?" and without parameters that have their default value.
+        """Return this filter as a URL query string, such as "status=open&owner=ann". Default values are left out.
 
-        `changes` override parameters, and an empty value removes a parameter. The result selects the first page unless
-        `changes` includes `after`.
+        `changes` override parameters, and an empty value removes a parameter. By default, the result selects the first
+        page. Pass a cursor as `after` to select a later page.
         """
         params = {}
-        # The terms are listed first, although `get_form_fields()` repeats them, to put them in display order.
+        # `get_form_fields()` includes the terms. Listing them first puts them in display order in `params`.
         for name in (*self.get_term_fields(), *self.get_form_fields(), "size"):
             value, default = getattr(self, name), getattr(type(self), name)
             params[name] = "" if value == default else value

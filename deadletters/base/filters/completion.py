@@ -41,7 +41,7 @@ class Suggestion:
 
 
 def get_last_token(search: str) -> PartialToken:
-    """Return the possibly empty token at the end of a search."""
+    """Return the word or `key:value` pair that the user is typing at the end of a search. Its text may be empty."""
     match = _LAST_TOKEN.search(search)
     if match is None:
         return PartialToken(key="", text="", start=len(search))
@@ -52,11 +52,12 @@ def get_last_token(search: str) -> PartialToken:
 
 
 def suggest_keys(search: str, token: PartialToken) -> list[Suggestion]:
-    """Suggest the search keys whose name or alias starts with the token's text, unless the search already has them."""
+    """Suggest search keys that complete the token, such as `status:` for "sta". Keys already in use are left out."""
     try:
         used = {KEYS.get(key) for key, _value in tokenize(search[: token.start])}
     except ValidationError:
         used = set()
+    # A parameter can match by its name and by an alias. `dict.fromkeys()` removes such duplicates, keeping the order.
     names = dict.fromkeys(name for key, name in KEYS.items() if key.startswith(token.text) and name not in used)
     return [
         Suggestion(text=f"{OFFERED_KEYS[name]}:", description=str(SEARCH_FIELDS[name].help_text), is_complete=False)

@@ -33,7 +33,7 @@ _TIME_UNITS = {"m": timedelta(minutes=1), "h": timedelta(hours=1), "d": timedelt
 
 
 def parse_uuid(text: str) -> UUID | None:
-    """Return the UUID that `text` spells, with or without hyphens, or None if it is not a UUID."""
+    """Parse a UUID that is written with or without hyphens. Return None for any other text."""
     try:
         return UUID(text) if len(text) in (32, 36) else None
     except ValueError:
@@ -92,7 +92,7 @@ class PatternField(TextField):
 
 
 class ChoiceField(TextField):
-    """One key of a `{value: label}` mapping. Case and spaces are normalized, so "Given up" means `given_up`."""
+    """A choice from a `{value: label}` mapping. Case and spaces are normalized, so "Given up" means `given_up`."""
 
     def __init__(self, choices: Mapping[str, Any], **kwargs: Any) -> None:
         super().__init__(widget=forms.Select(choices=[("", _("Any")), *choices.items()]), **kwargs)
@@ -149,8 +149,8 @@ class OwnerField(TextField):
 class TimeField(TextField):
     """An ISO 8601 date or time, or an age such as "24h". See `parse_time()`.
 
-    A value without a UTC offset gets the offset of the active time zone. Links, saved views and recovery runs made from
-    the filter therefore mean the same instant to every user and worker.
+    If a value has no UTC offset, cleaning adds the offset of the active time zone. The value then means the same
+    instant to every user and worker, even when it is shared in a link or stored in a recovery run.
     """
 
     suggestions = ("1h", "24h", "7d", "30d")

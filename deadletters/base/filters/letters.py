@@ -43,18 +43,20 @@ STATUSES = {"open": 0, "recovering": 1, "held": 2, "recovered": 3, "given_up": 4
 DISPOSITIONS = {"none": 0, "retry_now": 1, "hold": 2, "give_up": 3}  # The action that an operator has requested.
 SOURCES = {"inbox": "wh_inbox", "outbox": "wh_outbox", "perspectives": "wh_perspective_events", "broker": "broker"}
 CAUSES = {cause.value: cause for cause in Cause}
-# A specific reason that a source reports (`SOURCE_REASONS`) maps to the number of its general `FailureReason`.
+# Maps a reason's name to the stored number. There are general reasons (`FailureReason`), and more specific ones that
+# sources report (`SOURCE_REASONS`). A specific reason is stored under the number of its general reason.
 REASONS = {
     **{reason.name.lower(): int(reason) for reason in FailureReason},
     **{name: int(reason.failure_reason) for name, reason in SOURCE_REASONS.items()},
 }
 
 OTHER_SOURCES = "other"
-"""The `source` value that selects every source not in `SOURCES`. Other programs can store any source name."""
+"""The `source` value that selects every source that is not built in, such as services and connectors."""
 
 NO_SUBJECT = "-"
 """The `subject` value that selects the letters without a subject."""
 
+# The choices of the `hold`, `again` and `searchable` parameters.
 HOLDS = dict(HoldReason.choices)
 AGAIN = {"yes": _("Yes")}
 SEARCHABLE = {"yes": _("Yes"), "no": _("No")}
@@ -69,7 +71,7 @@ def reason_name(number: int) -> str:
 
 
 class CodeField(ChoiceField):
-    """A choice among codes such as `given_up`, which takes the label of each code from `get_label()`."""
+    """A choice field for codes such as `given_up`. The label of each code comes from `get_label()`."""
 
     def __init__(self, codes: Mapping[str, object], **kwargs: Any) -> None:
         super().__init__({code: capfirst(lazy(get_label, str)(code)) for code in codes}, **kwargs)
@@ -87,7 +89,7 @@ class LetterSubjectField(SubjectField):
 
 
 class FailureReasonField(ChoiceField):
-    """A failure reason: a name from `REASONS`, such as "lease_expired", or the number of a reason without a name."""
+    """A failure reason, given by its name, such as "lease_expired". A reason without a name is given by number."""
 
     def __init__(self, **kwargs: Any) -> None:
         super().__init__({name: lazy(get_reason_title, str)(name) for name in REASONS}, **kwargs)
@@ -228,7 +230,7 @@ class LetterFilter(TimeRangeFilter):
 
     @property
     def source_table(self) -> str | None:
-        """The `source` parameter as a value of `DeadLetter.source_table`, or None unless it is exactly one source."""
+        """The `source` parameter as a value of `DeadLetter.source_table`, or None if it is empty or "other"."""
         return get_source_table(self.source)
 
     @property

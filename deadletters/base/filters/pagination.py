@@ -90,7 +90,7 @@ class ItemCursor:
 
     Attributes:
         position: The letter's position in the run.
-        rank: The sort order of the letter's state in a list that shows failures first. Otherwise 0.
+        rank: Orders the letters by their state, so that a list can show failures first. It is 0 in other lists.
     """
 
     position: int
@@ -119,7 +119,7 @@ class CursorPage(Generic[Row_co]):
         is_capped: Counting stopped at a limit, so `total` is a lower bound.
         truncated: The query scanned only part of the table, so it may have missed matching rows.
         scan_limit: The maximum number of rows that the query scans, for telling the user why it was truncated.
-        is_indexing: This is a search, and some rows have not been indexed yet.
+        is_indexing: The query used a search index that is not yet up to date, so it may have missed matching rows.
     """
 
     rows: Sequence[Row_co]

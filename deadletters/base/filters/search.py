@@ -20,6 +20,7 @@ MAX_SEARCH = 8_000
 """Maximum length of a search; enough to use every key at once."""
 
 SEARCH_FIELDS = {name: field for name, field in LetterFilter.get_term_fields().items() if name != "q"}
+"""The form field of each filter parameter that can be written as `key:value`."""
 
 KEYS = {**{name: name for name in SEARCH_FIELDS}, **LetterFilter.aliases}
 """Maps each accepted key, including aliases, to its filter parameter."""
@@ -30,7 +31,10 @@ OFFERED_KEYS = {
     for name in SEARCH_FIELDS
     if name not in ("disposition", "cause", "fingerprint")
 }
-"""Maps a filter parameter to the key that the help and the suggestions show. Parameters left out here still work."""
+"""Maps a filter parameter to the key that the help and autocomplete show for it, such as "task" for `type`.
+
+The three omitted parameters are not advertised, but a search still accepts them.
+"""
 
 # One token: an optional key and a quoted or bare value, such as `status:open`, `type:"a b"` or `declined`. A key may
 # start with "-" only so that negation gets its own error message.
@@ -81,7 +85,7 @@ def format_search(params: Mapping[str, str]) -> str:
     """
     tokens = [format_term(name, value) for name in SEARCH_FIELDS if (value := params.get(name, "").strip())]
     if text := params.get("q", "").strip():
-        # Quote the text if it would not parse back to itself, for example because it contains `status:open`.
+        # Text such as `status:open` must be quoted, or it would be read as a filter when the search is submitted.
         try:
             needs_quotes = parse_search(text).terms != {"q": text}
         except ValidationError:
@@ -96,7 +100,7 @@ def format_term(key: str, value: str) -> str:
 
 
 def tokenize(search: str) -> Iterator[tuple[str, str]]:
-    """Yield `(key, value)` pairs, with an empty key for plain text.
+    """Split a search into `(key, value)` pairs. `status:open card` yields ("status", "open") and ("", "card").
 
     Raises:
         ValidationError: A quotation mark is not closed.

@@ -1,7 +1,12 @@
 """Scopes, which say which dead letters a recovery run or a bulk action applies to.
 
-A scope is a list of IDs (`Letters`), a filter (`Matching`), or a group's letters to retry after a deploy
-(`BuildRetry`). Its `as_json()` returns the value stored in `RecoveryRun.scope`, and `parse_scope()` reads that back.
+There are three kinds of scope:
+
+- `Letters` is a list of IDs.
+- `Matching` is a filter.
+- `BuildRetry` selects the letters of one group that are to be retried after a deploy.
+
+A scope's `as_json()` returns the value to store in `RecoveryRun.scope`, and `parse_scope()` reads that value back.
 """
 
 from collections.abc import Mapping, Sequence
@@ -49,7 +54,10 @@ class Letters:
 
 @dataclass(frozen=True, kw_only=True)
 class Matching:
-    """All letters that match a filter. Without a `status`, most actions skip recovered and unconfirmed letters."""
+    """Selects all letters that match a filter.
+
+    If the filter has no `status`, most actions skip the letters whose status is Recovered or Unconfirmed.
+    """
 
     filters: LetterFilter
 
@@ -70,8 +78,8 @@ class BuildRetry:
         group_id: The failure group.
         build: The name of the new build.
         source: The source that reported the build, or "" for a build of this project's own queue workers.
-        max_age_days: The setting `DEPLOY_RETRY_DAYS` at the time of the deploy. Older letters are not retried. The run
-            stores this value because the SQL functions that check each letter again cannot read settings.
+        max_age_days: Letters older than this are not retried. This is a copy of the setting `DEPLOY_RETRY_DAYS`,
+            because SQL functions also check the age, and they cannot read Django's settings.
     """
 
     group_id: UUID
@@ -116,7 +124,7 @@ def parse_scope(data: Mapping[str, Any]) -> Scope:
 
 
 def get_scope_fingerprint(data: Mapping[str, Any]) -> str:
-    """Return the error fingerprint by which a stored scope (`RecoveryRun.scope`) filters, or "" if there is none."""
+    """Return the `fingerprint` term of the filter that is stored in `RecoveryRun.scope`, or "" if there is none."""
     match data:
         case {"filter": {"fingerprint": str(fingerprint)}}:
             return fingerprint

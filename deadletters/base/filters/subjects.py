@@ -38,9 +38,10 @@ class SubjectFilter(ListFilter):
 
 @dataclass(frozen=True, kw_only=True)
 class AffectedFilter(LetterFilter):
-    """Selects the subjects, such as orders, that are affected by the letters that match a `LetterFilter`.
+    """Selects the orders, customers or other subjects that a set of letters affects.
 
-    If `unrecovered` is set, a subject is left out once all its matching letters are recovered.
+    The terms inherited from `LetterFilter` select the letters. If `unrecovered` is set, a subject is left out once all
+    its selected letters are recovered.
     """
 
     after: CountCursor | None = None  # type: ignore[assignment]
