@@ -130,9 +130,9 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     # A failed automatic recovery resets `dead_lettered_at`, so the age of a retried letter is measured from
     # `first_dead_lettered_at`. No index supports that search, so it is limited to the groups that have an active
     # policy's run (`has_gate`) or a recent retry after a deploy.
-    is_open_gate = Q(has_gate=True, finished_at=None)
+    is_active_policy_run = Q(has_gate=True, finished_at=None)
     is_recent_retry = Q(kind=RunKind.BUILD_RETRY) & (Q(finished_at=None) | Q(finished_at__gte=cutoff))
-    has_run = Exists(RecoveryRun.objects.filter(is_open_gate | is_recent_retry, group_id=OuterRef("group")))
+    has_run = Exists(RecoveryRun.objects.filter(is_active_policy_run | is_recent_retry, group_id=OuterRef("group")))
     retried = open_types.filter(
         Q(recovery_attempts__gt=0) | _WAS_RETRIED_AFTER_DEPLOY, first_dead_lettered_at__lt=cutoff
     )
@@ -257,7 +257,7 @@ def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     errors = _get_import_errors(cutoff=get_heard_until(DATABASE, receptions, now) - silence)
     added_at = dict(RemoteSource.objects.values_list("name", "created_at"))
     summaries = summarize_workers()
-    locked_out = set(
+    sources_with_invalid_token = set(
         SourceToken.objects.refused().filter(expires_at__lt=now - silence).values_list("source", flat=True)
     )
     for name, connector in load_all_connectors().items():
@@ -272,7 +272,7 @@ def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
             yield Finding(key=name, summary=f"The connector {name} is not importing", detail=errors[name], path=path)
         elif absence:
             yield Finding(key=name, summary=absence, path=path)
-        elif name in locked_out:
+        elif name in sources_with_invalid_token:
             yield Finding(key=name, summary=f"A worker of {name} is using an expired or revoked token", path=path)
         elif workers and workers.abandoned_at and workers.abandoned_at < heard_until - silence:
             summary = f"A worker of {name} went offline with {workers.abandoned:,} records in its spool"

@@ -38,8 +38,8 @@ def _list_used_channels() -> set[str]:
     """Return the channels that have ever had a rule. The audit log remembers the deleted and edited rules."""
     channels = set(AlertRule.objects.values_list("channel", flat=True))
     entries = log.select_entries("alert_rule_added", "alert_rule_changed", "alert_rule_deleted")
-    for before_and_after in entries.values_list("text__before__channel", "text__after__channel").distinct():
-        channels.update(filter(None, before_and_after))
+    for old_and_new_channel in entries.values_list("text__before__channel", "text__after__channel").distinct():
+        channels.update(channel for channel in old_and_new_channel if channel)
     return channels
 
 

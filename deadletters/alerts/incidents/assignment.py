@@ -169,7 +169,7 @@ class LatestIncidents:
         self.regression_times: dict[str, datetime] = {}
         # Oldest first, so that the latest incident of each key overwrites the earlier ones.
         for incident in incidents.order_by(F("last_failed_at").asc(nulls_first=True)):
-            error = self._get_error(incident.fingerprint)
+            error = self._get_error_id(incident.fingerprint)
             key = IncidentKey(incident.source, incident.lane, incident.category, error, incident.has_own_failures)
             self.latest[key] = incident
             if incident.regressed_at:
@@ -180,14 +180,14 @@ class LatestIncidents:
         self.changed: set[Incident] = set()
         self.replaced: set[Incident] = set()
 
-    def _get_error(self, fingerprint: str) -> str:
+    def _get_error_id(self, fingerprint: str) -> str:
         """Return the ID of the fingerprint's group, or the fingerprint itself if it has no group."""
         group = self.groups.get(fingerprint)
         return str(group.pk) if group else fingerprint
 
     def add(self, failure: Failure) -> Incident:
         """Return the incident to which a failure belongs, starting one if necessary. Nothing is stored until `save`."""
-        error = self._get_error(failure.fingerprint)
+        error = self._get_error_id(failure.fingerprint)
         key = IncidentKey(failure.source, failure.lane, failure.category, error, failure.is_new)
         incident = self.latest.get(key)
         if incident is None or not self._continues(incident, failure):
@@ -230,7 +230,7 @@ class LatestIncidents:
             fingerprint=failure.fingerprint,
             started_at=failure.first_failed_at,
             last_failed_at=failure.first_failed_at if failure.is_new else None,
-            regressed_at=self.regression_times.get(self._get_error(failure.fingerprint)),
+            regressed_at=self.regression_times.get(self._get_error_id(failure.fingerprint)),
             due_at=self.rule.created_at,  # A time in the past, so that the new incident is read first.
         )
         if previous:
@@ -261,13 +261,13 @@ def assign_queued_messages(
 ) -> None:
     """Add a lane's failing queued messages to incidents. Messages that already belong to an incident are skipped."""
     rule = context.rule
-    candidates = {message_id: summary for summary in lane.failing for message_id in summary.failed_ids}
-    known = rule.incident_messages.filter(message_id__in=candidates, incident__source=source)
+    summaries_by_message = {message_id: summary for summary in lane.failing for message_id in summary.failed_ids}
+    known = rule.incident_messages.filter(message_id__in=summaries_by_message, incident__source=source)
     known_ids = set(known.values_list("message_id", flat=True))
-    errors = load_queued_errors(source, candidates.keys() - known_ids)
+    errors = load_queued_errors(source, summaries_by_message.keys() - known_ids)
     failures = []
     for error in errors.values():
-        summary = candidates[error.message_id]
+        summary = summaries_by_message[error.message_id]
         if not _covers(rule, lane, error):
             continue
         if summary.state == QueueState.UNREACHABLE:
@@ -307,8 +307,8 @@ def start_not_drained_incident(context: rules.Context, source: str, lane: Lane) 
     key = {"source": source, "lane": lane.name, "category": IncidentCategory.NOT_DRAINED, "fingerprint": ""}
     if rule.created_at > now - rules.REPORT_AFTER or rule.incidents.filter(**key, due_at__isnull=False).exists():
         return
-    oldest = load_queued_errors(source, [summary.message_id for summary in lane.messages])
-    if any(_covers(rule, lane, error) for error in oldest.values()):
+    oldest_messages = load_queued_errors(source, [summary.message_id for summary in lane.messages])
+    if any(_covers(rule, lane, error) for error in oldest_messages.values()):
         due_at = now + CONFIRMED_AFTER if ServiceInstance.objects.live().exists() else now
         rule.incidents.create(**key, error_title=NOT_DRAINED_TITLE, started_at=now, last_failed_at=now, due_at=due_at)
 

@@ -41,9 +41,9 @@ BEAT = "beat"
 """The key of the `Alert` that exists while Celery beat is stopped. An incident rule's other alerts are pages."""
 CHECK_SECONDS = 10
 """The time limit for each of three steps: assigning queued messages, assigning letters, and reading incidents."""
-MIN_QUIET_INCIDENTS = 50
-QUIET_TURNS = 8
-"""A check reads 1/QUIET_TURNS of the quiet incidents, but at least `MIN_QUIET_INCIDENTS` of them.
+MIN_OLDER_INCIDENTS = 50
+OLDER_TURNS = 8
+"""A check reads 1/OLDER_TURNS of the quiet incidents, but at least `MIN_OLDER_INCIDENTS` of them.
 
 Here, an incident is quiet if it has had no new failure within `rules.CLUSTER_WINDOW`.
 """
@@ -203,7 +203,7 @@ def _assign_queued_messages(lanes: Mapping[LaneKey, Lane], categorizer: Categori
 def _list_due_incidents(context: Context) -> list[Incident]:
     """Return the incidents that this check should read, starting with the one that has been due longest.
 
-    The list has the incidents with recent failures, and a share of the others (see `QUIET_TURNS`). If the list is long,
+    The list has the incidents with recent failures, and a share of the others (see `OLDER_TURNS`). If the list is long,
     the incidents of each source's newest letters are interleaved with it. A flood of failures in one source then does
     not delay the alerts of another.
     """
@@ -211,23 +211,23 @@ def _list_due_incidents(context: Context) -> list[Incident]:
     due = rule.incidents.filter(due_at__lte=context.now).order_by("due_at", "started_at")
     is_recent = Q(last_failed_at__gt=context.now - rules.CLUSTER_WINDOW)
     recent = list(due.filter(is_recent)[:MAX_FINDINGS])
-    all_quiet = due.exclude(is_recent)
-    quiet = list(all_quiet[:MIN_QUIET_INCIDENTS])
-    if len(quiet) == MIN_QUIET_INCIDENTS:
-        quiet_limit = max(all_quiet.count() // QUIET_TURNS + 1, MIN_QUIET_INCIDENTS)
-        quiet += all_quiet[MIN_QUIET_INCIDENTS:quiet_limit]
+    all_older = due.exclude(is_recent)
+    older = list(all_older[:MIN_OLDER_INCIDENTS])
+    if len(older) == MIN_OLDER_INCIDENTS:
+        older_limit = max(all_older.count() // OLDER_TURNS + 1, MIN_OLDER_INCIDENTS)
+        older += all_older[MIN_OLDER_INCIDENTS:older_limit]
         # An earlier failure in the same lane can turn a recent failure into an emergency, so read its incident now.
         recent_lanes = {incident.lane for incident in recent}
-        earlier = all_quiet.filter(lane__in=recent_lanes, page=None, last_failed_at__isnull=False)
-        quiet += earlier.order_by("-last_failed_at")[:MIN_QUIET_INCIDENTS]
-    incidents = sorted(dict.fromkeys(recent + quiet), key=attrgetter("due_at"))
+        in_recent_lanes = all_older.filter(lane__in=recent_lanes, page=None, last_failed_at__isnull=False)
+        older += in_recent_lanes.order_by("-last_failed_at")[:MIN_OLDER_INCIDENTS]
+    incidents = sorted(dict.fromkeys(recent + older), key=attrgetter("due_at"))
     if len(incidents) < BACKLOG_INCIDENTS:
         return incidents
     newest_ids = find_newest_work(_INCIDENT_SQL.format(rule_id=rule.pk), MAX_FINDINGS)
     by_id = due.filter(is_recent).in_bulk(newest_ids)
     newest = [by_id[pk] for pk in newest_ids if pk in by_id]
     interleaved = chain.from_iterable(zip_longest(newest, incidents))  # The shorter list is padded with None.
-    return list(dict.fromkeys(filter(None, interleaved)))
+    return list(dict.fromkeys(incident for incident in interleaved if incident))
 
 
 def _save(facts: IncidentFacts, verdict: Verdict, event: Event | None, context: Context) -> None:

@@ -118,21 +118,24 @@ def find_lanes(source: str, now: datetime) -> dict[LaneKey, Lane]:
     Healthy, busy lanes are skipped (see `MOVING_FOR`). So are the outbox destinations that carry notifications or the
     recoveries of connectors.
     """
-    moving = _select_counts(source, now - MOVING_FOR, now).filter(last_success_at__gt=now - MOVING_FOR)
-    failing = _select_counts(source, now, now).filter(failed_attempts__gt=0)
+    with_recent_success = _select_counts(source, now - MOVING_FOR, now).filter(last_success_at__gt=now - MOVING_FOR)
+    with_recent_failure = _select_counts(source, now, now).filter(failed_attempts__gt=0)
     # A handler's own backoff can last for hours, so its failures may be missing from the recent counts. Look for a
     # retrying message as well.
     if source == INBOX:
         retrying = get_queued(INBOX).filter(message_type=OuterRef("task"), failing_since__isnull=False)
         first_failure = retrying.order_by("failing_since").values("failing_since")[:1]
-        moving = moving.alias(failing_since=Subquery(first_failure)).filter(failing_since=None)
-    skipped = list(moving.exclude(task__in=failing.values("task")).values_list("task", flat=True))
+        with_recent_success = with_recent_success.alias(failing_since=Subquery(first_failure)).filter(
+            failing_since=None
+        )
+    healthy = with_recent_success.exclude(task__in=with_recent_failure.values("task"))
+    healthy_names = list(healthy.values_list("task", flat=True))
     # With the default backoff, every retry is due by this time.
     until = now + timedelta(seconds=conf().backoff_max_seconds)
     sql = f"""
         SELECT l.* FROM unnest(%s::text[]) AS q(name), queues_inspect_lanes_{source}(q.name, %s, %s, %s, %s, %s, %s) l
     """  # noqa: S608 - a constant
-    params = [_list_queues(source), skipped, now, until, SCAN_LIMIT, now - WATCH_AFTER, WATCH_LIMIT]
+    params = [_list_queues(source), healthy_names, now, until, SCAN_LIMIT, now - WATCH_AFTER, WATCH_LIMIT]
     by_name = defaultdict(list)
     for row in fetch_all(sql, params):
         if source != OUTBOX or not row.lane.startswith((ALERT_PREFIX, CONNECTOR_PREFIX)):

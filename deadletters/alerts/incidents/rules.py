@@ -187,18 +187,18 @@ def _find_bystanders(
     breaks the whole lane. That message must not keep the page open after the rollback.
     """
     thresholds = {Emergency.ERRORS: context.rule.emergency_threshold, Emergency.TERMINAL_LETTERS: EMERGENCY_SIZE}
-    clusters = defaultdict(list)
+    related_emergencies = defaultdict(list)
     for facts in all_facts:
         incident = facts.incident
         emergency = verdicts[incident.pk].emergency
         if emergency in thresholds:
-            clusters[emergency, incident.source, incident.lane, incident.page_id].append(facts)
+            related_emergencies[emergency, incident.source, incident.lane, incident.page_id].append(facts)
 
     bystanders = []
-    for (emergency, *_), cluster in clusters.items():
+    for (emergency, *_), related in related_emergencies.items():
         threshold = thresholds[emergency]
-        small = [facts for facts in cluster if facts.size < threshold]
-        has_main_error = any(facts.open_size >= threshold for facts in cluster)
+        small = [facts for facts in related if facts.size < threshold]
+        has_main_error = any(facts.open_size >= threshold for facts in related)
         if has_main_error and sum(facts.size for facts in small) < threshold:
             bystanders += [facts for facts in small if not any(map(_blocks_many, facts.open_cohorts))]
     return bystanders
@@ -214,10 +214,10 @@ def _is_long_outage(failing: Sequence[Cohort], lane: LaneFacts, context: Context
     cohorts = [
         cohort for cohort in failing if cohort.category is IncidentCategory.OUTAGE and not cohort.has_own_backoff
     ]
-    expired = [cohort for cohort in cohorts if cohort.failing_since <= cutoff]
-    if not expired:
+    long_failing = [cohort for cohort in cohorts if cohort.failing_since <= cutoff]
+    if not long_failing:
         return False
-    if any(cohort.has_automatic_retries for cohort in expired):
+    if any(cohort.has_automatic_retries for cohort in long_failing):
         return True
 
     if rule.emergency_threshold == 1 or sum(cohort.size for cohort in cohorts) >= EMERGENCY_SIZE:
