@@ -29,12 +29,12 @@ from queues.workers.connections import connect_for_short_queries
 
 TIMEOUT_SECONDS = 30
 MAX_ATTEMPTS = 400
-"""How often a notification is attempted. With the default backoff, these attempts take about a day.
+"""The maximum attempts to send a notification. With the default backoff, these attempts take about a day.
 
-The notification then becomes a dead letter, and the channel's next notification is tried.
+After the last attempt, the notification becomes a dead letter, and the channel's next notification is tried.
 """
 LINK_ONLY_AFTER = timedelta(minutes=2)
-"""If a notification is this old and still fails, its link is sent without the text."""
+"""A notification that still fails at this age is sent with only its link, in case the channel rejects the text."""
 ACTOR = log.Actor(name="alerts")
 DELIVERED = "alert_delivered"
 """The action of the audit entry that is written once, when the first notification is delivered."""
@@ -95,7 +95,7 @@ class Notification:
         key: Identifies the incident on a pager.
         needs_person: The notification needs an operator's attention, so chat shows it as a failure instead of as
             information. The field keeps its name because it is a key of the notifications stored in the outbox.
-        is_success: The problem is over. On a pager, this resolves the incident, and any other notification opens it.
+        is_success: The problem is over. On a pager, True resolves the incident, and False opens it.
     """
 
     title: str
@@ -107,9 +107,10 @@ class Notification:
 
 
 def neutralize(text: str, *, keep_dots: bool = False) -> str:
-    """Return text that reads the same, but cannot mention, link or format in a chat service or an e-mail.
+    """Return `text` with lookalike characters in place of those that could mention a user, link or format.
 
-    Most clients turn a bare host name into a link, so its dots are replaced too, unless `keep_dots` is true.
+    Most chat and e-mail clients turn a bare host name into a link, so the dots in host names are replaced too. Pass
+    `keep_dots=True` to leave the dots unchanged.
     """
     text = _MARKUP.sub(lambda match: _LOOKALIKES[match[0]], "\n".join(text.splitlines()))
     text = _BLOCK_START.sub("\N{ZERO WIDTH SPACE}", text)
@@ -153,7 +154,8 @@ def _load_service(url: str) -> Any:
 def enqueue(channel: str, notification: Notification) -> None:
     """Store a notification in the outbox, in the current transaction.
 
-    Each channel is a stream. That keeps its notifications in order, and a channel that hangs occupies only one thread.
+    Each channel has its own outbox stream, whose messages are sent one at a time. A channel's notifications therefore
+    stay in order, and a channel that hangs occupies only one worker thread.
     """
     name = ALERT_PREFIX + channel
     publish(ALERT_MESSAGE_TYPE, asdict(notification), destination=name, stream=name, max_attempts=MAX_ATTEMPTS)
@@ -200,7 +202,10 @@ def _notify(channel: str, notification: Notification) -> None:
 
 
 def _record_delivery(channel: str) -> None:
-    """Set `channel_worked_at` on a channel's rules. The very first delivery also gets an audit entry."""
+    """Record on a channel's alert rules that the channel has just accepted a notification.
+
+    The installation's first delivery to any channel also gets an audit entry.
+    """
     with transaction.atomic():  # Skip locked rules, because waiting would delay the channel's next notification.
         rules = AlertRule.objects.filter(channel=channel).select_for_update(skip_locked=True, no_key=True)
         AlertRule.objects.filter(pk__in=[rule.pk for rule in rules]).update(channel_worked_at=Now())
@@ -233,7 +238,8 @@ class AlertTransport:
             if message.waited < LINK_ONLY_AFTER:
                 raise
             # Apprise does not say whether the channel is down or rejects this text, so try again with only the link. If
-            # that works, the text was rejected. `Unpublishable` then ends the retries, which would block the later
-            # notifications. If the channel is down, this call raises too, and the notification is retried.
+            # the channel is down, this call raises too, and the outbox retries the notification. If the call succeeds,
+            # the text was the problem. Further retries would only block the later notifications, so `Unpublishable`
+            # ends them.
             _send_from_worker(channel, replace(notification, title="Check Deadletters", body=""))
             raise Unpublishable(f"The channel {channel!r} accepted only the link of the notification.") from error

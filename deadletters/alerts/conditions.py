@@ -4,6 +4,8 @@
 now, and `services` drops the findings that have already been reported. The *Incident* condition is in the package
 `incidents` instead.
 
+A *policy's run* (`RecoveryRun.has_gate`) is a recovery run that a recovery policy has started automatically.
+
 A rule with a `source` considers only the letters, runs and workers of that source. A rule with a `message_type`
 considers only the letters whose type starts with that text, even if their group or run has other types too.
 """
@@ -72,14 +74,11 @@ from queues.models import ServiceInstance
 
 MAX_FINDINGS = 1_000
 MAX_PER_SOURCE = 100
-"""If `MAX_FINDINGS` or more groups match a rule, this many groups of each source are reported as well.
-
-A flood of errors in one source therefore cannot hide the errors of another.
-"""
+"""How many groups of each source are still reported once a rule has reached `MAX_FINDINGS`. See `_take_groups`."""
 MAX_NAMES = 3
 """The maximum number of names, such as tasks, in one list in a notification."""
 EVENT_WINDOW = timedelta(hours=24)
-"""How far back rules look for events, so that events during a worker outage are still reported."""
+"""How far back a rule looks for stopped runs. No checks run during a worker outage, so a later check must catch up."""
 SETUP_TIME = timedelta(hours=1)
 """A new source is not reported for having no worker until it is at least this old."""
 _WAS_RETRIED_AFTER_DEPLOY = Q(retried_on_generations__len__gt=0)
@@ -90,8 +89,8 @@ def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     """Yield a finding for each group in which at least `rule.threshold` letters have failed within `rule.minutes`."""
     since = now - timedelta(minutes=rule.minutes)
     groups = _get_groups(rule, now).filter(last_seen_at__gte=since, letters__gte=rule.threshold)
-    # An older letter does not count if it has only failed again in a policy's run (`has_gate`) or in a retry after a
-    # deploy. Otherwise, automatic recovery would cause a second alert about the same failure.
+    # Automatic recovery must not cause a second alert about the same failure. So skip an older letter that has merely
+    # failed again in a policy's run, or in a retry after a deploy.
     is_repeat = Q(run__has_gate=True) | Q(run__kind=RunKind.BUILD_RETRY, state=ItemState.FAILED_AGAIN)
     was_repeated = Exists(RecoveryItem.objects.filter(is_repeat, pk=OuterRef("current_item_id")))
     recent_letters = _get_letters(rule).filter(
@@ -113,7 +112,7 @@ def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
 def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     """Yield a finding for each group that has an open letter older than `rule.minutes`.
 
-    Old letters that the system has held for an operator are reported too.
+    A letter of that age is also reported if the system has put it on hold for an operator to review.
     """
     cutoff = now - timedelta(minutes=rule.minutes)
     yield from _find_old_holds(rule, now, cutoff)
@@ -128,8 +127,8 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         .values("message_type")
     )
     # A failed automatic recovery resets `dead_lettered_at`, so the age of a retried letter is measured from
-    # `first_dead_lettered_at`. No index supports that search, so it is limited to the groups that have an active
-    # policy's run (`has_gate`) or a recent retry after a deploy.
+    # `first_dead_lettered_at`. No index supports a filter on that column. The filter therefore runs only for groups
+    # that have an active policy's run or a recent retry after a deploy.
     is_active_policy_run = Q(has_gate=True, finished_at=None)
     is_recent_retry = Q(kind=RunKind.BUILD_RETRY) & (Q(finished_at=None) | Q(finished_at__gte=cutoff))
     has_run = Exists(RecoveryRun.objects.filter(is_active_policy_run | is_recent_retry, group_id=OuterRef("group")))
@@ -155,7 +154,10 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
 
 
 def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterator[Finding]:
-    """Yield a finding for each group with a letter from before `cutoff` that the system has held for an operator."""
+    """Yield a finding for each group that has an old letter which the system has put on hold for an operator.
+
+    A letter is old if it failed before `cutoff`.
+    """
     old_letters = (
         _get_letters(rule)
         .filter(error_fingerprint=OuterRef("fingerprint"), error_fingerprint_version=OuterRef("version"))
@@ -164,6 +166,7 @@ def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterato
         .filter(last_event__isnull=False)  # Skips letters that were inserted as held, such as by plain SQL.
         .order_by("hold_reason")  # Forces the use of the index on the letters that the system has held.
     )
+    # Start from the per-fingerprint counts, so that only fingerprints with held letters are searched.
     counts = GroupCount.objects.filter(recovery_status=RecoveryStatus.HELD, n__gt=0)
     old_counts = counts.alias(reason=Subquery(old_letters.values("hold_reason")[:1])).filter(reason__isnull=False)
     group_ids = GroupFingerprint.objects.filter(fingerprint__in=old_counts.values("fingerprint")).values("group")
@@ -182,8 +185,8 @@ def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterato
 def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     """Yield a finding for each recovery run that has stopped or paused by itself.
 
-    A paused run is included because it sends nothing more until an operator resumes it. A stopped run is reported only
-    within `EVENT_WINDOW`.
+    A paused run is reported because it sends nothing more until an operator resumes it. A stopped run is reported if it
+    stopped within the last `EVENT_WINDOW`.
     """
     has_stopped = Q(state=RunState.STOPPED, finished_at__gte=_get_window_start(rule, now))
     has_paused_itself = Q(state=RunState.PAUSED) & ~Q(pause_reason="")
@@ -194,7 +197,8 @@ def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         .filter(has_stopped | has_paused_itself)
         # PACE_REMOVED marks a run that an upgrade has stopped. An incident reports its letters instead.
         .exclude(stop_reason__in=[StopReason.BY_USER, StopReason.PACE_REMOVED])
-        # Skip a run whose letters are all failed notifications, because reporting it could cause a loop.
+        # Skip a run whose letters are all failed notifications. A notification about that run could fail too, and so
+        # cause a loop.
         .filter(~Exists(items) | Exists(items.exclude(Exists(alert_letters))))
     )
     has_failed = Q(stop_reason__in=[StopReason.CANARY_FAILED, StopReason.TOO_MANY_FAILURES])
@@ -221,13 +225,15 @@ def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
 def find_silent_workers(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     """Yield a finding for each service whose workers have sent no heartbeat for `rule.minutes`.
 
-    This covers the workers of the built-in queues. A rule for any other source is checked by `find_silent_connectors`.
+    This covers the workers of the built-in queues. If the rule is limited to a connector's source,
+    `find_silent_connectors` supplies the findings instead.
     """
     if rule.source and not is_queue(rule.source):
         yield from find_silent_connectors(rule, now)
         return
     services = ServiceInstance.objects.values("service_name").annotate(last_seen_at=Max("last_heartbeat_at"))
-    # Silence is measured up to `heard_until` instead of `now`, so that an outage of the dashboard does not count.
+    # `heard_until` is the last time at which the dashboard could receive heartbeats. Silence is measured up to that
+    # time, so that an outage of the dashboard does not count.
     heard_until = get_heard_until(DATABASE, Reception.objects.in_bulk([DATABASE]), now)
     for service in services.filter(last_seen_at__lt=heard_until - timedelta(minutes=rule.minutes))[:MAX_FINDINGS]:
         yield Finding(
@@ -245,11 +251,11 @@ def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     - Its connector has not imported.
     - None of its workers has reported.
     - A worker is using a token that is no longer valid.
-    - A worker has gone, and has left records in its spool.
+    - A worker has gone offline, and has left unsent failure reports (*records*) in its local buffer (its *spool*).
     - The dashboard cannot serve its workers' requests.
 
-    Records that a worker has lost are reported at once. Silence is measured up to `heard_until` instead of `now`, so
-    that an outage of the dashboard does not count.
+    A source is reported at once if one of its workers has lost records. An outage of the dashboard itself does not
+    count as silence of a source.
     """
     silence = timedelta(minutes=rule.minutes)
     path = reverse("deadletters:source_list")
@@ -268,7 +274,8 @@ def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         # A connector in the settings has no creation time, so the rule's creation time is used instead.
         is_overdue = added_at.get(name, rule.created_at) < heard_until - max(silence, SETUP_TIME)
         absence = _describe_absence(rule, name, workers, cutoff=heard_until - silence, is_overdue=is_overdue)
-        if name in errors and (errors[name] or not workers):  # Idle workers send heartbeats, but import nothing.
+        # A source with workers imports nothing while no task fails, so it needs an error to count as not importing.
+        if name in errors and (errors[name] or not workers):
             yield Finding(key=name, summary=f"The connector {name} is not importing", detail=errors[name], path=path)
         elif absence:
             yield Finding(key=name, summary=absence, path=path)
@@ -287,6 +294,7 @@ def _get_import_errors(*, cutoff: datetime) -> dict[str, str]:
     The result maps each connector's name to its current error, or to "" if it has none.
     """
     states = ConnectorState.objects.filter(name__in=list(conf().connectors))
+    # A connector that has never imported counts as silent once it has had an error.
     is_silent = Q(last_import_at__lt=cutoff) | Q(last_import_at=None, last_error_at__isnull=False)
     return {state.name: state.last_error if state.is_failing else "" for state in states.filter(is_silent)}
 
@@ -294,7 +302,7 @@ def _get_import_errors(*, cutoff: datetime) -> dict[str, str]:
 def _describe_absence(
     rule: AlertRule, name: str, workers: WorkerSummary | None, *, cutoff: datetime, is_overdue: bool
 ) -> str:
-    """Return a sentence that says that the workers of the source `name` are missing, or "" if they are not.
+    """Return a sentence such as "No worker of NAME has connected", or "" if the source's workers are not missing.
 
     Args:
         workers: None if this kind of source has no workers.
@@ -359,15 +367,15 @@ def _get_window_start(rule: AlertRule, now: datetime) -> datetime:
 
 
 def get_settled_groups() -> QuerySet[FailureGroup]:
-    """Return the groups that are ready to be reported.
+    """Return the failure groups that are ready to be reported in alerts.
 
-    A group is not ready until it has a title. After an upgrade that changes how errors are grouped, a new group must
-    also wait until its fingerprints have been checked (which sets `site`). It may turn out to be part of an older
-    group, whose triage it then inherits.
+    A group is ready once it has a title. There is one more condition after an upgrade that changes how errors are
+    grouped. A new group may then turn out to be part of an older group, and inherit that group's triage. So the new
+    group is ready only when its fingerprints have been checked for such a match.
     """
     groups = FailureGroup.objects.exclude(title="")
     if FailureGroup.objects.filter(upgraded_at__isnull=False).exists():
-        unchecked = GroupFingerprint.objects.filter(version=VERSION, site=None)
+        unchecked = GroupFingerprint.objects.filter(version=VERSION, site=None)  # The check sets `site`.
         groups = groups.exclude(pk__in=unchecked.values("group"), upgraded_at=None)
     return groups
 
@@ -387,18 +395,19 @@ def matches_type(rule: AlertRule, name: str) -> bool:
 
 
 def _is_covered(rule: AlertRule, source: str, name: str) -> bool:
-    """Return True if a rule reports the letters that have this source and the message type `name`.
+    """Return True if a rule reports letters of the message type `name` from `source`.
 
-    Failed notifications are never reported, because that would cause a loop. They are recognized by their source as
-    well as their type, because any sender could use the same type.
+    A failed notification is never reported, because the report could fail too, and so cause a loop. Any sender could
+    use the notifications' message type, so their source (the outbox) is compared as well.
     """
     return (source, name) != (OUTBOX, ALERT_MESSAGE_TYPE) and matches_type(rule, name)
 
 
 def _take_groups(rule: AlertRule, matching: QuerySet[FailureGroup]) -> list[Any]:
-    """Return the first `MAX_FINDINGS` groups of `matching`.
+    """Return the groups of `matching` that one check reports, which are normally the first `MAX_FINDINGS`.
 
-    If that limit is reached, the first `MAX_PER_SOURCE` groups of each source are added.
+    If that limit is reached, the first `MAX_PER_SOURCE` groups of each source are added. A flood of errors in one
+    source then cannot hide the errors of another.
     """
     groups = list(matching[:MAX_FINDINGS])
     if len(groups) < MAX_FINDINGS:
@@ -455,8 +464,8 @@ def _describe_group(
 def name_error(group: FailureGroup, tasks: Sequence[str]) -> str:
     """Return a group's title and its tasks as masked text, such as "KeyError in shop.PlaceOrder".
 
-    The caller must put this text after ": ". To erase personal data from stored notifications, `erasure.copies`
-    searches them for ": TITLE in ".
+    The caller must put this text after ": ". A title can contain personal data, and `erasure.copies` finds the title in
+    stored notifications by searching for ": TITLE in ".
     """
     # Apply the current masking rules now. Unlike a page, a notification cannot be corrected by reloading it later.
     refresh(group)

@@ -14,11 +14,13 @@ DEFAULT_ALERTS = (AlertKind.INCIDENT, AlertKind.RUN_STOPPED, AlertKind.CONNECTOR
 
 
 def create_default_alert_rules() -> None:
-    """Create the default rules for the channels `default` and `pager`, if those channels are configured.
+    """Create the default alert rules for the channels `default` and `pager`, if those channels are configured.
 
-    `default` gets a rule for each of `DEFAULT_ALERTS`, unless any channel other than `pager` has ever had a rule.
-    `pager` gets a rule for emergencies, unless it has ever had a rule. So the two channels can be added in either
-    order, and a rule that an operator has deleted does not return.
+    - `pager` gets a rule for emergencies, if it has never had a rule.
+    - `default` gets a rule for each kind in `DEFAULT_ALERTS`, if no rule has ever existed. Rules for `pager` are
+      ignored here, so that the two channels can be configured in either order.
+
+    Deleted rules count as having existed, so a rule that an operator has deleted is not created again.
     """
     channels = conf().alert_channels
     if DEFAULT_CHANNEL not in channels and PAGER_CHANNEL not in channels:

@@ -19,9 +19,11 @@ from queues.db import fetch_all
 MAX_LETTERS = 1_000
 """Of the notifications that have become dead letters, only this many of the newest are searched."""
 
-# Returns at most one row for each channel: a failed notification in the outbox, or else an unresolved dead letter that
-# is newer than the channel's last successful delivery. `left(message_type, ...)` is the expression that is indexed, and
-# `origin IS NULL` leaves out the letters that were imported from other systems.
+# Returns at most one row for each channel. The query first looks for a failed notification in the outbox. If there is
+# none, it looks for an unresolved dead letter that is newer than the channel's last successful delivery.
+#
+# `left(message_type, ...)` is the expression that is indexed. `origin IS NULL` leaves out the letters that were
+# imported from other systems.
 _FAILURES_SQL = f"""
 SELECT c.channel, failure.*
   FROM unnest(%(channels)s::text[], %(stream_ids)s::uuid[]) AS c(channel, stream_id)

@@ -18,7 +18,7 @@ from deadletters.models import AlertRule
 from queues.core.sources import SHORT_NAMES
 from queues.masking.text import mask_text
 
-# The values of `Finding.action`. For other kinds of rule than incidents, see `services.ACTIONS`.
+# The values of `Finding.action`. Incidents use these, and `services.ACTIONS` has the actions of the other conditions.
 EMERGENCY = "Emergency"
 ACTION_NEEDED = "Action needed"
 RETRYING = "Retrying automatically"
@@ -27,11 +27,11 @@ BLOCKED = "Waiting for an earlier letter"
 HELD = "Held or muted"
 RESOLVED = "Resolved"
 NO_ACTION = "No action needed"
-"""Used only if the work is finished, and not while it is still being retried."""
+"""For work that is finished. Work that is still being retried gets `RETRYING`."""
 WITHOUT_OPERATOR = (RETRYING, PAUSED, BLOCKED, HELD, RESOLVED, NO_ACTION)
 """The actions that ask nothing of the reader."""
 BY_URGENCY = (EMERGENCY, ACTION_NEEDED, *WITHOUT_OPERATOR)
-"""The actions, most urgent first. A summary gets the most urgent action of its findings."""
+"""The actions, most urgent first. When findings are merged, the most urgent of their actions is kept."""
 MAX_SEPARATE = 5
 """If one check of a rule has more than this many findings with the same `topic`, one summary replaces them."""
 MAX_TITLE_LENGTH = 200
@@ -46,19 +46,19 @@ class Finding:
     Attributes:
         key: Identifies the problem from one check to the next.
         summary: One line that describes the problem, for the title.
-        action: The start of the title: what the reader must do, or one of `WITHOUT_OPERATOR`. It is not shown if
-            `waits` is set.
-        waits: Maps each task whose letters need attention to a sentence that says why. Both are masked.
+        action: The start of the title, which tells the reader whether to act, such as "Action needed" or "Resolved".
+        waits: Maps a masked task name to a sentence that says why the task's letters need attention. If it is set,
+            the title is built from these tasks instead of from `action`.
         detail: Further lines, for the body.
         sample: An example of the error message.
         path: The URL path of the dashboard page to link to.
         sources: The `source_table` values of the affected letters.
-        lanes: The affected message types, destinations or perspectives, masked. A summary lists them.
-        topic: The plural noun phrase in the title of a summary, as in "12 incidents started".
-        counts: The number of letters for each label, such as "recovered" or "held". A summary adds them up.
+        lanes: The affected message types, destinations or perspectives, masked.
+        topic: A plural noun phrase. `summarize` merges many findings of one topic, as in "12 incidents started".
+        counts: The number of letters for each label, such as "recovered" or "held".
         retry_at: When the next retry is due, if known. Shown only with the actions `RETRYING` and `PAUSED`.
-        escalates_at: When the incident becomes an emergency if its work is still unfinished. Shown only with the same
-            two actions.
+        escalates_at: When the incident becomes an emergency if its work is still unfinished. Shown with the same
+            actions as `retry_at`.
         is_success: The problem is over. On a pager, this resolves the incident that `key` has opened.
     """
 
@@ -153,10 +153,11 @@ def _describe_retry(finding: Finding) -> str:
 
 
 def _describe_waits(waits: Mapping[str, str]) -> tuple[str, list[str]]:
-    """Return the title and the extra body lines for a finding that has `waits`.
+    """Return a notification's title and extra body lines, for tasks whose letters need attention.
 
-    If all tasks need attention for the same reason, and the text fits, the title gives the tasks and the reason.
-    Otherwise, the title names only the first task, and the body gets one line for each reason.
+    `waits` maps each task to a sentence that gives the reason. If all tasks have the same reason, and the text fits,
+    the title gives the tasks and that reason. Otherwise, the title names only the first task, and the body gets one
+    line for each reason.
     """
     by_sentence = defaultdict(list)
     for task, sentence in waits.items():

@@ -63,8 +63,9 @@ def check_rules(send: Sender = channels.enqueue) -> tuple[int, int]:
         rules again.
     """
     create_default_alert_rules()  # The channel may have been added since `migrate`.
-    # A periodic job advances the time up to which the silence of workers is measured. Do that here if the job is late,
-    # because the workers that run it may have crashed.
+    # A periodic job records up to when the dashboard could receive heartbeats, and silence is measured up to that time.
+    # If the workers have crashed, that job stops too, and their silence would go unnoticed. So run the job here if it
+    # is late.
     reception.check_if_late()
     notified = failed = 0
     for rule_id in AlertRule.objects.filter(is_enabled=True).order_by("pk").values_list("pk", flat=True):
@@ -117,8 +118,8 @@ def _mention_pause(rule: AlertRule, finding: Finding, paused: AllowedSources) ->
 def _check_beat(rule: AlertRule, now: datetime) -> list[Finding]:
     """Return a finding if Celery beat has stopped or restarted since the rule's last check.
 
-    The rule has an `Alert` with the key `BEAT` while beat is stopped. A rule that is limited to a source other than a
-    built-in queue does not report beat.
+    While beat is stopped, the rule has an `Alert` with the key `BEAT`, which prevents a second report. Rules that are
+    limited to a connector's source do not report beat.
     """
     alert = rule.alerts.filter(key=BEAT)
     path = reverse("deadletters:worker_list")
@@ -128,6 +129,7 @@ def _check_beat(rule: AlertRule, now: datetime) -> list[Finding]:
     was_reported_stopped = alert.exists()
     if is_stopped == was_reported_stopped:
         return []
+    # The state has changed. If an alert existed, beat has restarted. Otherwise, beat has stopped.
     deleted_count, _counts_by_model = alert.delete()
     if deleted_count:
         return [Finding(key=BEAT, action=RESOLVED, summary="Celery beat is running again", path=path, is_success=True)]
@@ -139,13 +141,13 @@ def _check_beat(rule: AlertRule, now: datetime) -> list[Finding]:
 def _check_condition(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[Finding]:
     """Evaluate a rule's condition, update its `Alert` rows, and return the findings that have not been reported yet.
 
-    An alert expires once its condition has been false for `REARM_AFTER`. For a pager, the result also has a finding
-    that resolves each expired alert.
+    An `Alert` row is deleted once its problem has been absent for `REARM_AFTER`. A pager must be told about that, so
+    for a pager the result also has a "Resolved" finding for each deleted row.
     """
     prefix = f"{rule.kind}:{rule.source}" if rule.source else rule.kind
     findings = {f"{prefix}:{finding.key}": finding for finding in CONDITIONS[rule.kind](rule, now)}
-    # Refresh the alerts before deleting the expired ones. Otherwise, a long gap between two checks would make the rule
-    # report them again.
+    # Refresh the alerts before deleting the expired ones. Otherwise, after a long gap between two checks, the alert of
+    # an ongoing problem would be deleted, and the problem would be reported again.
     current = rule.alerts.filter(key__in=findings)
     reported_keys = set(current.values_list("key", flat=True))
     current.update(last_seen_at=now)

@@ -52,8 +52,8 @@ class Operation:
         id: The operation's name in the OpenAPI schema.
         response: Describes the response in the schema. The method must serialize its result itself.
         permissions: The user needs all of these permissions.
-        needs_view: The user needs the view permission as well. Set it to False only if the response reveals nothing but
-            a letter's ID and the request's outcome.
+        needs_view: The user needs the view permission as well. False is safe for an operation whose response
+            has only a letter's ID and the request's outcome.
         filters: The class that parses the query string into the method's `filters` argument. If it is None, any query
             parameter is an error.
         body: The serializer that validates the request's body into the method's `data` argument.
@@ -167,9 +167,10 @@ class Endpoint(APIView):
 
 
 def _get_field_names(serializer: Serializer) -> Mapping[str, str]:
-    """Return a mapping from the argument names of a service to the field names of the request body.
+    """Return a mapping from a service's argument names to the field names in the request body.
 
-    For example, "reason" maps to "comment", and "canary" maps to the nested field "plan.canary".
+    A service names its own arguments in validation errors, but the client knows only the fields. For example, "reason"
+    maps to "comment", and "canary" maps to the nested field "plan.canary".
     """
     names = {}
     for name, field in serializer.fields.items():

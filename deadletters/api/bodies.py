@@ -28,6 +28,7 @@ from deadletters.triage.letters.actions import TRIAGE_ACTIONS
 from deadletters.triage.letters.forms import GroupTriageForm, LetterTriageForm, TriageForm
 from deadletters.triage.letters.services import MAX_NOTE
 
+# The options of a field that can be omitted, or set to null to clear its value.
 CLEARABLE: Mapping[str, Any] = {"required": False, "allow_null": True}
 DESTINATION_HELP = "Send to this known queue of the source instead. Also needs `deadletters.edit_payload`."
 
@@ -40,6 +41,7 @@ class TimeField(serializers.DateTimeField):
 
     def to_internal_value(self, value: Any) -> datetime:
         timestamp: datetime = super().to_internal_value(value)
+        # Times near the years 1 and 9999 overflow in other time zones, and the tables reject them.
         if not 1970 <= timestamp.year <= 9000:
             raise serializers.ValidationError(_("Enter a time between the years 1970 and 9000."))
         return timestamp
@@ -70,6 +72,7 @@ def get_field_name(column: str) -> str:
 class Body(serializers.Serializer):
     def to_internal_value(self, data: Any) -> Any:
         if isinstance(data, Mapping) and (unknown := sorted(data.keys() - self.fields.keys())):
+            # Report only the first unknown key. A field that an earlier version accepted has its own message.
             message = REMOVED_FIELDS.get(unknown[0], _("Unknown field."))
             raise serializers.ValidationError({unknown[0][:MAX_NAME]: [message]})
         return super().to_internal_value(data)
@@ -100,8 +103,8 @@ class LetterRecovery(RecoveryRequest):
     by_position = serializers.BooleanField(required=False, help_text="Override a worker's refusal of the arguments.")
 
 
-# The base class for editing a letter or a group. It gets an optional field for each field of `form_class`, which is the
-# Django form with which the service validates the values.
+# The base class for editing a letter or a group. The service validates the new values with a Django form, `form_class`.
+# This serializer gets an optional field for each field of that form.
 class TriageChanges(VersionedBody):
     form_class: type[TriageForm]
 

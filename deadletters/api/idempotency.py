@@ -27,9 +27,10 @@ KEY_PATTERN = r"^[!-~]{1,255}$"  # 1 to 255 visible ASCII characters, such as a 
 def respond_once(request: Request, respond: Callable[[], HttpResponse]) -> HttpResponse:
     """Return the result of `respond()`, or the stored response if the request repeats an earlier Idempotency-Key.
 
-    An error response is not stored, so a failed request can be retried with the same key. The key is inserted in the
-    same transaction as the request's changes. A concurrent request with the same key therefore waits on the primary key
-    until that transaction ends.
+    An error response is not stored, so a failed request can be retried with the same key.
+
+    Concurrent requests with the same key are safe. The first inserts the key, in the same transaction as its changes.
+    The second request's insert then waits until that transaction ends.
     """
     key = request.headers.get(HEADER)
     if key is None:

@@ -55,7 +55,7 @@ class QueuePause(Endpoint):
     def post(self, request: Request, data: JSON) -> JSON:
         """Pause a queue, or only the message type, destination or perspective in `name`.
 
-        An unknown `name` is an error, unless `allow_unknown` is set.
+        By default, an unknown `name` is an error. Set `allow_unknown` to pause it anyway.
         """
         source = QUEUES[data.pop("queue")]
         try:

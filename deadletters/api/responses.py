@@ -42,7 +42,7 @@ STATE_CONFLICTS = {
     "not_waiting",
     *erasure.CONFLICTS,
 }
-"""The `ValidationError` codes that mean that a record's state forbids the action. They give HTTP 409 instead of 422."""
+"""The `ValidationError` codes for an action that the record's state forbids. They give HTTP 409 instead of 422."""
 
 _FIELD_ERROR = Shape("FieldError", field=Text(null=True), message=Text())
 ERROR = Shape("Error", code=Text(), detail=Text(), errors=List(Nested(_FIELD_ERROR)))

@@ -4,8 +4,8 @@ The views have no `serializer_class` for drf-spectacular to inspect. Instead, `O
 that decorates each view method. Responses are mostly declared as shapes (`reports.shapes`), which this module converts
 to serializers.
 
-drf-spectacular's own `SpectacularAPIView` is not used. It would apply the host project's title and hooks, and
-overriding those would patch the settings for all threads.
+drf-spectacular's own `SpectacularAPIView` is not used. It would apply the host project's schema title and hooks. It
+can override those settings, but it does so globally, which would affect the requests in other threads.
 """
 
 from collections.abc import Sequence
@@ -68,7 +68,10 @@ class OperationSchema(AutoSchema):
         return [{"source_token" if self.is_for_workers else "token": []}]
 
     def get_override_parameters(self) -> list[Any]:
-        """Return the Idempotency-Key header for a user's write, or the filter and pagination parameters for a list."""
+        """Return the header and query parameters to document for the operation.
+
+        A user's request with a body accepts the Idempotency-Key header. A list accepts filters and pagination.
+        """
         if self.operation.body and not self.is_for_workers:
             return [OpenApiParameter(idempotency.HEADER, location="header", pattern=idempotency.KEY_PATTERN)]
         if not self.operation.filters:
@@ -105,7 +108,7 @@ class OperationSchema(AutoSchema):
         }
 
 
-@cache  # A component of the schema must always come from the same class.
+@cache  # drf-spectacular expects each component name to belong to one class, so build each class only once.
 def _describe_shape(shape: shapes.Shape) -> type:
     """Return a serializer class that has the name and the fields of `shape`."""
     fields = {name: _describe_field(field) for name, field in shape.fields.items()}

@@ -1,4 +1,4 @@
-"""The JSON objects that only the API returns. Those that exports and commands use too are in `reports.exports`.
+"""The JSON objects that only the API returns. `reports.exports` has the objects shared with exports and commands.
 
 A `Shape` (see `reports.shapes`) works like a read-only serializer, and also describes its object in the OpenAPI schema.
 By default, a field reads the attribute of the same name. An optional positional argument gives another source, which is
@@ -23,10 +23,10 @@ _FIELD_CLASSES = {forms.DateTimeField: Time, forms.IntegerField: Integer, forms.
 
 
 def get_triage_shape() -> Shape:
-    """Return the shape of the fields that a letter has in the API, but not in an export.
+    """Return the shape of the extra fields that the API adds to a letter's export format.
 
-    These are its version, its group, and each field of `LetterTriageForm` that the export lacks. A client can therefore
-    read every value that it can change.
+    These are the letter's version, its group, and any editable field (see `LetterTriageForm`) that the export lacks. A
+    client can therefore read every value that it can change.
     """
     fields = {
         "version": Integer("row_version"),

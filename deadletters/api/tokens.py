@@ -2,8 +2,8 @@
 
 django-rest-knox generates, hashes and expires the tokens. A token has the permissions of the user who owns it.
 
-Each function takes the acting `user`. It raises `PermissionDenied` unless that user has the matching permission on
-knox's `AuthToken` model, such as `knox.add_authtoken`.
+Each function takes the acting `user`, who needs the matching permission on knox's `AuthToken` model, such as
+`knox.add_authtoken`. Without that permission, the function raises `PermissionDenied`.
 """
 
 import re

@@ -244,8 +244,9 @@ class SubjectErasure(Endpoint):
     def post(self, request: Request, data: JSON) -> JSON:
         """Preview or perform the erasure of a subject's data.
 
-        Without `count`, the response is a preview, and nothing is erased. To erase, send the preview's `letters` as
-        `count`, and repeat that request until `state` is `finished`.
+        First send the request without `count`. This erases nothing, and returns a preview whose `letters` field is the
+        number of letters to erase. Then send that number as `count`. Repeat the second request until the response's
+        `state` is `finished`.
         """
         reason = data.pop("reason", "")
         if "count" not in data:
@@ -332,7 +333,7 @@ class RunEndWait(Endpoint):
 class RunStop(Endpoint):
     @Operation(id="stop_run", permissions=CAN_RECOVER, body=bodies.CommentBody, response=shapes.STOPPED_RUN)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
-        """Stop a run, or discard a run that has not started, and cancel its queued recoveries.
+        """Stop a run, and cancel its queued recoveries. A run that has not started is discarded.
 
         You can also call this after a run has ended, to cancel the recoveries that are still queued.
         """
@@ -357,8 +358,8 @@ class SourceList(Endpoint):
     def get(self, _request: Request) -> JSON:
         """List the sources and their health.
 
-        `logged_errors` lists the tasks that, in the last 7 days, logged an error but returned normally, and so did not
-        become letters.
+        A task that logs an error but returns normally does not become a letter. Each source's `logged_errors` field
+        lists the tasks that did so in the last 7 days.
         """
         return shapes.SOURCE_LIST.serialize(results=get_sources(timezone.now()))
 
@@ -427,8 +428,8 @@ def _find_subject(subject_type: str, subject_id: str) -> UUID:
     """Return the key under which a subject's notes are stored.
 
     Raises:
-        ObjectDoesNotExist: The masking rules hide this subject's ID. Finding such a subject would confirm a guess at
-            the hidden ID.
+        ObjectDoesNotExist: The masking rules hide this subject's ID. If such subjects could be looked up, a user could
+            discover a hidden ID by guessing it and seeing whether notes are returned.
     """
     if mask_subject(subject_type, subject_id) != subject_id:
         raise ObjectDoesNotExist

@@ -5,6 +5,9 @@
 - `Heartbeats` receives a worker's status, and tells the worker whether to claim.
 - `Checks` lets a service test its connection to the dashboard.
 
+The *stand-alone web server* (`deadletters.standalone`) queues and limits these requests before Django sees them. It
+tells the views what it has done through the keys `WAS_QUEUED` and `WAS_REFUSED` in `request.META`.
+
 Workers call these endpoints constantly, so the requests skip REST framework's serializers. The serializers in this
 module only describe the protocol in the OpenAPI schema. `_parse` and `batches` validate the requests.
 """
@@ -83,6 +86,7 @@ class SourceAuthentication(BaseAuthentication):
     def authenticate(self, request: Request) -> Any:
         scheme, _space, token = get_authorization_header(request).decode("latin-1").partition(" ")
         if scheme.lower() == "bearer" and (source := tokens.authenticate(token.strip())):
+            # Tell the stand-alone web server who has sent the request.
             request.META[SENDER] = f"source {source.name}"
             return AnonymousUser(), source
         request.META[SENDER] = ""
@@ -107,8 +111,8 @@ class WorkerOperation(Operation):
         def wrapper(view: Endpoint, request: Request) -> HttpResponse:
             source = request.auth.name
             length = request.headers.get("Content-Length", "")
-            # Keep one source from occupying all threads. With `WAS_QUEUED`, the stand-alone web server does that
-            # itself.
+            # Limit the threads that read one source's requests, so that the source cannot occupy them all. The
+            # stand-alone web server has already applied its own limit.
             read_limit = nullcontext() if WAS_QUEUED in request.META else admission.limit_reads(source, length)
             with read_limit:
                 body = check_body(view.http_request, ["application/json"], max_bytes=self.get_max_bytes())
@@ -126,13 +130,15 @@ class WorkerEndpoint(Endpoint):
 
     @classmethod
     def as_view(cls, **options: Any) -> Any:
-        # A request commits in several steps. With ATOMIC_REQUESTS, a "busy" error would roll back the acknowledgements
-        # that the request had already stored, and locks would be held out of order.
+        # A request must commit in several steps. For example, an upload first commits its acknowledgements, and may
+        # then be refused as "busy". ATOMIC_REQUESTS would roll those acknowledgements back. It would also hold each
+        # step's locks during the next step, which breaks the lock order.
         return transaction.non_atomic_requests(super().as_view(**options))
 
     def perform_authentication(self, request: Request) -> None:
         self.source = request.auth.name
-        # The dashboard later requests this URL itself, to tell silent workers from an unreachable web server.
+        # If the workers fall silent, the cause may be that this web server is unreachable. Record a URL that the
+        # dashboard can request later to find that out.
         self.probe_url = request.build_absolute_uri(urljoin(request.path, "../heartbeats/"))
         reception.record_url(self.source, self.probe_url)
         # The stand-alone web server has had to refuse earlier requests with this token.
@@ -304,8 +310,9 @@ class Records(WorkerEndpoint):
         An invalid record is refused without affecting the others. It is safe to send the same records again.
         """
         throttle.allow_for_upload(source, body)  # Workers may claim more often after reporting on a recovery.
-        # While a source uploads very often, its workers must wait `upload_seconds` between small uploads of failures,
-        # so that their batches grow. A worker that ignores this is throttled.
+        # While a source uploads very often, its workers are asked to wait `upload_seconds` between uploads, so that
+        # their batches grow. This *pacing* applies to small uploads that are not urgent. A worker that ignores it is
+        # throttled.
         is_paced = batches.is_paced(body)
         if is_paced:
             if upload_pace.get_upload_seconds(source) and (worker := batches.find_worker(body)):
@@ -313,8 +320,8 @@ class Records(WorkerEndpoint):
             upload_pace.count_upload(source)
         was_queued = WAS_QUEUED in self.request.META
         if not was_queued and batches.can_wait(body):
-            # Entering the block raises `SourceBusy` if the source has too many imports in progress. Check that before
-            # parsing, because parsing uploads only to refuse them could use a whole CPU.
+            # Refuse a non-urgent upload early if the source has too many imports in progress: entering the empty block
+            # then raises `SourceBusy`. Parsing uploads only to refuse them afterwards could use a whole CPU.
             with admission.limit_imports(source):
                 pass
         try:
@@ -326,6 +333,7 @@ class Records(WorkerEndpoint):
         except ValueError as error:
             raise ValidationError(str(error)) from error
         upload_seconds = upload_pace.get_upload_seconds(source)
+        # Under load, commit this upload together with the small uploads of other requests.
         gather = is_paced and upload_seconds > 0
         results = batches.store_batch(source, texts, self.probe_url, was_queued=was_queued, gather=gather)
         return {"results": results, "upload_seconds": upload_seconds}
@@ -334,9 +342,10 @@ class Records(WorkerEndpoint):
 class Claims(WorkerEndpoint):
     @WorkerOperation(id="claim_recoveries", body=Claim, response=ClaimResult)
     def post(self, source: str, body: bytes) -> dict[str, Any]:
-        """Lease the source's pending recoveries for the given `destinations`.
+        """Lease pending recoveries to the calling worker, which then sends them to its own broker.
 
-        The response is immediate, even if there are no recoveries.
+        Only recoveries for the queues in `destinations` are returned. The response is immediate, even if there are
+        none.
         """
         types = {"destinations": list, "brokers": list, "limit": int, "has_broker": bool}
         data = _parse(body, ("worker_id", "claim_id"), types, required=("destinations",))
@@ -353,6 +362,7 @@ class Claims(WorkerEndpoint):
             # Only a few workers of a source poll. The others claim when the response to a heartbeat tells them to.
             is_poller = pace.renew_poller(source, worker_id, has_broker=has_broker)
         if recoveries:
+            # There is work to do, so let the worker claim again at once.
             throttle.reset(source, worker_id, "claims")
         poll_interval = pace.POLL_INTERVAL if is_poller else pace.HEARTBEAT_INTERVAL
         return {
@@ -393,7 +403,10 @@ class Heartbeats(WorkerEndpoint):
 class Checks(WorkerEndpoint):
     @WorkerOperation(id="get_check", body=Check, response=CheckResult)
     def post(self, source: str, body: bytes) -> dict[str, Any]:
-        """List the source's live workers, and find the letter of the test task `task_id`. This changes nothing."""
+        """Return the results of a connection test: the source's live workers, and the letter of the test task.
+
+        `task_id` is the ID of the failing task that the service has sent as a test. This request changes nothing.
+        """
         with statement_timeout(conf().page_timeout_seconds):
             return describe_check(source, **_parse(body, ("task_id",), {}))
 

@@ -13,8 +13,13 @@ Terms:
 - An *incident* (`Incident`) is one wave of an error in one lane. Each alert rule has its own incidents. A message can
   join an incident while it is still being retried. It stays in the incident as a dead letter, until it is *finished*:
   for example, recovered, given up or deleted.
-- An incident's *category* (`IncidentCategory`) is an outage, a `Terminal` failure, an unexpected error, or *not
-  drained*, which means that no worker runs the lane's due messages.
+- An incident's *category* (`IncidentCategory`) is one of these:
+  - an *outage*, which is a failure that is expected to clear by itself;
+  - a `Terminal` failure, which the application has declared permanent;
+  - an *unexpected error*, which is probably a bug;
+  - *not drained*, which means that no worker runs the lane's due messages.
+- A failure is *lasting* if its message is a dead letter, or has kept failing for `rules.REPORT_AFTER`.
+- A handler *has its own backoff* if it sets its retry delays with `backoff`. Such a handler expects long outages.
 - A *cohort* is the set of an incident's messages that have the same error and state.
 - A *verdict* is the severity that a check decides for an incident. The highest severity is an *emergency*.
 - A *page* is the open `Alert` about an emergency, not a web page. Several incidents can share one page.

@@ -7,7 +7,7 @@ An `IncidentMessage` row links a message to its incident. The rows come about in
   incident (`lifecycle/sql/arrival/incidents.sql`). `assign_letters` then chooses the incident.
 
 Each alert rule keeps at most one assigned row for a message. A queued message stays in its incident when it becomes a
-letter, so it cannot page an operator twice. `rules.leaves_incident` has the exceptions.
+letter, so it cannot page an operator twice. It moves only if its error changes category (`rules.leaves_incident`).
 
 The caller must lock the alert rule.
 """
@@ -51,9 +51,10 @@ from queues.models import ServiceInstance
 
 BATCH_SIZE = 5_000
 CONFIRMED_AFTER = timedelta(seconds=20)
-"""While workers are running, a new incident about an overdue lane is first read after this delay.
+"""How long to wait before confirming that a lane is overdue, if workers are running.
 
-A later check must then find the lane still overdue, because work that has just been resumed looks overdue too.
+A lane that has just been resumed looks overdue until a worker reaches it. So a new incident about an overdue lane is
+first evaluated after this delay.
 """
 UNREACHABLE_TITLE = "Destination unreachable"
 NOT_DRAINED_TITLE = "Overdue messages"
@@ -67,7 +68,7 @@ NOT_DRAINED_TITLE = "Overdue messages"
 # - failed_again_after_deploy: an automatic retry after a deploy has failed with the same error as before.
 # - is_removed_without_block: an operator has removed the message from its queue, and it blocks no stream.
 #
-# `n.failed_at` is NULL if the row was not noted for a new failure, but for example for a failed recovery or a hold.
+# `n.failed_at` is set for a new failure. It is NULL for other events, such as a failed recovery or a hold.
 # `rule_id + 0` keeps the planner from reading all rows of the rule. `docs/sql.md` explains `OFFSET 0`.
 _NOTED_LETTERS_SQL = f"""
 SELECT n.id, n.dead_letter_id, n.failed_at, n.first_failed_at AS noted_at,
@@ -121,9 +122,11 @@ UPDATE deadletters_incident_messages n
 
 
 class IncidentKey(NamedTuple):
-    """The values that all successive incidents of one error in one lane have in common.
+    """Identifies one error in one lane. Successive incidents of that error have the same key.
 
-    `error` is the ID of the error's group, or its fingerprint if it has no group yet.
+    Attributes:
+        error: The ID of the error's group. An error that has no group yet is identified by its fingerprint.
+        has_own_failures: True for incidents of new failures. False for incidents that only track older letters.
     """
 
     source: str
@@ -138,8 +141,8 @@ class Failure(NamedTuple):
 
     Attributes:
         fingerprint: Empty if the message's destination is unreachable.
-        is_new: False if the message is an older letter that has only been held, or has failed a recovery. Such letters
-            get separate incidents, whose `has_own_failures` is False.
+        is_new: True for a new failure. False for an older letter that has just been held, or has just failed a
+            recovery. Older letters are kept in separate incidents.
     """
 
     source: str
@@ -151,9 +154,10 @@ class Failure(NamedTuple):
 
 
 class LatestIncidents:
-    """Assigns a batch of failures to incidents. Each failure continues its error's latest incident, or starts one.
+    """Assigns a batch of failures to incidents.
 
-    Call `add` for each failure, and then `save` once.
+    A failure either joins the latest incident with the same error and lane, or starts a new incident. Call `add` for
+    each failure, and then `save` once.
     """
 
     def __init__(self, context: rules.Context, fingerprints: Collection[str], lanes: Mapping[LaneKey, LaneFacts]):
@@ -193,6 +197,7 @@ class LatestIncidents:
         if incident is None or not self._continues(incident, failure):
             incident = self.latest[key] = self._start(failure, previous=incident)
         incident.started_at = min(incident.started_at, failure.first_failed_at)
+        # `last_failed_at` stays None in an incident that only tracks older letters.
         if incident.last_failed_at:
             incident.last_failed_at = max(incident.last_failed_at, failure.first_failed_at)
         self.changed.add(incident)
@@ -204,7 +209,7 @@ class LatestIncidents:
             return False
         if incident.category == IncidentCategory.TERMINAL and incident.emergency:
             if incident in self.changed:
-                return True  # An earlier letter of this batch has joined it, so do not count again.
+                return True  # An earlier letter of this batch has joined, so the burst is still going on.
             return rules.continues_terminal_burst(self._count_recent_burst_letters(incident))
         return rules.continues(
             incident, failure.first_failed_at, self.lanes[failure.source, failure.lane], self.context
@@ -235,6 +240,7 @@ class LatestIncidents:
         )
         if previous:
             incident.notified_at = previous.notified_at
+            # The error has returned within the quiet period. Count its returns, so that flapping can be detected.
             if not rules.is_quiet(previous, failure.first_failed_at, self.context):
                 incident.recurrences = previous.recurrences
                 if previous.is_announced:
@@ -302,7 +308,10 @@ def _covers(rule: AlertRule, lane: Lane, error: QueuedError) -> bool:
 
 
 def start_not_drained_incident(context: rules.Context, source: str, lane: Lane) -> None:
-    """Start a `NOT_DRAINED` incident for a lane whose due messages no worker runs, unless the lane already has one."""
+    """Start a `NOT_DRAINED` incident, which says that a lane has due messages that no worker runs.
+
+    Nothing happens if the lane already has such an incident, or if the rule is younger than `rules.REPORT_AFTER`.
+    """
     rule, now = context.rule, context.now
     key = {"source": source, "lane": lane.name, "category": IncidentCategory.NOT_DRAINED, "fingerprint": ""}
     if rule.created_at > now - rules.REPORT_AFTER or rule.incidents.filter(**key, due_at__isnull=False).exists():
@@ -314,10 +323,11 @@ def start_not_drained_incident(context: rules.Context, source: str, lane: Lane) 
 
 
 def assign_letters(context: rules.Context, categorizer: Categorizer, *, deadline: float) -> None:
-    """Choose an incident for each letter that a database trigger has recorded in an unassigned `IncidentMessage`.
+    """Add the letters that have recently arrived, failed again or been held to incidents.
 
-    No further batch starts after `deadline`, which is a value of `time.monotonic()`. A letter that has no group yet is
-    left for a later check.
+    A database trigger has recorded each such letter in an `IncidentMessage` row without an incident. The rows are
+    processed in batches, until `time.monotonic()` reaches `deadline`. A letter that has no group yet is left for a
+    later check.
     """
     params = {"rule_id": context.rule.pk, "after": 0, "limit": BATCH_SIZE}
     while rows := fetch_all(_NOTED_LETTERS_SQL, params):
@@ -328,10 +338,11 @@ def assign_letters(context: rules.Context, categorizer: Categorizer, *, deadline
 
 
 def _filter_noted_letters(rule: AlertRule, rows: Sequence[Row]) -> list[Row]:
-    """Return one row of `_NOTED_LETTERS_SQL` for each letter that can be assigned to an incident now.
+    """Return the rows whose letters can be assigned to an incident now, with one row for each letter.
 
-    Rows that need no incident are deleted, such as duplicates and types that the rule does not cover. Rows whose group
-    is not ready yet are left for a later check.
+    `rows` are unassigned `IncidentMessage` rows, as read by `_NOTED_LETTERS_SQL`. Those that need no incident are
+    deleted, such as duplicates and types that the rule does not cover. Those whose group is not ready yet are left for
+    a later check.
     """
     message_types = {row.message_type for row in rows} - {None}  # A deleted letter has none.
     covered_types = {name for name in message_types if matches_type(rule, name)}
@@ -350,10 +361,10 @@ def _filter_noted_letters(rule: AlertRule, rows: Sequence[Row]) -> list[Row]:
 
 
 def _assign_batch(context: rules.Context, rows: Sequence[Row], categorizer: Categorizer) -> None:
-    """Assign an incident to the letter of each row of `_NOTED_LETTERS_SQL`.
+    """Assign a batch of letters to incidents. `rows` are their unassigned `IncidentMessage` rows.
 
-    If the message already has an `IncidentMessage` in an incident (`row.known_id`), that row is updated, and the newly
-    noted row is deleted.
+    A letter may already have an older row that links it to an incident, for example from when its message was still
+    queued. In that case, the older row is updated, and the unassigned row is deleted.
     """
     if not rows:
         return
@@ -399,10 +410,12 @@ def _build_failure(row: Row, category: IncidentCategory) -> Failure:
 
 
 def _is_new_error(rule: AlertRule, group: FailureGroup) -> bool:
-    """Return True if a group's error is new to a rule.
+    """Return True if a group's error is new to a rule, because it first occurred after the rule was created.
 
-    The error is new if the source and message types that the rule covers first failed with it after the rule was
-    created. If an upgrade has regrouped the error, the first failure must also be later than that upgrade.
+    If the rule is limited to a source or a message type, the error only has to be new for that source or type.
+
+    An upgrade can move an old error into a new group. For such a group, the first failure must also be later than the
+    upgrade.
     """
     # An imported failure can be much older than its group, so prefer the time at which the group became NEW.
     created_at = group.state_at if group.state == GroupState.NEW else group.first_seen_at

@@ -13,7 +13,7 @@ from deadletters.models.alerts import IncidentCategory, Severity
 
 GROWTH_FACTOR = 10
 MIN_GROWN_SIZE = 100
-"""An incident is announced again once it has grown by `GROWTH_FACTOR`, and has at least this many messages."""
+"""An incident is announced again when it has grown `GROWTH_FACTOR` times, to at least `MIN_GROWN_SIZE` messages."""
 
 
 class Event(StrEnum):
@@ -37,13 +37,15 @@ class Change(NamedTuple):
 
 
 def find_event(facts: IncidentFacts, verdict: Verdict, context: Context) -> Event | None:
-    """Return the change to announce in chat, or None."""
+    """Return the event to announce in chat, such as the start or the end of the incident, or None for no event."""
     incident = facts.incident
     if not is_in_scope(incident, context.rule):
         return None
     is_held_with_block = any(cohort.blocks_while_held for cohort in facts.cohorts)
+    # An operator has held a message, and others wait behind it in its stream. Announce that when the severity changes.
     if is_held_with_block and not verdict.emergency and verdict.severity != incident.severity:
         return Event.BLOCKED_STREAM
+    # Outside an emergency, `Terminal` letters get a daily notification instead of a start and an end.
     if incident.category == IncidentCategory.TERMINAL and not (incident.emergency or verdict.emergency):
         return Event.STARTED if _is_daily_notification_due(facts) else None
     if verdict.severity == incident.severity:
@@ -65,6 +67,7 @@ def _find_event_at_same_severity(facts: IncidentFacts) -> Event | None:
     """Return the event for an incident whose severity has not changed, or None to announce nothing."""
     incident = facts.incident
     if incident.severity == Severity.NONE:
+        # The severity was and is NONE. That leaves one case to announce: new letters that are finished or held.
         if facts.open_cohorts or not facts.has_unmuted_letters or not incident.has_own_failures:
             return None
         # All letters are finished. Either they were held until now, or they arrived and finished between two checks.
@@ -84,7 +87,8 @@ def _find_event_at_same_severity(facts: IncidentFacts) -> Event | None:
 def _is_daily_notification_due(facts: IncidentFacts) -> bool:
     """Return True if an incident of `Terminal` letters should be announced, which happens at most once a day.
 
-    The incident must have an unfinished, unmuted letter that arrived at least a day after any earlier notification.
+    Only unfinished, unmuted letters count. The first such letter is announced at once. After a notification, the next
+    one is due when a letter arrives at least a day later.
     """
     cohorts = [cohort for cohort in facts.unfinished_cohorts if not cohort.is_muted]
     if not cohorts:

@@ -43,15 +43,15 @@ CHECK_SECONDS = 10
 """The time limit for each of three steps: assigning queued messages, assigning letters, and reading incidents."""
 MIN_OLDER_INCIDENTS = 50
 OLDER_TURNS = 8
-"""A check reads 1/OLDER_TURNS of the quiet incidents, but at least `MIN_OLDER_INCIDENTS` of them.
+"""Older incidents take turns to be read. A check reads 1/OLDER_TURNS of them, but at least `MIN_OLDER_INCIDENTS`.
 
-Here, an incident is quiet if it has had no new failure within `rules.CLUSTER_WINDOW`.
+An incident is *older* if it has had no new failure within `rules.CLUSTER_WINDOW`.
 """
 BACKLOG_INCIDENTS = 50
 """With this many due incidents, a check may run out of time, so the order in which it reads them matters."""
 LARGE_INCIDENT = 10_000
 READ_INTERVAL = timedelta(seconds=10)
-"""Large incidents are read less often: each `LARGE_INCIDENT` unfinished messages delay the next read by this much.
+"""Large incidents are read less often: the next read waits this long per `LARGE_INCIDENT` unfinished messages.
 
 For example, an incident with 30,000 unfinished messages is read at most every 30 seconds.
 """
@@ -100,8 +100,8 @@ def check_incidents(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[F
         return texts.describe_changes(changes, context)
     findings = [texts.describe_resolution(page, former_emergencies[page.pk], rule) for page in resolved_pages]
     for page, emergencies in triggered_pages.items():
-        # A pager merges a further notification into the open page. Any other channel would alert its reader again, so
-        # it is notified only when the page opens.
+        # A pager adds a further notification to the open page without alerting anyone again. Chat cannot do that, so
+        # chat is notified only when the page opens.
         if is_pager or page.opened_at == now:
             findings.append(texts.describe_page(page, emergencies, context))
     return findings
@@ -152,9 +152,11 @@ def _skip_on_timeout(log_event: str, **log_fields: object) -> Iterator[None]:
 
 
 def _delete_obsolete_incidents(context: Context) -> None:
-    """Delete finished incidents that are over a day old, and incidents of sources that the rule no longer covers.
+    """Delete the incidents that a rule no longer needs.
 
-    The latest incident of an error is kept for as long as the error has a group, as evidence that the error is not new.
+    - A finished incident is deleted after a day. The latest incident of each error is an exception, because it shows
+      that the error is not new. That incident is kept for as long as the error has a group.
+    - If the rule is limited to a source, the incidents of other sources are deleted.
     """
     rule = context.rule
     has_group = Exists(GroupFingerprint.objects.filter(fingerprint=OuterRef("fingerprint")))
@@ -203,9 +205,7 @@ def _assign_queued_messages(lanes: Mapping[LaneKey, Lane], categorizer: Categori
 def _list_due_incidents(context: Context) -> list[Incident]:
     """Return the incidents that this check should read, starting with the one that has been due longest.
 
-    The list has the incidents with recent failures, and a share of the others (see `OLDER_TURNS`). If the list is long,
-    the incidents of each source's newest letters are interleaved with it. A flood of failures in one source then does
-    not delay the alerts of another.
+    Incidents with recent failures are read in every check. Older incidents take turns.
     """
     rule = context.rule
     due = rule.incidents.filter(due_at__lte=context.now).order_by("due_at", "started_at")
@@ -223,6 +223,8 @@ def _list_due_incidents(context: Context) -> list[Incident]:
     incidents = sorted(dict.fromkeys(recent + older), key=attrgetter("due_at"))
     if len(incidents) < BACKLOG_INCIDENTS:
         return incidents
+    # The check may not reach the end of this long list. So that a flood in one source does not delay the alerts of
+    # another, alternate between the list and the incidents of each source's newest letters.
     newest_ids = find_newest_work(_INCIDENT_SQL.format(rule_id=rule.pk), MAX_FINDINGS)
     by_id = due.filter(is_recent).in_bulk(newest_ids)
     newest = [by_id[pk] for pk in newest_ids if pk in by_id]
@@ -273,7 +275,10 @@ def _forget_old_terminal_letters(incident: Incident, context: Context) -> None:
 
 
 def _assign_pages(emergencies: Sequence[Change], context: Context) -> dict[Alert, list[Change]]:
-    """Add each new emergency to an open page or a new one, and return the emergencies by page."""
+    """Add each new emergency to a page, and return the emergencies by page.
+
+    An emergency joins an open page if `rules.choose_page` finds one. All other emergencies share one new page.
+    """
     if not emergencies:
         return {}
     rule = context.rule

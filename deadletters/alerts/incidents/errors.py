@@ -31,9 +31,10 @@ from queues.models.messages import MODELS
 from queues.transports.routes import get_transport
 
 _QUEUE_ERRORS = {cls.__name__ for cls in (ExchangeRefused, MessageTooLarge, TransactionMisuse, Unpublishable)}
-"""Errors that the queues store as terminal, although the application has not declared them permanent.
+"""The names of the exceptions that count as unexpected errors, although the queues store them as terminal.
 
-They count as unexpected errors. The names have no module, because the queues store their own exceptions without one.
+The queues raise these themselves, so the application has not declared the failure permanent. The names have no module,
+because the queues store their own exceptions without one.
 """
 
 # Returns a failure's cause, and whether a policy may recover it automatically. `awaits_error` means that the policy is
@@ -46,7 +47,10 @@ SELECT deadletters_get_cause(%(cause)s, %(failure_reason)s, %(source_reason)s) A
 
 
 class Categorizer:
-    """Categorizes failures. It caches the recovery policies' results, so use a new instance for each check."""
+    """Categorizes a failure as an outage, a `Terminal` failure or an unexpected error.
+
+    The category depends on the recovery policies, whose results are cached. So use a new instance for each check.
+    """
 
     def __init__(self) -> None:
         self._evaluate_policy = cache(_evaluate_policy)
@@ -77,8 +81,7 @@ def get_letter_facts(row: Row) -> LetterFacts:
 def categorize_unreachable(destination: str) -> IncidentCategory:
     """Return the category for an outbox destination that cannot be reached.
 
-    This is an outage, unless the destination's route is missing or broken. Such a problem does not clear by itself, so
-    it is an unexpected error.
+    Normally, this is an outage. A missing or broken route does not clear by itself, so it is an unexpected error.
     """
     try:
         get_transport(destination)
@@ -88,10 +91,13 @@ def categorize_unreachable(destination: str) -> IncidentCategory:
 
 
 class QueuedError(NamedTuple):
-    """The last error of a queued message, with the fingerprint and the facts that its dead letter would have.
+    """The last error of a queued message, described as if the message were already a dead letter.
 
-    `text`, and the title and message of `fingerprint`, can contain secrets from the payload. Show the result of
-    `hide_secrets` instead.
+    Attributes:
+        text: The stored error text. It can contain secrets from the payload.
+        fingerprint: The parsed error. Its title and message can contain secrets too, so show the result of
+            `hide_secrets` instead.
+        facts: The values on which recovery policies match.
     """
 
     message_id: UUID

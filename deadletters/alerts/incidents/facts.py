@@ -20,7 +20,7 @@ class State(StrEnum):
     """The state of a message in an incident. `incident_messages.sql` returns the same values."""
 
     FAILING = "failing"
-    """The message is an unfinished dead letter, keeps failing its retries, or waits in a long backoff after failing."""
+    """The message is an unfinished dead letter, or a queued message that keeps failing or is in a long backoff."""
     AWAITING_RETRY = "awaiting_retry"
     """The queued message has failed, but it is too early to tell whether its retries will fail too."""
     WAITING = "waiting"
@@ -49,7 +49,7 @@ class Cohort:
         category: The category of their current error, which can differ from the incident's category.
         size: The number of messages.
         failure_times: When each message began to fail. A large cohort has only the latest of these times.
-        failing_since: When the first message began to fail. A released letter counts from its release instead.
+        failing_since: When the first message began to fail. For a letter that was held, the end of the hold counts.
         is_letter: True for dead letters, and False for messages that are still queued.
         has_automatic_retries: The messages are queued, or an automatic recovery policy covers them. This stays true
             after the policy has reached its limit.
@@ -59,9 +59,9 @@ class Cohort:
         blocks_perspective: One of the messages blocks every event of a sequential perspective.
         outcome: Set only for finished letters.
         sample_id: The ID of the newest letter or queued message.
-        decision: Why the unfinished letters wait. It is taken from a sample, preferably one that needs attention.
-        delay_cap: The value of `max_delays`, if the letters have reached that limit.
-        message_type, builds: These values are not masked.
+        decision: Why the unfinished letters have not been recovered yet. One sample letter stands for the cohort.
+        delay_cap: Set if the handler has delayed the messages more often than `max_delays` allows. It is that limit.
+        message_type, builds: The messages' type, and the builds on which they failed. Neither is masked.
     """
 
     state: State
@@ -110,8 +110,8 @@ class LaneFacts:
         reports_successes: The lane's successes are known. False for a source such as a broker's dead-letter queue,
             which shows only failures.
         last_deploy_at: When the lane's source last changed its build, by a deploy or a rollback.
-        last_retry_at: The latest time for which the retry of a failed message is scheduled, which shows how recently
-            the lane has failed. If the handler sets its own `backoff`, it is the time of the latest failure instead.
+        last_retry_at: Shows how recently the lane has failed. Normally, it is the time of the latest scheduled retry.
+            For a handler that sets its own `backoff`, it is the time of the latest failure.
         has_due_work: Messages are running or waiting for a worker, and none has recently failed.
         is_overdue: Messages have been due for `rules.REPORT_AFTER`, and no worker has attempted any.
     """

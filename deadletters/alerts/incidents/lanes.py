@@ -32,14 +32,15 @@ from queues.workers import heartbeat
 MOVING_FOR = timedelta(minutes=1)
 """To save work on busy lanes, a lane is skipped if it has had a success within this time and no recent failure."""
 SCAN_LIMIT = 1_000
-"""A check reads at most this many lanes of a queue, and this many of the first and last messages of each lane."""
+"""A check reads at most this many lanes of a queue, and at most this many messages from each end of a lane."""
 WATCH_AFTER = timedelta(minutes=1)
 """A message joins an incident once it has been failing for this long. Most failed messages succeed sooner."""
 WATCH_LIMIT = 50
-"""For each error class in a lane, a check adds this many of the oldest and of the newest messages to incidents.
+"""Limits how many queued messages a check adds to incidents, which keeps a backlog cheap to check.
 
-The limit keeps a backlog cheap to check. The remaining messages are added when these have finished, or when they become
-letters. Twice the limit is enough to reach the largest allowed `AlertRule.emergency_threshold`.
+For each error class in a lane, a check adds this many of the oldest messages, and this many of the newest. Together,
+they can reach the largest allowed `AlertRule.emergency_threshold`. The messages in between are added later, when others
+have finished or when they become letters.
 """
 
 LaneKey = tuple[str, str]
@@ -62,12 +63,14 @@ class MessageSummary:
     Attributes:
         state: A value of `QueueState`.
         message_id: The ID of the oldest message.
-        since: When the oldest message began to fail, or else when the first message became due.
+        since: When the oldest message began to fail. If none has failed, when the first message became due.
         due_at: When the first message can run, or None if a message is running.
-        last_due_at: For failing messages, when the last retry is due. If their handler sets its own `backoff`, it is
-            the time of the last failure instead. In the other states, it is when the first message can run.
-        failed_ids: The oldest and the newest `WATCH_LIMIT` of the messages that are unreachable, or have been failing
-            for `WATCH_AFTER`.
+        last_due_at: Shows how recently a worker has attempted a message. The value depends on the state:
+            - Failing: when the last retry is due.
+            - Failing, with a handler that sets its own `backoff`: when the last failure happened.
+            - Any other state: when the first message can run.
+        failed_ids: The messages to add to incidents. They are unreachable, or have been failing for `WATCH_AFTER`.
+            `WATCH_LIMIT` limits their number.
     """
 
     lane: str
@@ -154,11 +157,12 @@ def _list_queues(source: str) -> list[str]:
 
 
 def _exclude_unhandled(source: str, lanes: dict[str, Lane], now: datetime) -> dict[str, Lane]:
-    """Return `lanes` without the lanes that have no handler and are still within their grace period.
+    """Return `lanes` without the lanes whose messages are still waiting for a handler to appear.
 
-    A message waits `unhandled_grace_seconds` for a handler to appear, so it is not overdue during that time.
-    Afterwards, a worker turns it into a dead letter.
+    A message without a handler may wait for `unhandled_grace_seconds`, so it is not overdue during that time.
+    Afterwards, a worker turns the message into a dead letter.
     """
+    # After the grace period, a worker gets the usual `REPORT_AFTER` before the lane counts as overdue.
     cutoff = now - timedelta(seconds=conf().unhandled_grace_seconds) - REPORT_AFTER
     waiting = {name for name, lane in lanes.items() if not lane.failing and (lane.due_at or now) > cutoff}
     if source == INBOX and waiting:
@@ -194,10 +198,12 @@ def _get_last_deploy_time(source: str) -> datetime | None:
 def read_lane_facts(
     keys: Collection[LaneKey], queued_lanes: Mapping[LaneKey, Lane], now: datetime
 ) -> dict[LaneKey, LaneFacts]:
-    """Return the `LaneFacts` for each `(source, lane name)` in `keys`. The sources need not be built-in queues.
+    """Return the `LaneFacts` of each lane in `keys`, such as its latest success and whether it is paused.
 
-    `queued_lanes` is the result of `find_lanes`. A lane that is missing from it is treated as having no queued
-    messages.
+    Args:
+        keys: `(source, lane name)` pairs. The sources can be built-in queues or connectors.
+        queued_lanes: The queued messages of each lane, from `find_lanes`. A lane that is missing here is treated as
+            having no queued messages.
     """
     names_by_source = defaultdict(set)
     for source, name in keys:

@@ -26,9 +26,10 @@ from queues.db import Row, fetch_all
 
 BATCH_SIZE = 5_000
 GRACE_PERIOD = timedelta(minutes=4)
-"""How long a letter counts as `State.WAITING` after an operator releases it, or after an unconfirmed recovery.
+"""How long a letter counts as `State.WAITING` after one of these events:
 
-In the first case, the operator is probably about to recover the letter. In the second, the letter may yet fail again.
+- An operator has released the letter from a hold, and is probably about to recover it.
+- The letter has been sent again without a confirmation, and may yet fail again.
 """
 
 # Returns the group of each fingerprint, and whether it is muted or held for the source. `IS NOT FALSE` also accepts a
@@ -118,7 +119,10 @@ def _build_cohorts(incident: Incident, rows: Sequence[Row], categorizer: Categor
 
 
 def _get_fingerprint(incident: Incident, row: Row, error: QueuedError | None) -> str:
-    """Return the fingerprint of a cohort's current error, or the incident's if its messages no longer exist."""
+    """Return the fingerprint of a cohort's current error.
+
+    If the cohort's messages no longer exist, return the fingerprint of the incident.
+    """
     if error:
         return error.fingerprint.value
     return str(row.fingerprint or incident.fingerprint)
@@ -143,7 +147,7 @@ def _categorize_letters(cohort: Cohort, row: Row, incident: Incident, categorize
     if state is State.FAILING and leaves_incident(incident, category):
         unassigned = IncidentMessage.objects.filter(rule=incident.rule_id, incident=None)
         if unassigned.filter(dead_letter_id__in=row.sample_ids).exists():
-            state = State.WAITING  # They will move to another incident once their new error has a group.
+            state = State.WAITING  # The letters will move to another incident once their new error has a group.
     return replace(
         cohort, state=state, category=category, has_automatic_retries=categorizer.has_automatic_policy(facts)
     )
@@ -187,6 +191,7 @@ def _apply_decisions(cohort: Cohort, decisions: Sequence[LetterDecision], now: d
         state = State.HELD  # The group may be held before the hold has been copied to its letters.
     elif state is State.FAILING and all(_is_in_run_paused_by_operator(sample) for sample in decisions):
         state = State.WAITING
+    # Prefer a sample letter that needs attention. Otherwise, use the oldest.
     decision = next((sample for sample in decisions if sample.needs_attention), decisions[-1])
     retry_at = decision.waits_until
     if retry_at is None and decision.decision in _DUE_NOW:

@@ -33,9 +33,10 @@ JOIN_PAGE_WITHIN = timedelta(minutes=5)
 """For this long after a page has opened, any new emergency joins it instead of opening another page."""
 DAY = timedelta(days=1)
 COUNTS_TRUSTED_FOR = DAY
-"""For how long after a failure the absence of successes in its lane counts towards an emergency.
+"""How long after a failure the statement "its lane has had no success since" can be trusted.
 
-The records of successes expire, and that must not turn old letters into an emergency.
+The records of successes expire. Without this limit, a lane with old letters would eventually appear to have had no
+success since they failed, and would become an emergency.
 """
 FLAPPING_RECURRENCES = 2
 """An outage that has returned this many times without a quiet period is flapping. See `_is_flapping`."""
@@ -60,8 +61,8 @@ class Verdict(NamedTuple):
 def decide(all_facts: Sequence[IncidentFacts], context: Context) -> dict[UUID, Verdict]:
     """Return the verdict for each incident, by its ID.
 
-    An existing emergency lasts until its work is resolved. Every other incident gets an ordinary severity, and is a
-    candidate for a new emergency unless its lane is paused. The candidates of one lane are judged together.
+    An existing emergency lasts until its work is resolved. Every other incident first gets a severity below emergency.
+    Then the incidents of each lane are judged together, to find new emergencies. A paused lane gets no new emergency.
     """
     verdicts = {}
     candidates_by_lane = defaultdict(list)
@@ -85,12 +86,15 @@ def decide(all_facts: Sequence[IncidentFacts], context: Context) -> dict[UUID, V
 
 
 def is_in_scope(incident: Incident, rule: AlertRule) -> bool:
-    """Return False if the rule reports only new errors and regressions, and the incident is neither."""
+    """Return True if the rule reports this incident.
+
+    A rule with the scope `NEW` reports only new errors and regressions. Every other scope accepts all incidents here.
+    """
     return rule.scope != IncidentScope.NEW or incident.is_new_error or incident.is_regression
 
 
 def _is_unresolved(facts: IncidentFacts, context: Context) -> bool:
-    """Return True if an existing emergency should stay open, even if it would not become an emergency now."""
+    """Return True if an existing emergency still has unfinished work, and so stays an emergency."""
     if facts.incident.category == IncidentCategory.NOT_DRAINED:
         return facts.lane.has_due_work and not facts.lane.has_succeeded_since(facts.incident.started_at)
     is_outage = facts.incident.emergency == Emergency.OUTAGE
@@ -139,8 +143,9 @@ def _list_lasting_failures(cohort: Cohort, lane: LaneFacts, now: datetime) -> Se
     times = [time for time in cohort.failure_times if time <= now - REPORT_AFTER]
     if cohort.state is State.FAILING:
         return times
-    # A retry can wait behind a backlog, or for a worker, so one old failure alone does not show that the error lasts.
-    # It does last if the lane's other messages have kept failing, and none has succeeded.
+    # The message awaits a retry, which a backlog or a missing worker can delay. One old failure therefore does not show
+    # that the error lasts. Count the message only if the lane was still failing `REPORT_AFTER` later, and has had no
+    # success since.
     if lane.last_retry_at is None:
         return []
     return [time for time in times if time <= lane.last_retry_at - REPORT_AFTER and lane.has_only_failed_since(time)]
@@ -149,11 +154,12 @@ def _list_lasting_failures(cohort: Cohort, lane: LaneFacts, now: datetime) -> Se
 def _find_clusters(
     candidates: Sequence[IncidentFacts], category: IncidentCategory, size: int, now: datetime
 ) -> set[UUID]:
-    """Return the IDs of a lane's incidents that have a failure in a cluster.
+    """Return the IDs of the incidents whose failures are part of a cluster. `candidates` are one lane's incidents.
 
-    A *cluster* is `size` lasting failures of `category` that began within `CLUSTER_WINDOW` of each other. Unexpected
-    errors may be further apart if the lane has had no success since the first of them. The failures need not have the
-    same error, because one bug can raise several.
+    A *cluster* is `size` lasting failures of `category` that began within `CLUSTER_WINDOW` of each other. The failures
+    can have different errors, because one bug can raise several.
+
+    Unexpected errors also form a cluster over a longer time, if the lane has had no success since the first of them.
     """
     failures = []
     for facts in candidates:
@@ -168,6 +174,7 @@ def _find_clusters(
 
     lane = candidates[0].lane
     clustered = set()
+    # Test each sequence of `size` consecutive failures.
     for first in range(len(failures) - size + 1):
         last = first + size - 1
         # A type that gets one message every few hours never fills the window, but can be broken too.
@@ -183,8 +190,9 @@ def _find_bystanders(
 ) -> list[IncidentFacts]:
     """Return the small incidents that are emergencies only because a larger incident in their lane is one.
 
-    These *bystanders* lose their emergency. For example, a single malformed message fails just before a bad deploy
-    breaks the whole lane. That message must not keep the page open after the rollback.
+    These *bystanders* must not count as emergencies. For example, one malformed message fails, and then a bad deploy
+    breaks the whole lane. A rollback fixes the lane, but not the malformed message. As an emergency, that message would
+    keep the page open.
     """
     thresholds = {Emergency.ERRORS: context.rule.emergency_threshold, Emergency.TERMINAL_LETTERS: EMERGENCY_SIZE}
     related_emergencies = defaultdict(list)
@@ -199,6 +207,7 @@ def _find_bystanders(
         threshold = thresholds[emergency]
         small = [facts for facts in related if facts.size < threshold]
         has_main_error = any(facts.open_size >= threshold for facts in related)
+        # One incident is an emergency by itself, and the small ones would not be one even together.
         if has_main_error and sum(facts.size for facts in small) < threshold:
             bystanders += [facts for facts in small if not any(map(_blocks_many, facts.open_cohorts))]
     return bystanders
@@ -217,6 +226,7 @@ def _is_long_outage(failing: Sequence[Cohort], lane: LaneFacts, context: Context
     long_failing = [cohort for cohort in cohorts if cohort.failing_since <= cutoff]
     if not long_failing:
         return False
+    # Automatic retries have not finished these messages in all that time.
     if any(cohort.has_automatic_retries for cohort in long_failing):
         return True
 
@@ -228,13 +238,15 @@ def _is_long_outage(failing: Sequence[Cohort], lane: LaneFacts, context: Context
     times = [time for cohort in cohorts for time in cohort.failure_times if not lane.has_succeeded_since(time)]
     if len(times) < rule.emergency_threshold:
         return False
+    # The first failure must be old enough, and the last must be recent enough to trust the lack of successes.
     return min(times) <= cutoff and max(times) > cutoff - COUNTS_TRUSTED_FOR
 
 
 def _find_outage_of_whole_lane(candidates: Sequence[IncidentFacts], context: Context) -> set[UUID]:
-    """Return the IDs of the outage incidents whose handler has its own backoff, if their whole lane is down.
+    """Return the IDs of a lane's outage incidents if the whole lane is down, and otherwise an empty set.
 
-    The lane's incidents are judged together, because one outage often raises several errors.
+    Only messages whose handler has its own backoff are considered. The lane's incidents (`candidates`) are judged
+    together, because one outage often raises several errors.
     """
     lane = candidates[0].lane
     cohorts = []
@@ -251,17 +263,16 @@ def _find_outage_of_whole_lane(candidates: Sequence[IncidentFacts], context: Con
 def _is_whole_lane_down(cohorts: Sequence[Cohort], lane: LaneFacts, context: Context) -> bool:
     """Return True if a whole lane has been down for `rule.outage_time`, for a handler that sets its own `backoff`.
 
-    Such a handler expects some messages to fail for hours, such as the webhooks for one customer's dead endpoint.
-    Retries of those messages say nothing about the other endpoints, even in a night without successes. So only the
-    messages that began to fail after the lane's last success count as evidence.
-
-    Messages that are blocked behind a failed message in a stream are never tried, so they cannot fail. After a day
-    without any success, a long queue of such messages is enough evidence by itself.
+    Such a handler expects some messages to fail for hours, such as the webhooks for one customer's dead endpoint. Their
+    repeated failures say nothing about the other endpoints. So the evidence for an outage is the messages that began to
+    fail after the lane's last success.
     """
     rule = context.rule
     cutoff = context.now - rule.outage_time
     if lane.has_succeeded_since(cutoff):
         return False
+    # Messages behind a failed message in a stream are never tried, so they cannot add failures. After a day without any
+    # success, a long queue of such messages is enough evidence by itself.
     has_long_queue = any(cohort.failing_since <= cutoff and _has_long_queue(cohort) for cohort in cohorts)
     if has_long_queue and not lane.has_succeeded_since(context.now - DAY):
         return True
@@ -323,8 +334,8 @@ def _get_severity(facts: IncidentFacts, context: Context) -> Severity:
 def _is_flapping(facts: IncidentFacts, context: Context) -> bool:
     """Return True if an outage has cleared, but has returned so often that its end should not be announced yet.
 
-    The incident stays open until a quiet period has passed without failures, so that chat is not flooded with starts
-    and ends.
+    Announcing each start and end would flood the chat. So the incident stays open until a quiet period has passed
+    without failures.
     """
     incident = facts.incident
     if incident.category != IncidentCategory.OUTAGE or incident.recurrences < FLAPPING_RECURRENCES:
@@ -342,10 +353,10 @@ def is_quiet(incident: Incident, time: datetime, context: Context) -> bool:
 
 
 def continues(incident: Incident, failed_at: datetime, lane: LaneFacts, context: Context) -> bool:
-    """Return True if a new failure with the same error joins the unfinished `incident`, instead of starting another.
+    """Return True if a new failure joins `incident`, and False if it starts a new incident.
 
-    A single open letter keeps an incident unfinished indefinitely. If every later failure joined that incident, the
-    next wave of the error would never be announced.
+    `incident` is unfinished, and has the same error as the failure. Joining is not automatic, because a single open
+    letter keeps an incident unfinished indefinitely. The next wave of the error would then never be announced.
     """
     last_failed_at = incident.last_failed_at
     if last_failed_at is None or lane.has_only_failed_since(last_failed_at):
@@ -354,31 +365,35 @@ def continues(incident: Incident, failed_at: datetime, lane: LaneFacts, context:
     if incident.emergency != Emergency.ERRORS:
         return not was_quiet
 
-    # The incident has paged for a bug. A bug that affects only some messages has quiet hours too, so a new incident,
-    # which would page again, needs a sign that the bug had been fixed in between.
+    # The incident has paged for a bug, and a new incident would page again. A quiet period alone does not show that the
+    # bug was fixed, because a bug may affect only a few messages. So start a new incident only after a deploy, after
+    # one of the messages has succeeded, or after a day.
     has_deployed = lane.last_deploy_at is not None and lane.last_deploy_at > last_failed_at
     if was_quiet:
         return not (has_deployed or incident.has_successes or failed_at > incident.started_at + DAY)
-    # Failures within `REPORT_AFTER` of the last one may be late arrivals from before a rollback.
+    # Without a quiet period, a new incident needs both a deploy and a success. It also needs a gap of `REPORT_AFTER`,
+    # because an earlier failure may be a late arrival from before a rollback.
     return not (has_deployed and incident.has_successes and failed_at > last_failed_at + REPORT_AFTER)
 
 
 def continues_terminal_burst(recent_letters: int) -> bool:
-    """Return True if the next `Terminal` letter joins an emergency that a burst of such letters has caused.
+    """Return True if a burst of `Terminal` letters is still going on, so that the next letter joins its emergency.
 
-    `recent_letters` is the number of the burst's open letters within `CLUSTER_WINDOW`. Once the burst has subsided, the
-    everyday letters with the same error must not keep its page open. The limit is half the number that starts an
-    emergency, so that a borderline rate does not page again and again.
+    `recent_letters` is the number of the burst's open letters within `CLUSTER_WINDOW`. After the burst, further letters
+    start a new incident. Otherwise, everyday letters with the same error would keep the page open.
     """
+    # Half the number that starts an emergency, so that a borderline rate does not page again and again.
     return recent_letters >= EMERGENCY_SIZE // 2
 
 
 def leaves_incident(incident: Incident, category: IncidentCategory) -> bool:
-    """Return True if a letter must leave `incident`, now that it has failed with an error of `category`.
+    """Return True if a letter must leave `incident`, now that it has failed again with an error of `category`.
 
-    A letter leaves if its category has changed. For example, a card that is declined once the payment gateway is back
-    must not keep the outage's page open. There is one exception: if a letter failed because of a bug, and its recovery
-    then fails because of an outage, the letter stays. The outage does not show whether the bug is fixed.
+    A letter leaves if its category has changed. For example, a payment fails during an outage of the gateway. The
+    gateway returns, and then declines the card. That letter must not keep the outage's page open.
+
+    There is one exception. A letter stays if it first failed because of a bug, and now fails because of an outage. The
+    outage does not show whether the bug is fixed.
     """
     if incident.category == IncidentCategory.ERROR and category is IncidentCategory.OUTAGE:
         return False

@@ -56,8 +56,11 @@ Groups = Mapping[str, FailureGroup]
 def describe_changes(changes: Sequence[Change], context: Context) -> list[Finding]:
     """Return the findings that announce these changes of incidents in chat.
 
-    Incidents with the same event and severity share a finding if their letters are in the same group. Incidents without
-    letters share one finding for each queue, because a bad deploy or an outage often affects many types at once.
+    Incidents with the same event and severity can share a finding:
+
+    - Incidents with letters share one finding for each failure group.
+    - Incidents with only queued messages share one finding for each queue, because a bad deploy or an outage often
+      affects many message types at once.
     """
     groups = _load_groups(change.facts.incident for change in changes)
     batches = defaultdict(list)
@@ -76,7 +79,10 @@ def describe_page(page: Alert, emergencies: Sequence[Change], context: Context) 
 
 
 def describe_resolution(page: Alert, incidents: Sequence[Incident], rule: AlertRule) -> Finding:
-    """Return the finding that resolves a page. `incidents` are the page's last emergencies, if they still exist."""
+    """Return the finding that resolves a page.
+
+    `incidents` are the emergencies that the page had until this check. The list is empty if they have been deleted.
+    """
     summary = "Emergency ended"
     if incidents:
         error_names = _name_errors(incidents, _load_groups(incidents))
@@ -180,7 +186,8 @@ def _get_label(event: Event, incidents: Sequence[Incident]) -> str:
 def _name_errors(incidents: Sequence[Incident], groups: Groups) -> list[str]:
     """Return a masked text such as "KeyError in shop.PlaceOrder" for each error, in the order of `incidents`.
 
-    The caller must put each text after ": ", because the erasure of personal data searches for ": TITLE in ".
+    The caller must put each text after ": ". An error's title can contain personal data, and an erasure finds the title
+    in stored notifications by searching for ": TITLE in ".
     """
     lanes_by_error: dict[FailureGroup | str, list[str]] = defaultdict(list)
     for incident in incidents:
@@ -198,9 +205,10 @@ def _name_errors(incidents: Sequence[Incident], groups: Groups) -> list[str]:
 def _choose_link_and_sample(change: Change, groups: Groups, rule: AlertRule) -> tuple[str, str]:
     """Return the URL path that a notification links to, and an error message to quote, which may be empty.
 
-    The link leads to the messages that need attention, even if their error has changed since the incident started. Only
-    the linked group may be quoted, because the erasure of personal data finds a notification by the group ID in its
-    link.
+    The link leads to the messages that need attention, even if their error has changed since the incident started.
+
+    A quote can contain personal data. An erasure finds the notifications to clean by the group ID in their link, so the
+    quote must never come from another group than the linked one.
     """
     incident = change.facts.incident
     # Cohorts that need attention come first, and then letters before queued messages.
@@ -210,10 +218,12 @@ def _choose_link_and_sample(change: Change, groups: Groups, rule: AlertRule) -> 
     group = groups.get(incident.fingerprint)
     if cohorts and not cohorts[0].is_letter:
         return _get_queue_path(incident), _quote_queued_error(incident, cohorts[0])
+    # If the letters have since failed with another error, link to that error's group.
     if cohorts and cohorts[0].group_id and (group is None or group.pk != cohorts[0].group_id):
         group = FailureGroup.objects.filter(pk=cohorts[0].group_id).first() or group
     if group:
         return add_source(group.get_absolute_url(), rule), _quote_group(group)
+    # Only incidents that began in a built-in queue have a title of their own.
     if incident.error_title:
         return _get_queue_path(incident), ""
     return add_source(reverse("deadletters:overview"), rule), ""
@@ -296,9 +306,10 @@ def _describe_changed_errors(changes: Sequence[Change], groups: Groups) -> Itera
 
 
 def _describe_other_letters(changes: Sequence[Change], groups: Groups, rule: AlertRule) -> Iterator[str]:
-    """Yield a line if the first incident's group has unfinished letters that are not part of these incidents.
+    """Yield a line with the number of unfinished letters in the first incident's whole failure group.
 
-    Without that line, "No action needed" would suggest that the whole group is finished.
+    The line is needed only if some of those letters are outside the incidents in `changes`. Without it, "No action
+    needed" would suggest that the whole group is finished.
     """
     group = groups.get(changes[0].facts.incident.fingerprint)
     if group is None or rule.message_type:  # A group's counts cannot be filtered by message type.
