@@ -200,7 +200,8 @@ class Check:
             for name, queue in list_routes(self.app).items()
             if not self.capture.is_excluded(name) and not getattr(self.app.tasks[name], "is_queues_task", False)
         }
-        if unconsumed := routed.difference(*(worker["destinations"] for worker in workers)):
+        consumed = {name for worker in workers for name in worker["destinations"]}
+        if unconsumed := routed - consumed:
             self.write("warning", "recovery", UNCONSUMED.format(queues=", ".join(sorted(unconsumed))))
 
     def find_queue(self) -> str:
@@ -218,13 +219,14 @@ class Check:
             raise CheckFailed(f"No connected worker consumes “{chosen}”. They consume: {', '.join(sorted(queues))}.")
         without_task = [worker for worker in workers if check_task.NAME not in worker["checks"]]
         candidates = {chosen} if chosen else queues
-        queues = candidates.difference(*(worker["destinations"] for worker in without_task))
-        if not queues:
+        unsafe_queues = {name for worker in without_task for name in worker["destinations"]}
+        safe_queues = candidates - unsafe_queues
+        if not safe_queues:
             names = ", ".join(sorted(worker["name"] for worker in without_task)[:5])
             raise CheckFailed(f"These workers lack the test task, and would discard it. Stop them: {names}.")
         # Prefer the default queue, and then the app's other queues. Any other queue may be private to one worker.
         default, known = self.app.conf.task_default_queue, self.app.amqp.queues
-        queue = str(min(queues, key=lambda name: (name != default, name not in known, name)))
+        queue = str(min(safe_queues, key=lambda name: (name != default, name not in known, name)))
         workers = [worker for worker in workers if queue in worker["destinations"]]
         for warning in dict.fromkeys(text for worker in workers for text in worker["warnings"]):
             self.write("warning", "worker", warning)

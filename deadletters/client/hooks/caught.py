@@ -248,5 +248,5 @@ def _is_own_code(task: Task, stack: Stack) -> bool:
     if _SIGNAL_MODULE in modules[modules.index(_TRACE_MODULE) :]:
         return False
     functions = (type(task).__call__, task.run, inspect.unwrap(task.run))
-    codes = [getattr(function, "__code__", None) for function in functions]
-    return any(frame.f_code in codes for frame, _ in stack)
+    task_codes = [getattr(function, "__code__", None) for function in functions]
+    return any(frame.f_code in task_codes for frame, _ in stack)

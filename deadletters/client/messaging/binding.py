@@ -117,8 +117,8 @@ def bind_call(
     old, new = stored.split(", "), current.split(", ")
     is_wrapped = _is_wrapped(task)
     count = prepended + len(args)
-    reach = _count_reachable(old, count, kwargs, is_wrapped=is_wrapped)
-    has_moved = _has_moved(stored, current, reach)
+    reachable_count = _count_reachable(old, count, kwargs, is_wrapped=is_wrapped)
+    has_moved = _has_moved(stored, current, reachable_count)
     change = _describe_change(stored, current)
     if has_moved and not by_name:
         raise ArgumentsMoved(f"The task {task.name} {change}.{_describe_positions(task, stored, kwargs)}")

@@ -185,7 +185,7 @@ class RemoteDashboard:
         by_id = {result.get("record_id"): result for result in response["results"]}
         for record in batch:
             result = by_id.get(record["record_id"], {})
-            if self._end_running(record):
+            if self._stop_sending_if_copy(record):
                 continue
             # Drop a refused "ended" or "retry" record too, because it would be out of date when it is offered again.
             if result.get("outcome") == "stored" or (result and record.get("kind") in ("ended", "retry")):
@@ -195,7 +195,7 @@ class RemoteDashboard:
             if record.get("token"):  # This is a recovery's outcome, so its run may now send more letters.
                 self.poll_seconds = MIN_POLL_SECONDS
 
-    def _end_running(self, record: Record) -> bool:
+    def _stop_sending_if_copy(self, record: Record) -> bool:
         """If `record` is the copy of a running task, stop sending that copy and return True.
 
         Such a copy is built in memory. Return False for a record from the spool, which the caller must remove or keep.
@@ -207,7 +207,7 @@ class RemoteDashboard:
 
     def _refuse(self, record: Record, reason: str) -> None:
         """Log a record that the dashboard has refused, and keep it in the spool to be offered again later."""
-        if self._end_running(record):  # The journal still has the task.
+        if self._stop_sending_if_copy(record):  # The journal still has the task.
             return
         self.last_refusal = excerpt(f"The dashboard refused a record ({describe(record)}): {reason.rstrip('.')}.", 500)
         if self.spool.postpone(record):

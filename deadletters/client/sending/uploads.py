@@ -64,7 +64,7 @@ class Uploader:
         """The current maximum number of records in a request."""
         self.failure_count = 0
         """The number of requests in a row that have failed."""
-        self.is_check_due = False
+        self.is_empty_request_due = False
         """Whether to send an empty request before the next batch, to test that the dashboard works at all."""
         self.stored_counts = Counter[str]()
         """The number of records in successful requests, by kind."""
@@ -130,7 +130,7 @@ class Uploader:
         Return False if they must be sent again at once, usually in a smaller request. Raises DashboardError if the
         caller should back off.
         """
-        if self.is_check_due:
+        if self.is_empty_request_due:
             self._check_empty_request()
         try:
             self.post(batch)
@@ -158,22 +158,23 @@ class Uploader:
         """
         record = batch[0]
         suspect = self.suspects.get(record["record_id"])
-        is_refusal = _blames_content(error) or (suspect is not None and suspect.is_refused)
+        is_content_to_blame = _blames_content(error) or (suspect is not None and suspect.is_refused)
         self.failure_count += 1
-        if not is_refusal and self.failure_count < ATTEMPTS:
+        if not is_content_to_blame and self.failure_count < ATTEMPTS:
             return False
         if error.retry_after:
-            self.is_check_due = True
+            self.is_empty_request_due = True
         else:
             self._check_empty_request()
-        if is_refusal:
+        if is_content_to_blame:
             return True
         if len(batch) > 1:
             self.limit = len(batch) // SHRINK_FACTOR or 1
             return False
         if isinstance(error, ConnectionLost) and _is_large(record):
             return True  # A proxy may refuse a large body by closing the connection.
-        were_others_stored = self._mark_suspect(record).stored_count < self.stored_counts[str(record.get("kind"))]
+        suspect = self._mark_suspect(record)
+        were_others_stored = suspect.stored_count < self.stored_counts[str(record.get("kind"))]
         if were_others_stored:
             return True
         self.skipped.add(record["record_id"])
@@ -203,7 +204,7 @@ class Uploader:
 
         If it fails, no record is to blame, so restore the full batch size and raise the error.
         """
-        self.is_check_due = False
+        self.is_empty_request_due = False
         try:
             self.post([])
         except RequestFailed:
