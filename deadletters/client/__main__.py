@@ -42,6 +42,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             parser.exit(2, f"{options.app} gives a {type(app).__name__}. Name the Celery app: --app MODULE:NAME.\n")
         app.loader.import_default_modules()
     except Exception as error:  # Importing the application can raise anything.
+        # A traceback helps with an error inside the application, but not with a mistyped --app.
         is_app_missing = isinstance(error, ModuleNotFoundError) and options.app.startswith(str(error.name))
         if not is_app_missing:
             sys.stderr.write(mask_credentials(traceback.format_exc()))

@@ -148,7 +148,7 @@ class Check:
     def check_serializers(self) -> None:
         """Check that workers can read and recover messages in the serializers that the app's tasks use.
 
-        The test task does not prove this, because it may use another serializer.
+        Sending the command's test task does not prove this, because that task may use another serializer.
         """
         conf = self.app.conf
         tasks = [task for name, task in self.app.tasks.items() if not self.capture.is_excluded(name)]
@@ -173,10 +173,12 @@ class Check:
     def check_recovery(self) -> None:
         """Check that the app's failed tasks could be recovered.
 
-        A worker must be available to publish recoveries, and all connected workers must use the app's broker and allow
-        its serializers. Also warn about tasks that are routed to a queue which no connected worker consumes.
+        - A worker must be available to publish recoveries.
+        - Every connected worker must allow the app's serializers, and should use the app's broker.
+        - Each queue to which tasks are routed should have a connected worker. A missing worker is only a warning.
         """
         is_remote = isinstance(self.dashboard, RemoteDashboard)
+        # Over HTTP, any worker publishes recoveries. With a database connection, the outbox's workers do.
         state = self.wait_for("workers" if is_remote else "has_outbox_worker")
         if not is_remote and not state["has_outbox_worker"]:
             raise CheckFailed(NO_PUBLISHER.format(queue=state["outbox_queue"]))
@@ -217,6 +219,7 @@ class Check:
         chosen = self.options.queue
         if chosen and chosen not in queues:
             raise CheckFailed(f"No connected worker consumes “{chosen}”. They consume: {', '.join(sorted(queues))}.")
+        # A worker's "checks" lists the features that it supports, including the test task.
         without_task = [worker for worker in workers if check_task.NAME not in worker["checks"]]
         candidates = {chosen} if chosen else queues
         unsafe_queues = {name for worker in without_task for name in worker["destinations"]}
@@ -228,6 +231,7 @@ class Check:
         default, known = self.app.conf.task_default_queue, self.app.amqp.queues
         queue = str(min(safe_queues, key=lambda name: (name != default, name not in known, name)))
         workers = [worker for worker in workers if queue in worker["destinations"]]
+        # Print each distinct warning of these workers once.
         for warning in dict.fromkeys(text for worker in workers for text in worker["warnings"]):
             self.write("warning", "worker", warning)
         if unusable := [worker["name"] for worker in workers if not worker["spool_id"]]:
@@ -255,9 +259,10 @@ class Check:
         self.write("ok", "task", f"The task has failed on purpose. Choose Recover, and it will succeed: {url}")
 
     def wait_for(self, key: str) -> dict[str, Any]:
-        """Poll `Dashboard.get_check` until the response has a true value for `key`, and return that response.
+        """Poll the dashboard's state of this check until the field `key` has a true value, and return that state.
 
-        After `--timeout` seconds, return the current response whatever it contains.
+        For example, `key` is "letter_url" to wait for the test task's letter. After `--timeout` seconds, return the
+        current state whatever it contains. `Dashboard.get_check` describes the fields.
         """
         deadline = time.monotonic() + self.options.timeout
         while time.monotonic() < deadline:
@@ -311,9 +316,10 @@ class Check:
 def find_malformed_setting(app: Celery) -> str:
     """Return the name of the first broker or result backend setting whose URL looks malformed, or "".
 
-    If a password has an unescaped character such as "/", a part of it is parsed as the host, the port or the path, and
-    error messages may quote that part. A malformed URL alone does not fail the check, because some transports parse
-    their URLs themselves.
+    Errors about such a URL must not be printed, because they may reveal its password. For example, an unescaped "/"
+    makes a part of the password look like the port, which the error then quotes.
+
+    A malformed URL alone does not fail the check, because some transports parse their URLs themselves.
     """
     for setting in ("broker_url", "broker_read_url", "broker_write_url", "result_backend"):
         value = getattr(app.conf, setting)

@@ -14,9 +14,10 @@ class ExpectedFailure(Exception):
 # Use Celery's plain `Task`, because the app's own base class could retry the task or report it elsewhere.
 @shared_task(name=NAME, bind=True, base=Task, ignore_result=True, acks_late=False)  # type: ignore[untyped-decorator]
 def fail_until_recovered(task: Task, sent_at: str) -> None:  # noqa: ARG001
-    """Raise `ExpectedFailure`, unless the message is a recovery, which has a token in its headers.
+    """Raise `ExpectedFailure` when the task is first sent, and succeed when its letter is recovered.
 
     `sent_at` is unused. It only keeps the messages of two checks from being identical.
     """
+    # Only a recovery has a token in its headers.
     if not (task.request.get(TOKEN_HEADER) or TOKEN_HEADER in (task.request.headers or {})):
         raise ExpectedFailure("This test task fails on purpose. Recover it, and it will succeed.")

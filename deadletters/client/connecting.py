@@ -123,10 +123,11 @@ def _on_worker_init(sender: Any, **_: Any) -> None:
 
 
 def _warn_unless_capturing(sender: Any, **_: Any) -> None:
-    """Log why a worker captures no failures, if that is the case.
+    """Log a warning with the reason if a worker has started without capturing failures.
 
-    This receives `worker_ready`, because the worker has not opened its log file yet during `worker_init`.
+    The warning waits for the `worker_ready` signal, because the worker's log file is not open yet during `worker_init`.
     """
+    # `sender` is the worker's consumer, on which `hooks.worker.install` sets `capture`.
     if not hasattr(sender, "capture"):
         default = "connect() was not called for this app before its worker started"
         log.warning("Failed tasks are not captured, because %s.", getattr(sender.controller, _PROBLEM, default))

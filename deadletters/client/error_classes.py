@@ -33,8 +33,9 @@ def list_error_classes(error: BaseException | None) -> tuple[str, ...]:
 def name_classes(value: object) -> frozenset[str]:
     """Return the dotted names of the exception classes that `value` specifies.
 
-    `value` is a class, a dotted path, or a list or tuple of these. A path is resolved to the name under which the class
-    is defined, if its module has been imported already. Any other string is returned unchanged.
+    `value` is a class, a dotted path, or a list or tuple of these. A path such as "requests.Timeout" becomes the name
+    under which the class is defined, "requests.exceptions.Timeout". Nothing is imported, so a path into a module that
+    is not loaded yet stays unchanged.
     """
     if isinstance(value, list | tuple):
         return frozenset(name for item in value for name in name_classes(item))

@@ -5,9 +5,11 @@ If both installed these modules at the same paths, uninstalling either would bre
 installs its copy in `deadletters_client/`, which `deadletters_client.pth` adds to `sys.path`. That entry comes after
 `site-packages`, so Python uses the full distribution if both are installed.
 
-The full distribution cannot simply depend on `deadletters-client`, for two reasons. Installing it from a clone would
-make pip look for the client in a package index. And version 0.3.0 of the full distribution owns the client's paths, so
-pip would delete the newly installed client when it removes that version during an upgrade.
+The full distribution cannot simply depend on `deadletters-client`, for two reasons:
+
+- Installing the full distribution from a clone would make pip look for the client in a package index.
+- An upgrade from version 0.3.0 would lose the client. pip would first install the client, and then remove version
+  0.3.0, which owns the same paths.
 """
 
 from collections.abc import Iterator

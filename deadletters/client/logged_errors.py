@@ -29,7 +29,10 @@ def reject_removed_options(options: Mapping[str, Any]) -> None:
 
 
 def check(option: Any) -> None:
-    """Raise ValueError unless `option` maps task patterns to keys of `REASONS`, with any "*" pattern last."""
+    """Validate the option `logged_errors`, and raise ValueError if it is invalid.
+
+    The option must map patterns of task names to "all", "exceptions" or "none". The pattern "*" must come last.
+    """
     if not isinstance(option, Mapping) or not all(isinstance(text, str) for item in option.items() for text in item):
         raise ValueError("logged_errors must map task patterns to strings, as in {'mail.*': 'all'}.")
     for pattern, value in option.items():

@@ -39,15 +39,19 @@ _CREDENTIALS = [
     re.compile(r"(?<=cast to integer value as ).+"),
     re.compile(r"""['"](?:.*(?= does not appear to be an IP| contains invalid characters under)|(?P<kept>.*))"""),
 ]
-"""The patterns whose matches are masked, except for a match of the group `kept`.
+"""The patterns whose matches are masked. Text that matches a group named `kept` is left unchanged.
 
-That group consumes text without credentials, which the search would otherwise scan again from each later position.
+The `kept` groups are there for speed. They skip text without credentials, which the regular expression would otherwise
+scan again from each later position.
 """
 _FORMATTER = logging.Formatter("[%(asctime)s: %(levelname)s/%(name)s] %(message)s")
 
 
 def mask_credentials(text: str) -> str:
-    """Mask tokens and the credentials of URLs. This is not enough for a text that may quote a task's arguments."""
+    """Return `text` with Deadletters tokens and the credentials in URLs masked.
+
+    Other secrets, such as those in a task's arguments, are not recognised.
+    """
     for pattern in _CREDENTIALS:
         text = pattern.sub(lambda match: match[0] if match.lastgroup == "kept" else MASK, text)
     return text
@@ -63,7 +67,7 @@ class _Repeats:
 
 @lru_cache(maxsize=200)
 def _get_repeats(_text: str) -> _Repeats:
-    """Return the counter for a text. The cache is the storage: it returns the same object for the same text."""
+    """Return the counter of a log line's repeats. `lru_cache` keeps one counter for each recent text."""
     return _Repeats()
 
 

@@ -40,7 +40,7 @@ def replay(
 
     Raises:
         CannotReplay: A file is invalid, or the call needs `allow_pickle` or `by_position`. Also raised if the task
-            returns although it received masked arguments, because that does not prove that the bug is fixed.
+            received masked arguments and returned. It may have skipped its work, so the test would prove nothing.
         NoHandler: The app does not have the task.
         TypeError: `app` is not a Celery app.
 

@@ -116,7 +116,8 @@ class Outcome:
         reason: The reason that the failure's letter gets.
         warnings: The reasons why recovering that letter could do harm.
         has_logged_error: The task logged an error and then returned, whether or not that counts as a failure.
-        has_returned: The task failed but returned normally, so Celery has treated it as a success.
+        has_returned: The failure is an error that the task logged or reported before it returned normally. Celery has
+            treated the task as a success.
         error_classes: The dotted names of the class of the failure's exception, and of its base classes.
         retry_at: When the retry of a recovered task is due.
         retry_error: A summary of the error that caused that retry.
@@ -145,7 +146,9 @@ class Outcome:
         """Return True if the task logged a warning or an error, so that its success must not close an earlier letter.
 
         For example, a redelivered task may find the lock of a crashed worker, log a warning, and return without doing
-        its work. For a recovery this is always False, because the recovery's receipt shows the warning instead.
+        its work.
+
+        The result is always False for a recovered task, whose logged warning is reported in its receipt instead.
         """
         return recovery is None and (self.has_logged_error or bool(self.logged_warning))
 
@@ -177,11 +180,11 @@ class Attempt:
         is_periodic: Celery beat has sent the task.
         outcome: How the attempt ended, or None until that is known.
         published: The messages with the task's own name that the attempt has published, as {task ID: `retries`}.
-        retry_warnings: The keys of `WARNING_HEADERS` that apply to this attempt or an earlier one.
+        retry_warnings: The letter warnings from this attempt and earlier ones, which are passed on to a retry.
         hiding_reprs: The `argsrepr` and `kwargsrepr` headers, if the sender has set them to hide the task's arguments.
-        earlier_error: The exception that was already being handled when the attempt began, and so is not the task's. If
-            Celery forks a pool process while it handles a lost connection, `sys.exception()` returns that error for the
-            whole life of the process.
+        earlier_error: The exception that was already being handled when the attempt began. The task did not raise it.
+            For example, Celery can fork a pool process while it handles a connection error. `sys.exception()` then
+            returns that error for the whole life of the process.
         retry_at: When the retry that a recovered task has published is due.
     """
 
@@ -238,9 +241,11 @@ class ObservedTrace:
     result, so `_report_escape` sends the outcome in another way.
 
     Attributes:
-        directory: A private directory that both the pool process and the main process can use.
-        on_escape: Receives an escaped exception and the outcome, in pools that run tasks inside the main process,
-            because they do not report such an exception. It is not pickled, so it is None in a pool process.
+        trace: Celery's trace function.
+        attempt: The attempt that is observed while `trace` runs.
+        directory: A private directory in which a pool process can leave the outcome for the main process.
+        on_escape: Receives an escaped exception and the outcome. Pools that run tasks inside the main process need this
+            callback, because they do not report such an exception. It is not pickled, so it is None in a pool process.
     """
 
     trace: Callable[..., Any]
@@ -323,8 +328,8 @@ def _get_attempt(task: Task, task_id: str) -> Attempt | None:
 def _prepare_task(task: Task, task_id: str, **_: Any) -> None:
     """Prepare a task that is about to start.
 
-    Watch the errors that it logs, and keep it from retrying a `Terminal` error. If it is a recovered member of a chord,
-    also keep the chord from counting it twice.
+    Start collecting the errors that the task logs, and keep the task from retrying a `Terminal` error. For a recovered
+    member of a chord, also keep the chord from counting the task twice.
     """
     attempt = _get_attempt(task, task_id)
     if attempt and (errors := current_errors.get()):
@@ -337,10 +342,10 @@ def _prepare_task(task: Task, task_id: str, **_: Any) -> None:
 
 
 def _retry_unless_terminal(retry: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    """Call the task's original `retry()`, unless the error is `Terminal`, in which case raise that error.
+    """Stand in for a task's `retry()`: raise a `Terminal` error at once, and retry any other error as usual.
 
-    The error is an argument of `retry()`, or the exception that is being handled. Raising it matches Celery's behaviour
-    after the last retry.
+    The error is an argument of `retry()`, or the exception that is being handled. Celery raises the error in the same
+    way when a task has no retries left.
     """
     for error in (kwargs.get("exc"), *args, sys.exception()):
         if isinstance(error, BaseException) and is_terminal(error):
@@ -383,8 +388,10 @@ def _record_internal_error(sender: Task, task_id: str, exception: Exception, **_
 def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
     """Add the recovery's token and other headers to a recovered task's retry, or to the tasks that replace it.
 
-    Celery copies `request.headers` to a retry, but instrumentation and the task itself can overwrite them. Also mark
-    the retry of a redelivered task with `REDELIVERED_HEADER`.
+    Celery's own copying of `request.headers` is not enough, because instrumentation and the task itself can overwrite
+    them.
+
+    This receiver also adds `REDELIVERED_HEADER` to the retry of a redelivered task.
     """
     attempt = _current.get()
     if attempt and attempt.follows_delivery and _get_fields(headers, body).get("id") == attempt.task_id:
@@ -392,6 +399,7 @@ def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
     if attempt is None or (recovery := attempt.recovery) is None:
         return
     task_id = str(_get_fields(headers, body).get("id"))
+    # A retry or a replacement keeps the task's ID. In a replacing workflow, the last step has that ID.
     if task_id in (attempt.task_id, recovery.task_id) or _contains_signature(body, recovery.task_id):
         headers.update({TOKEN_HEADER: recovery.token, RECOVERED_TASK_HEADER: recovery.task_id})
         headers[ERROR_HEADER] = recovery.error_digests
@@ -437,11 +445,8 @@ def _pass_on_warnings(sender: str, headers: dict[str, Any], body: Any, **_: Any)
 
 
 def _has_reached_soft_limit(attempt: Attempt) -> bool:
-    """Return True if the attempt has exceeded its soft time limit.
-
-    Check both the current exception and the journal. The task may have left its `except` block already, and the journal
-    may be unusable.
-    """
+    """Return True if the current exception or the journal shows that the attempt has exceeded its soft time limit."""
+    # Neither is enough alone. The task may have left its `except` block already, and the journal may be unusable.
     error = sys.exception()
     if error is not None and any(isinstance(cause, SoftTimeLimitExceeded) for cause in walk(error)):
         return True
@@ -465,7 +470,11 @@ def _pass_on_reprs(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
 
 @log_hook_errors
 def _record_publish(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
-    """Note whether a message that the running task has published is its retry, or sends the same task again."""
+    """Note a published message that will run the current task again.
+
+    The message is either the task's retry, or a new call of the same task. A new call adds a warning to the task's
+    letter, because that call may do the work.
+    """
     attempt, fields = _current.get(), _get_fields(headers, body)
     if attempt is None:
         return
@@ -546,8 +555,8 @@ def _build_failed_outcome(
 ) -> Outcome:
     """Return the outcome of a task that failed with `own_error`, with warnings if a recovery could repeat work.
 
-    `error` is an exception that Celery has not handled, such as one from `on_failure`. If it differs from `own_error`,
-    it is added to the failure's detail.
+    `error` is an exception that Celery has not handled, or None. For example, the task's `on_failure` hook may have
+    raised a second exception. Such an exception is added to the failure's detail.
     """
     warnings: list[LetterWarning] = []
     # If Celery cannot encode the result or publish the next task, it reports that as an error of the task itself.

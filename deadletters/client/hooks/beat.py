@@ -18,8 +18,8 @@ _due_entry: ContextVar[ScheduleEntry | None] = ContextVar("due_entry", default=N
 def install(service: Service) -> None:
     """Make a beat service add `PERIODIC_HEADER` to the tasks that it sends.
 
-    This wraps the scheduler's `apply_async`. The publish signal alone is not enough, because other code can send tasks
-    from the same process or thread.
+    A receiver of `before_task_publish` adds the header. Other code in the same process can send tasks too, so this also
+    wraps the scheduler's `apply_async`, to tell the receiver which task comes from the schedule.
     """
     apply_async = service.scheduler.apply_async
 

@@ -66,16 +66,17 @@ class CaughtError:
         return self.text if self.record is None else _format_record(self.record)
 
     def get_exception(self) -> BaseException:
-        """Return the caught exception or, if there is none, a new exception with the message."""
+        """Return the caught exception. If the task gave only a message, return a new exception with that message."""
         if self.error is not None:
             return self.error
         error_class = LoggedError if self.record else ReportedFailure
         return error_class(self.format_message())
 
     def get_callers(self) -> Stack:
-        """Return the outer frames that the exception's traceback lacks, starting at Celery's `trace_task`.
+        """Return the frames from Celery's `trace_task` down to the caller of the function that caught the exception.
 
-        The traceback of a caught exception begins at the function that caught it, and omits that function's callers.
+        A caught exception's traceback lacks these frames, because it begins at the function that caught the exception.
+        For an error without a traceback, the frames go down to the call that logged or reported the error.
         """
         trace = None if self.error is None else self.error.__traceback__
         stack = list(dropwhile(lambda entry: entry[0].f_code.co_name != "trace_task", self.stack)) or self.stack
@@ -89,18 +90,19 @@ class CaughtErrors:
     Attributes:
         logged_reason: Which logged errors are failures: all (`ERROR_LOGGED`), only those with an exception
             (`EXCEPTION_LOGGED`), or none (None).
-        earlier_error: The exception that was already being handled when the attempt began. It is not the task's.
+        earlier_error: The exception that was already being handled when the attempt began. The task did not raise
+            it, so it is ignored.
         excluded_errors: The names of the exception classes that get no letter. Such errors are skipped at once, so that
-            they cannot displace another error as `chosen`.
-        keeps_warning: Whether to set `warning`.
+            they cannot hide another error that needs a letter.
+        keeps_warning: Whether to remember the task's first logged warning, in the attribute `warning`.
         error_digests: In a recovery, the hashes that identify the letter's error. If the task logs that error again, it
             has failed whatever `logged_reason` says.
         task: The task while it runs, and otherwise None.
         warning: The task's first log record of level WARNING or above.
         has_logged: Whether the task has logged any error, even one that does not count as a failure.
         first: The first error that counts as a failure.
-        chosen: The error for the letter. It is the last error with the highest `rank`, because that is usually the
-            error at which the task gave up.
+        chosen: The error for the letter. It has the highest `CaughtError.rank`. Among errors of equal rank the last
+            wins, because that is usually the error at which the task gave up.
     """
 
     logged_reason: SourceReason | None
@@ -118,7 +120,7 @@ class CaughtErrors:
         """Examine a log record of level WARNING or above, and collect it if the task's own code has logged it."""
         if self.keeps_warning and self.warning is None and _is_own_code(self.task, _get_stack()):
             self.warning = record
-        # If logged errors cannot be failures, only `has_logged` matters, so there is no need to examine a second error.
+        # If logged errors cannot be failures, the only job is to set `has_logged`. The first error has done that.
         if record.levelno < logging.ERROR or (self.has_logged and not self.logged_reason and not self.error_digests):
             return
         stack = _get_stack()
@@ -127,14 +129,19 @@ class CaughtErrors:
         self.has_logged = True
         log_args = record.args if type(record.args) is tuple else ()
         candidates = [*(record.exc_info or ()), record.msg, *log_args]
-        # isinstance() would evaluate a lazy object.
+        # Use the first exception in the log record, or else the exception that the task is handling. Avoid
+        # isinstance(), which would evaluate a lazy object.
         exceptions = (value for value in candidates if issubclass(type(value), BaseException))
         error = next(exceptions, self.get_handled_error())
         if not self.is_excluded(error):
             self.add_if_failure(error, stack, record)
 
     def add_if_failure(self, error: Any, stack: Stack, record: logging.LogRecord) -> None:
-        """Collect a logged error if `logged_reason` makes it a failure, or if a recovery repeats its letter's error."""
+        """Collect a logged error if it counts as a failure of the task.
+
+        It counts if the option `logged_errors` covers it. During a recovery, it also counts if it is the same error as
+        the letter's.
+        """
         if self.logged_reason and (error is not None or self.logged_reason is SourceReason.ERROR_LOGGED):
             self.add(CaughtError(self.logged_reason, error, stack, record))
         elif self.error_digests and self.chosen is None:
@@ -174,14 +181,14 @@ class CaughtErrors:
 
 
 def report_failure(error: BaseException | str | None = None) -> None:
-    """Give the running Celery task a dead letter, although the task catches its error and returns.
+    """Give the running Celery task a dead letter for an error that the task catches itself.
 
-    Celery's result is unchanged. If the task goes on to retry or to raise an exception, that outcome counts instead.
-    Outside a captured task, for example in a view or a test, this function does nothing.
+    The task keeps running, and its result in Celery is unchanged. If the task later retries or raises an exception,
+    this report is discarded. Outside a captured task, for example in a view or a test, this function does nothing.
 
     Args:
-        error: An exception, or a description of the failure. Unless you pass an exception, a call inside an `except`
-            block reports the exception that is being handled.
+        error: The exception to report, or a text that describes the failure. Inside an `except` block you can omit it,
+            because the caught exception is reported by default. A text is added to that exception's letter.
 
     Example:
         @app.task
@@ -236,17 +243,18 @@ def _get_stack() -> Stack:
 def _is_own_code(task: Task, stack: Stack) -> bool:
     """Return True if the logging call at the end of `stack` was made by the task's code, or by code that it calls.
 
-    Return False if Celery, a signal receiver or a hook such as `on_success` is logging before or after the task.
+    Return False for the logging of Celery itself, of signal receivers, and of hooks such as `on_success`.
     """
     modules = [_get_module(frame) for frame, _ in stack]
-    # Ignore what libraries log, except for Celery's trace module. That logs the errors of eager subtasks, which get no
-    # letters of their own.
+    # Ignore the logging of Celery and related libraries. Celery's trace module is the exception: it logs the errors of
+    # eager subtasks, which get no letters of their own.
     if modules[-1].startswith(_INFRASTRUCTURE) and modules[-1] != _TRACE_MODULE:
         return False
     if _TRACE_MODULE not in modules:  # Another thread has the task's context, as with asyncio.to_thread().
         return True
     if _SIGNAL_MODULE in modules[modules.index(_TRACE_MODULE) :]:
         return False
+    # The task's function is on the stack only while it runs, and not during hooks such as `on_success`.
     functions = (type(task).__call__, task.run, inspect.unwrap(task.run))
     task_codes = [getattr(function, "__code__", None) for function in functions]
     return any(frame.f_code in task_codes for frame, _ in stack)

@@ -12,7 +12,8 @@ from celery.exceptions import NotRegistered
 def avoid_second_count(task: Task) -> None:
     """Keep a recovered task from being counted twice by its chord. Call this before the task starts.
 
-    If the result backend allows it, the chord waits for the task again. Otherwise the task is detached from the chord.
+    A chord counts its members as they end, and has usually counted this task's failure. If the result backend allows
+    it, the chord is made to wait for the task again. Otherwise the task is detached from the chord.
     """
     request = task.request
     # If the chord's member is a chain, the chord is in the options of the chain's last task.
@@ -27,10 +28,10 @@ def avoid_second_count(task: Task) -> None:
 
 
 def _was_counted(task: Task) -> bool:
-    """Return True if the task's chord has already counted the earlier failure.
+    """Return True if the task's chord has already counted the task's earlier failure as an ended member.
 
-    A stored result shows this, because Celery updates the chord right after storing a failure. A stored `NotRegistered`
-    does not count: for an unknown task, Celery stores that error without updating the chord.
+    A stored result shows this, because Celery updates the chord right after storing a failure. The exception is
+    `NotRegistered`: Celery stores that error for an unknown task without updating the chord.
     """
     if task.request.ignore_result or task.ignore_result:  # No result is stored, so assume the usual case.
         return True

@@ -141,6 +141,7 @@ def install(worker: WorkController, capture: Capture, dashboard: Dashboard) -> N
     # Give each worker its own subclass, because one process can run the workers of several apps.
     worker.consumer_cls = type(consumer_cls.__name__, (consumer_cls,), {"capture": capture, "dashboard": dashboard})
     pool_cls = get_implementation(worker.pool_cls)
+    # Note a pool that is not based on any of Celery's pools, so that the worker can warn about it.
     if not any(base is not BasePool and base.__module__.startswith("celery.") for base in pool_cls.__mro__):
         capture.unknown_pool = qualified_name(pool_cls)
     worker.pool_cls = _extend(pool_cls, ObservingPool)
@@ -148,9 +149,9 @@ def install(worker: WorkController, capture: Capture, dashboard: Dashboard) -> N
 
 @cache
 def _extend(configured: str | type, ours: type) -> type:
-    """Return a subclass of both `ours` and `configured`, which is the project's class or its import path.
+    """Return a subclass of the class that the project has `configured`, with the mixin `ours` added.
 
-    If the project's class already inherits from `ours`, return it unchanged.
+    `configured` is a class or its import path. A class that already has the mixin is returned unchanged.
     """
     base: type = symbol_by_name(configured)
     # Celery recognises some pools by the name of their module.
@@ -167,7 +168,7 @@ def _log_errors() -> Iterator[None]:
 
 
 class ObservingPool(BasePool):  # type: ignore[misc]
-    """A pool mixin that journals each captured task, and wraps it in an `ObservedTrace` to learn its outcome."""
+    """A pool mixin that writes each captured task to the journal, and wraps the task to learn its outcome."""
 
     Pool: type
 
@@ -182,7 +183,7 @@ class ObservingPool(BasePool):  # type: ignore[misc]
         if isinstance(request, CapturingRequest):
             try:
                 request.add_to_journal()
-            except Exception:  # `_log_errors` would slow down every task.
+            except Exception:  # A context manager such as `_log_errors` would slow down every task.
                 log.exception("A task could not be written to the journal.")
             on_escape = partial(request.on_escape, options.get("timeout") or self.options.get("timeout"))
             target = ObservedTrace(target, request.create_attempt(), request.get_spool_directory(), on_escape)
@@ -197,15 +198,15 @@ class CapturingRequest(Request):  # type: ignore[misc]
     predicting that, this class observes what Celery does with the message, in two steps:
 
     - `end` remembers the outcome.
-    - `record` writes the outcome to the spool. For a failure, that waits until Celery has acknowledged or rejected the
-      message, or has finished without doing either, because a requeued message has not failed for good.
+    - `record` writes the outcome to the spool. A failure is written only when Celery has finished with the message,
+      because until then Celery can still requeue the message.
 
     Attributes:
         consumers: The consumer of each Celery app in this process.
         running: The requests that have started and have no outcome yet.
-        end_if_killed: Set when Celery terminates or cancels the task. It is called to set the outcome if the task's
-            process or greenlet then dies.
-        can_expire: False only while `revoked` has turned off Celery's check for expiry.
+        end_if_killed: A callback that sets the outcome if the task's process or greenlet dies. It is None until Celery
+            tries to terminate or cancel the task.
+        can_expire: Whether Celery may treat the task as expired. The method `revoked` turns this off for a moment.
         is_interrupted: The worker abandoned the task, because it shut down or lost its broker.
         delivery: The task's entry in the journal, or None until the task enters the pool.
         follows_delivery: The broker has delivered this task before, so it may have a letter already.
@@ -280,6 +281,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
         new_hard = extend_time_limit(hard, own_hard)
         new_soft = extend_time_limit(soft, self.task.soft_time_limit or options.get("soft_timeout"))
         deadline = new_hard or own_hard
+        # Keep the soft limit below the hard limit.
         if new_soft and deadline and new_soft >= deadline:
             new_soft = max(soft or 0, deadline * 0.9)  # The task would otherwise be killed before it could clean up.
         self.time_limits = self.request_dict["timelimit"] = [new_hard, new_soft]
@@ -288,8 +290,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
         """Fit the arguments of a recovered task to the task's current signature.
 
         Returns:
-            The keyword arguments that give `Request.__init__` the new body, or {} if the body stays as it is. If the
-            call does not fit, the result is {} too, and `refusal` is set.
+            Keyword arguments for Celery's `Request.__init__` that replace the message's body, or {} to keep the body.
+            If the arguments do not fit, this method stores the reason in `self.refusal` and returns {}.
         """
         if not (stored := get_sent_parameters(message.headers, task_id)):
             return {}
@@ -363,8 +365,10 @@ class CapturingRequest(Request):  # type: ignore[misc]
     def revoked(self) -> bool:
         """Return True if the task must not run. Celery calls this before it passes a task to the pool.
 
-        Besides revoked and expired tasks, this stops a recovery that has a `refusal`, and a task that has reached the
-        option `max_worker_deaths`.
+        Celery stops revoked and expired tasks. This override stops two more kinds:
+
+        - A recovered task whose arguments do not fit its current signature.
+        - A redelivered task that has already crashed as often as the option `max_worker_deaths` allows.
         """
         if self.refusal and self.recovery:
             if not self.acknowledged:
@@ -387,7 +391,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
     def apply_crash_cap(self) -> bool:
         """Dead-letter this redelivered task if it has crashed `max_worker_deaths` times, and return True if so.
 
-        The task is then stored in the spool and removed from the broker. In any case, this sets `follows_crash`.
+        A dead-lettered task is stored in the spool and removed from the broker. This method also sets `follows_crash`,
+        which says whether the task has crashed at all.
         """
         deliveries = self.consumer.deliveries
         cap = self.consumer.capture.options.max_worker_deaths
@@ -410,9 +415,13 @@ class CapturingRequest(Request):  # type: ignore[misc]
         return self.is_recorded
 
     def get_spool_directory(self) -> str:
-        """Return the directory where a pool process can leave its outcome: the spool, or `os.devnull` if unusable."""
+        """Return the spool's directory, in which a pool process can leave a file with its task's outcome.
+
+        If the spool cannot be written, return `os.devnull`.
+        """
         spool = self.consumer.capture.spool
-        # An unusable spool may belong to another user. No file can be written or read under os.devnull.
+        # An unusable spool may belong to another user, so its files cannot be trusted. No file can be written or read
+        # under os.devnull.
         return os.devnull if spool.write_error else str(spool.directory)
 
     def on_accepted(self, *args: Any, **kwargs: Any) -> None:
@@ -439,8 +448,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
             error: The exception.
             outcome: The outcome that `ObservedTrace` has derived from the attempt.
         """
-        # The gevent pool calls `on_timeout` for every `gevent.Timeout`, even one that the task has set itself. Keep the
-        # task's own error unless the timeout is the hard time limit.
+        # The gevent pool treats every `gevent.Timeout` as the hard time limit, and calls `on_timeout`. If the task has
+        # set this timeout itself, set the outcome first, so that the letter shows the task's own error.
         if time_limit and type(error).__module__ == "gevent.timeout":
             if getattr(error, "seconds", None) != time_limit:
                 self.end(outcome)
@@ -521,8 +530,9 @@ class CapturingRequest(Request):  # type: ignore[misc]
             self.end(outcome)
             state.revoked.discard(self.id)  # Otherwise this worker would discard the recovered task for three hours.
         elif type == "task-revoked" and (self.end_if_killed or not fields.get("terminated")):
-            # Without `end_if_killed`, "terminated" is not about this task. Celery also reports it if a pool process
-            # dies after an earlier task was terminated in that process.
+            # The "terminated" flag can be wrong. Suppose that Celery terminates one task, and its pool process
+            # survives. If that process later dies during another task, Celery reports that task as terminated too.
+            # `end_if_killed` shows whether Celery really tried to terminate this task.
             self.end(Outcome(states.REVOKED))
         super().send_event(type, **fields)
 
@@ -553,9 +563,9 @@ class CapturingRequest(Request):  # type: ignore[misc]
         self.end(Outcome(states.FAILURE, failure, SourceReason.TASK_INTERRUPTED, (UNKNOWN_OUTCOME_WARNING,)))
 
     def end(self, outcome: Outcome) -> None:
-        """Set the task's outcome, unless it already has one, and record the outcome if it is final.
+        """Set the task's outcome and write it to the spool. If the task already has an outcome, that one is kept.
 
-        The failure of an unacknowledged message is recorded later, because Celery can still requeue the message.
+        The failure of an unacknowledged message is not written yet, because Celery can still requeue the message.
         """
         self.outcome = self.outcome or outcome
         self.running.discard(self)
@@ -576,6 +586,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
             return
         # An AMQP broker requeues the messages of a lost connection. Others may still accept an acknowledgement.
         is_back_in_queue = self.has_lost_connection and describe_broker(self.app).startswith("amqp")
+        # An interrupted task needs no letter if the broker will deliver it again.
         if self.is_interrupted and (is_queued or is_back_in_queue):
             self.end_delivery(states.RETRY)
             return
@@ -593,10 +604,11 @@ class CapturingRequest(Request):  # type: ignore[misc]
         self.end_delivery(outcome.state)
 
     def report_dropped_recovery(self, outcome: Outcome) -> Outcome:
-        """Convert the outcome of a recovered task that was ignored or revoked to a failure. Return others unchanged.
+        """Make sure that a recovered task which was ignored or revoked is reported, and return the outcome to record.
 
-        The letter would otherwise wait for a receipt that never comes. If the task was revoked before it started, and
-        the dashboard accepts refusals, report a refusal instead and leave the outcome unchanged.
+        Such a task sends no receipt, so its letter would keep waiting. Its outcome is therefore converted to a failure.
+        A task that was revoked before it started is reported as a refusal instead, if the dashboard supports refusals.
+        All other outcomes are returned unchanged.
         """
         if not self.recovery:
             return outcome
@@ -604,6 +616,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
             message, reason = "The recovered task raised Ignore.", SourceReason.TASK_IGNORED
         elif outcome.state == states.REVOKED:
             is_discarded = self.delivery is None and self.time_start is None
+            # A dashboard that sends this header supports refusals.
             if is_discarded and REASON_HEADER in self.message.headers:
                 self.consumer.refuse(self.type, self.recovery, "revoked", REVOKED_REFUSAL)
                 return outcome
@@ -633,7 +646,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
         )
 
     def spool_success(self, outcome: Outcome) -> None:
-        """Write a success to the spool, but only if the task may have a letter: after a recovery or a redelivery."""
+        """Write the success of a recovered or redelivered task to the spool, because such a task may have a letter."""
         capture = self.consumer.capture
         if self.recovery and self.recovery.task_id == self.id:
             capture.add_receipt(task_name=self.type, token=self.recovery.token, logged_warning=outcome.logged_warning)
@@ -659,11 +672,13 @@ class CapturingRequest(Request):  # type: ignore[misc]
             counter.add(self.type, "failed")
 
     def mark_if_expected(self, failure: Failure, outcome: Outcome) -> Failure:
-        """Return `failure`, with `EXPECTED_KEY` in its detail if the task lists the exception in Celery's `throws`.
+        """Return `failure`, marked as expected if the task lists the exception in Celery's `throws`.
 
-        This is a detail and not a letter warning, because a warning would stop policies from recovering the letter
-        automatically after an outage.
+        The mark is `EXPECTED_KEY` in the failure's detail. A letter warning would be unsuitable, because it would stop
+        policies from recovering the letter automatically after an outage.
         """
+        # `throws` describes only the errors of the task's own code. The two warning codes below indicate other errors,
+        # such as a crash or a result that could not be stored. A caught error is always the task's own.
         codes = {warning.code for warning in outcome.warnings}
         is_caught = outcome.has_returned or CAUGHT_WARNING in outcome.warnings
         is_own_error = is_caught or codes.isdisjoint([WarningCode.DONE_BEFORE, WarningCode.MAY_HAVE_RUN])
@@ -677,7 +692,10 @@ class CapturingRequest(Request):  # type: ignore[misc]
         return bool(self.outcome and self.outcome.has_returned)
 
     def end_delivery(self, state: str) -> None:
-        """Remove the task from the journal, and reset its count of crashes unless it was requeued or interrupted."""
+        """Remove the task from the journal, and reset its count of crashes.
+
+        A requeued or interrupted task keeps its count, because the task has not finished.
+        """
         if self.delivery:
             has_logged_problem = bool(self.outcome and self.outcome.has_logged_problem(self.recovery))
             self.consumer.deliveries.end(self.delivery, state, has_logged_problem=has_logged_problem)
@@ -712,9 +730,11 @@ class CapturingRequest(Request):  # type: ignore[misc]
     def find_sender_limits(self, reason: SourceReason) -> list[float | None]:
         """Return the hard and soft time limit that the sender chose for this message, for its recovery to use.
 
-        Celery also copies the task's own limits into each message. In a recovery, such a copy would override the limit
-        of a later release. A limit is therefore returned as None if it equals the task's own, or if `reason` says that
-        it was exceeded and the task now has a higher one.
+        Celery also copies the task's own limits into each message. A recovery must not reuse such a copy, which would
+        override the limit of a later release. A limit is taken for a copy, and returned as None, in two cases:
+
+        - It equals the task's own limit.
+        - The task failed by exceeding it (according to `reason`), and the task's own limit is now higher.
         """
         limits = []
         for name, limit in zip(_TIME_LIMITS, self.time_limits, strict=False):
@@ -753,11 +773,12 @@ def _keeps_rejected(message: Message) -> bool:
 
 
 def _mark_acknowledgement(callback: Callable[..., Any]) -> Callable[..., Any]:
-    """If `callback` acknowledges a running task's message, wrap it so that it marks the journal entry first.
+    """Wrap a callback that acknowledges a task's message, so that it first notes the acknowledgement in the journal.
 
-    Any other callback is returned unchanged. The mark cannot be set in `Request.acknowledge`, because Celery only
-    schedules the callback there. The solo pool runs it after the task has ended, and until then the broker still has
-    the message.
+    Any other callback is returned unchanged.
+
+    `Request.acknowledge` would be too early for the note, because it only schedules the callback. The solo pool runs
+    the callback after the task has ended, and until then the broker still has the message.
     """
     message: Any = getattr(callback, "__self__", None)
     delivery = getattr(message, "deadletters_delivery", None)
@@ -796,7 +817,8 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
     Attributes:
         deliveries: Keeps the journal of the tasks that are in the pool.
         queues: The queues that the worker consumed when it was last connected.
-        earlier_queues: All the worker's queues at the time when it last stopped consuming one.
+        earlier_queues: The queues that the worker had before it was told to stop consuming one of them. Tasks from the
+            cancelled queue may still be running.
         logged_reasons: Which logged errors count as failures, by task name. See `Options.get_logged_reason`.
     """
 
@@ -869,7 +891,10 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
                 self.reporter.stop()
 
     def update_strategies(self) -> None:
-        """Add `CapturingRequest` to the request class of each captured task, before Celery builds its strategies."""
+        """Add `CapturingRequest` to the request class of each captured task.
+
+        Celery then builds each task's *strategy*, the function that turns the task's messages into requests.
+        """
         CapturingRequest.consumers[self.app] = self
         self.logged_reasons = {name: self.capture.options.get_logged_reason(name) for name in self.app.tasks}
         for name, task in self.app.tasks.items():
@@ -888,7 +913,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         return self.capture.is_excluded(task_name) or getattr(self.app.tasks.get(task_name), "is_queues_task", False)
 
     def get_queues(self) -> Sequence[Any]:
-        """Return the queues that this worker consumes, or consumed last if it is reconnecting or shutting down."""
+        """Return the queues that this worker consumes. While it is disconnected, return its most recent queues."""
         if consumer := self.task_consumer:
             self.queues = consumer.queues
         return self.queues or list(self.app.amqp.queues.consume_from.values())
@@ -939,7 +964,8 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         name = str(exc.args[0])
         task_id = (decoded or message.headers).get("id")
         recovery = Recovery.from_headers(message.headers, task_id)
-        # If a worker knew this task when it last failed, refuse the recovery instead of reporting a new failure.
+        # If a worker knew this task when it last failed, refuse the recovery instead of reporting a new failure. Stored
+        # parameter names also show that a worker knew the task.
         was_registered = message.headers.get(REASON_HEADER) not in (None, SourceReason.UNREGISTERED_TASK)
         if recovery and (was_registered or get_sent_parameters(message.headers, task_id)):
             self.refuse(name, recovery, "unregistered_task", UNREGISTERED_REFUSAL.format(name))
@@ -965,7 +991,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
     def refuse_unreadable(self, message: Message, error: Exception) -> bool:
         """Refuse and acknowledge a recovered task that cannot be read now, but was readable when it last failed.
 
-        Return True if the message was refused, and False if the caller must handle it as an invalid message.
+        Return True if the message was refused. For any other unreadable message, do nothing and return False.
         """
         headers = message.headers or {}
         recovery = Recovery.from_headers(headers, headers.get("id") or headers.get(RECOVERED_TASK_HEADER))
@@ -986,7 +1012,9 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         reason: SourceReason = SourceReason.INVALID_MESSAGE,
         is_rejected: bool = True,
     ) -> None:
-        """Write a failure to the spool for a message that cannot run, unless the option `exclude` matches it.
+        """Write a failure to the spool for a message that cannot run, such as an unknown or invalid task.
+
+        Nothing is written if the option `exclude` matches the task or the error.
 
         Args:
             message: The message as it arrived.
@@ -1000,8 +1028,8 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
             fields = body if isinstance(body, dict) else message.headers
             task_name, task_id = str(fields.get("task") or "unknown"), fields.get("id")
             excluded = self.capture.get_excluded_errors(Recovery.from_headers(message.headers, task_id))
-            # Match only the error's own class. `NotRegistered` is a KeyError, but `exclude=[KeyError]` is meant for the
-            # errors of tasks, and must not discard it.
+            # Ignore base classes and built-in classes. For example, `NotRegistered` is a KeyError, but
+            # `exclude=[KeyError]` is meant for errors that tasks raise, and must not discard this message.
             is_excluded = type(error).__module__ != "builtins" and qualified_name(type(error)) in excluded
             if not is_excluded and not self.is_excluded(task_name):
                 self.capture.add_failure(

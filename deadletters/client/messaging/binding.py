@@ -9,7 +9,8 @@ such a call:
 - *By position*: the arguments stay as they were sent.
 
 The stored names come from the worker where the task failed, but the sender may already have used the new signature.
-Only an operator can know which way is right, so a worker moves arguments only if `by_name` is set.
+Only an operator can know which way is right. A worker therefore refuses to move arguments until an operator has chosen
+to recover by name, which sets the argument `by_name`.
 
 Start reading at `bind_call`. In this module, `stored` and `current` are the texts with the old and the new names, and
 `old` and `new` are the same names as lists. A *wrapper* is a decorator or a base class that receives the arguments
@@ -102,7 +103,7 @@ def bind_call(
             empty, the call is returned unchanged.
         args: The positional arguments. They stay positional where that is possible.
         kwargs: The keyword arguments.
-        prepended: The number of results of earlier tasks that Celery has yet to put in front of `args`.
+        prepended: How many values Celery will put in front of `args`. In a chain, it adds the previous task's result.
         by_name: Allow arguments to move. If this is False, a call that needs a move raises `ArgumentsMoved`.
 
     Raises:
@@ -133,6 +134,7 @@ def bind_call(
         _check_fit(signature, prepended + len(positions), [*keywords, *kwargs], supplied)
     except SignatureChanged as error:
         text = f"The task {task.name} {change}. {error}{_describe_positions(task, stored, kwargs)}"
+        # The call does not fit by name, but an operator may still be able to recover it by position.
         has_choice = has_moved and (is_wrapped or _fits_by_position(signature, count, kwargs))
         error_class = ArgumentsMoved if has_choice else SignatureChanged
         raise error_class(text) from None
@@ -145,10 +147,13 @@ def bind_call(
 
 
 def _count_reachable(old: list[str], count: int, kwargs: Mapping[str, Any], *, is_wrapped: bool) -> int:
-    """Return how many of the task's first parameters could receive one of the `count` positional arguments."""
+    """Return how many of the task's leading parameters could receive one of the call's `count` positional arguments.
+
+    That is normally `count`. A decorator or a base class (`is_wrapped`) may insert its own values first, and so shift
+    the arguments to later parameters. Then every `old` parameter that is not in `kwargs` could receive one.
+    """
     if not is_wrapped or not count:
         return count
-    # A wrapper may supply the first parameters itself, in which case the arguments belong to later names.
     return max(count, len([name for name in old if name not in kwargs]))
 
 
@@ -157,10 +162,11 @@ def _describe_change(stored: str, current: str) -> str:
 
 
 def _list_supplied(signature: Signature, old: list[str], new: list[str]) -> list[str]:
-    """Return the parameters for which a decorator or a base class may supply the value, so that a call can omit them.
+    """Return the parameters that a call may omit, because a decorator or a base class may supply their values.
 
-    These are all parameters except newly added positional ones. Keyword-only parameters always count, because their
-    names are not stored, so it is unknown whether they are new.
+    `old` and `new` name the task's positional parameters at its failure and now. A newly added positional parameter
+    must come from the call. Any other parameter may be supplied. That includes all keyword-only parameters, whose old
+    names are not stored.
     """
     return [name for name in signature.parameters if name in old or name not in new]
 
@@ -168,14 +174,17 @@ def _list_supplied(signature: Signature, old: list[str], new: list[str]) -> list
 def _make_positional(
     signature: Signature, new: list[str], values: list[Any], moved: dict[str, Any], kwargs: Mapping[str, Any]
 ) -> None:
-    """Turn the keyword arguments in `moved` back into positional ones, by appending them to `values` in place.
+    """Turn keyword arguments back into positional ones where possible, by moving them from `moved` to `values`.
 
-    A gap before such an argument is filled with the parameter's default, if that is one of `_PLAIN_TYPES`. Otherwise
-    the remaining arguments stay keywords. Positional arguments are safer: a task that passes its own `args` or `kwargs`
-    to `retry()` would repeat or lose a value that has become a keyword.
+    `moved` has the arguments that were sent by position and have been converted to keywords. They are safer as
+    positional arguments: a task that passes its own `args` or `kwargs` to `retry()` would repeat or lose a value that
+    has become a keyword.
+
+    A gap before an argument is filled with the skipped parameter's default. If that default is not a plain value, such
+    as a number or a string, the remaining arguments stay keywords.
     """
     for name, parameter in list(signature.parameters.items())[len(values) :]:
-        if moved.keys().isdisjoint(new):
+        if moved.keys().isdisjoint(new):  # No remaining argument belongs to a positional parameter.
             return
         if name in moved:
             values.append(moved.pop(name))
@@ -252,16 +261,15 @@ def _bind_rows(caller: Task, parameters: str, kwargs: Mapping[str, Any], *, by_n
 
 
 def _describe_positions(task: Task, stored: str, kwargs: Mapping[str, Any]) -> str:
-    """Return text for an error message that says which parameter each argument would reach in a recovery by position.
+    """Return a sentence for an error message that says what a recovery by position would do to the arguments.
 
-    An example is " By position, the task would get order as amount, amount as order." The result is "" if the names
-    have not changed.
-
-    The text covers every stored name that is not in `kwargs`, even if this call has fewer arguments. A decorator may
-    insert arguments before the call's own, and other letters that are recovered with this one may have longer calls.
+    An example is " By position, the task would get order as amount, amount as order." The result is "" if the task's
+    parameters still have their `stored` names.
     """
     if stored == (current := describe_parameters(task.run)):
         return ""
+    # Describe all positions, even if this call has fewer arguments. A decorator may insert arguments before the call's
+    # own, and other letters that are recovered with this one may have longer calls.
     count = max(stored.count(","), current.count(",")) + 1
     pairs = dict.fromkeys(zip(name_positions(stored, count), name_positions(current, count), strict=True))
     moves = ", ".join(f"{old} as {new or 'an extra argument'}" for old, new in pairs if old not in ("", new, *kwargs))
@@ -271,9 +279,10 @@ def _describe_positions(task: Task, stored: str, kwargs: Mapping[str, Any]) -> s
 
 
 def _has_moved(stored: str, current: str, count: int) -> bool:
-    """Return True if any of the first `count` positions has another name in `current` than in `stored`.
+    """Return True if any of a task's first `count` parameters has a different name now than when the task failed.
 
-    A position whose stored name is unknown does not count, and neither does a renamed `*args`.
+    `stored` and `current` list the old and the new names, as in "order, amount". A position whose old name is unknown
+    is ignored, and so is a renamed `*args`.
     """
     pairs = zip(name_positions(stored, count), name_positions(current, count), strict=True)
     return any(old not in ("", new) and not (old.startswith("*") and new.startswith("*")) for old, new in pairs)
@@ -287,7 +296,8 @@ def _arrange(
     `offset` is the number of values that Celery puts in front of the arguments.
 
     Returns:
-        The indexes of the arguments that stay positional, in their new order, and the other indexes by keyword.
+        A pair. The list has the indexes of the arguments that stay positional, in their new order. The dict has the
+        arguments that become keywords, as {name: index}.
     """
     names = name_positions(", ".join(old), offset + count)
     new_names = name_positions(", ".join(new), offset + count)
@@ -334,8 +344,9 @@ def _check_keyword(signature: Signature, name: str) -> None:
 def _check_fit(signature: Signature, count: int, keywords: Collection[str], supplied: Collection[str] | None) -> None:
     """Raise SignatureChanged if a call with `count` positional arguments and these `keywords` would raise TypeError.
 
-    `supplied` is None for a plain task. For a task with a decorator or a base class that may change the arguments, it
-    names the parameters that the call can omit, and only missing values are checked.
+    For a plain task, pass None as `supplied`, and the whole call is checked. If the task has a decorator or a base
+    class that may change the arguments, pass the parameters that this wrapper may fill in. The check then looks only
+    for missing values among the other parameters.
     """
     for index, (name, parameter) in enumerate(signature.parameters.items()):
         is_variable = parameter.kind in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)

@@ -54,6 +54,7 @@ def connect_for_recovery(app: Celery, timeout: float) -> Connection:
 def _list_addresses(connection: Connection) -> list[str]:
     """Return the address of each of a connection's failover URLs, normalised so that addresses can be compared."""
     options = connection.transport_options or {}
+    # For example, "redis://localhost:6379/0 global_keyprefix=shop".
     suffix = "".join(f" {name}={options[name]}" for name in _PREFIX_OPTIONS if options.get(name))
     addresses = []
     alternatives = [Connection(url) for url in connection.alt] or [connection]

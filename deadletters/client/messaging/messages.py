@@ -49,9 +49,9 @@ PERIODIC_HEADER = "deadletters-periodic-id"
 ROUTING_HEADER = "deadletters-routing"
 """The original exchange and routing key of a recovered task, which the worker puts back into its `delivery_info`."""
 WORKFLOW_SENT_HEADER = "deadletters-workflow-sent"
-"""The ID of a task whose workflow Celery has already continued, so that every recovery skips it. See `workflows`."""
+"""The ID of a task whose later steps Celery has already started. A recovery skips those steps. See `workflows`."""
 PARAMETERS_HEADER = "deadletters-parameters"
-"""The parameter names for which the arguments of a recovered task were written. See `common.calls`."""
+"""The parameter names that a recovered task had when it failed, such as "order, amount". See `common.calls`."""
 BY_NAME_HEADER = "deadletters-by-name"
 """Present if an operator has chosen to recover by name, which allows arguments to move to other positions."""
 REASON_HEADER = "deadletters-reason"
@@ -103,9 +103,10 @@ def restart_task(
 
 
 def remove_reprs(headers: Mapping[str, Any], kept: Collection[str]) -> dict[str, Any]:
-    """Return the headers without `argsrepr` and `kwargsrepr`, which may contain secrets.
+    """Return the headers without `argsrepr` and `kwargsrepr`, which repeat a task's arguments and may contain secrets.
 
-    A header that is named in `kept` stays, unless its value is only the placeholder that `restart_task` has added.
+    Either header stays if `kept` names it. However, a placeholder such as "(...)" that an earlier recovery has put in
+    the header is always removed.
     """
     placeholders = ARGUMENT_HEADERS if RECOVERED_TASK_HEADER in headers else {}
     return {
@@ -118,9 +119,12 @@ def remove_reprs(headers: Mapping[str, Any], kept: Collection[str]) -> dict[str,
 def extend_time_limit(sent: Any, own: float | None) -> float | None:
     """Return a longer time limit, in seconds, for the recovery of a task that has exceeded its limit.
 
-    `sent` is the limit in the message, and `own` is the limit of the task or the worker. The result is `own` if that is
-    higher, and otherwise `sent` times `TIME_LIMIT_FACTOR`. The limit is never simply removed, because the task may
-    hang. If the message has no limit, the result is None.
+    The result is `own` if that is higher than `sent`, and otherwise `sent` times `TIME_LIMIT_FACTOR`. The limit is not
+    simply removed, because the task may hang.
+
+    Args:
+        sent: The limit in the task's message. If the message has no limit, the result is None.
+        own: The limit that the task or the worker defines, or None.
     """
     if not isinstance(sent, int | float):
         return None
@@ -182,7 +186,10 @@ def get_own_token(headers: Mapping[str, Any], task_id: str | None) -> str | None
 
 
 def get_sent_parameters(headers: Mapping[str, Any], task_id: str | None) -> str:
-    """Return the parameter names in a recovery's headers, or "" if `task_id` is not the recovered task itself."""
+    """Return the parameter names that a recovered task had when it failed, as its headers state them.
+
+    Return "" if the headers have no names, or if the task `task_id` has only inherited them from the recovered task.
+    """
     parameters = headers.get(PARAMETERS_HEADER)
     recovery = Recovery.from_headers(headers, task_id) if isinstance(parameters, str) else None
     return str(parameters) if recovery and not recovery.is_replacement else ""
@@ -206,8 +213,9 @@ def is_sent_by_beat(headers: Mapping[str, Any], properties: Mapping[str, Any], t
     # sets `periodic_task_name`, which its older versions send as a property.
     if not (headers.get("celery_beat_task") or headers.get("periodic_task_name") or "periodic_task_name" in properties):
         return False
-    # These marks have no task ID, so they may be copies. Accept them only if no other task is the root or the parent. A
-    # retry is its own parent. Protocol 1 has neither header, so its marks are never accepted.
+    # These marks have no task ID, so this task may have inherited them from a periodic task that sent it. It would then
+    # have that other task as its root or parent. (A retry is its own parent.) Protocol 1 has no headers for the root
+    # and the parent, so its marks are never accepted.
     return is_task(headers) and all(headers.get(name) in (None, task_id) for name in ("root_id", "parent_id"))
 
 
@@ -246,7 +254,7 @@ def find_queues(message: Message, queues: Sequence[Queue], *, is_amqp: bool) -> 
     exchange, key = routing.get("exchange"), routing["routing_key"]
     if url := message.delivery_info.get("sqs_queue"):
         matches = [queue for queue in queues if url.endswith(f"/{message.channel.canonical_queue_name(queue.name)}")]
-    elif exchange == "":
+    elif exchange == "":  # The default exchange delivers to the queue that the routing key names.
         matches = [queue for queue in queues if queue.name == key]
     else:
         bound = list_bindings(queues, exchange)
@@ -262,10 +270,11 @@ def route(queues: Iterable[Queue], exchange: str | None, key: str) -> list[Queue
 
 
 def list_bindings(queues: Iterable[Queue], exchange: str | None) -> list[tuple[Queue, Any]]:
-    """Return a (queue, binding) pair for each binding of `queues` to `exchange`, or to any exchange if that is None."""
+    """Return a (queue, binding) pair for each binding of `queues` to `exchange`. None stands for any exchange."""
     return [
         (queue, binding)
         for queue in queues
+        # A kombu `Queue` has an exchange and a routing key of its own, so it also serves as a binding.
         for binding in (queue, *queue.bindings)
         if binding.exchange is not None and exchange in (binding.exchange.name, None)
     ]
@@ -281,8 +290,8 @@ def _matches(binding: Any, key: str) -> bool:
         return bool(binding.routing_key == key)
     if binding.exchange.type != "topic":
         return True
-    # A regular expression would backtrack at each "#". Instead, `counts` holds every number of leading words that the
-    # parts of the pattern so far can match.
+    # Match the pattern one part at a time. `counts` holds the possible numbers of words that have been matched so far.
+    # A regular expression would be shorter, but could be very slow, because it backtracks at each "#".
     words = key.split(".")
     counts = {0}
     for part in binding.routing_key.split("."):

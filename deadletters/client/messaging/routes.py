@@ -8,6 +8,7 @@ from celery import Celery, Task
 from deadletters.client.messaging.messages import route
 
 MAX_ROUTES = 2_000
+"""The maximum number of tasks whose queues a heartbeat reports."""
 
 
 @cache
@@ -29,6 +30,7 @@ def _find_queue(app: Celery, task: Task) -> str:
     # Router.route() would add a missing queue to the app, and the worker could then start to consume it.
     task_route = app.amqp.router.lookup_route(task.name, (), {}, {}, task) or {}
     options = {"queue": task_route} if isinstance(task_route, str) else task_route
+    # The task's own attributes take precedence over the router's options.
     queue, exchange, key = (
         getattr(task, name, None) or options.get(name) for name in ("queue", "exchange", "routing_key")
     )

@@ -40,8 +40,8 @@ def skips_workflow(message: Message) -> bool:
 def decode_call(message: Message) -> tuple[Any, Any, dict[str, Any]]:
     """Decode a task's body into a new `(args, kwargs, workflow)` tuple, the format of Celery's protocol 2.
 
-    If `skips_workflow` is true, the workflow is empty. Even the error callbacks are removed, because they could undo
-    the later steps that have already succeeded.
+    The workflow is returned empty for a recovered task whose later steps have already run (see `skips_workflow`). Even
+    the error callbacks are removed, because they could undo those steps.
     """
     payload = loads(message.body, message.content_type, message.content_encoding, accept=message.accept)
     if isinstance(payload, dict):

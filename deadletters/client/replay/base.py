@@ -55,7 +55,8 @@ class Replay:
         If the call raises an exception, notes on the exception say how the export differs from the original message.
 
         Raises:
-            CannotReplay: The call returned although it received masked values, so it may have skipped its work.
+            CannotReplay: The call received masked values and returned. It may have skipped its work, so a passing test
+                would prove nothing.
         """
         try:
             result = self.run()

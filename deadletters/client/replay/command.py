@@ -38,7 +38,7 @@ HELP = f"run the Celery task of an exported letter here, without a rollback; {EX
 
 _COMPARED_WORDS = 100
 _COMPARED_WORDS_OF_SUMMARY = 20
-"""Fewer words are compared without a traceback. The export of a list has only the start of each error's first line."""
+"""The lower limit for an error without a traceback. An export of a letter list has only the start of each error."""
 _VARIABLE_TEXT = re.compile(r"^.*[/\\].*|\b(?=[\w-]*\d)[\w-]{10,}|\b(?:0x)?[a-f]*\d[\da-f]*\b|\d+")
 """Matches text that can differ between runs: a path ("/srv/app.py"), an ID ("ord_8f3k2m9x1") or a number."""
 
@@ -144,19 +144,20 @@ def is_same_failure(error: str, original: str) -> bool:
 
     This compares the exception's class, code and message, and the application function that raised it.
 
-    The fingerprints by which the dashboard groups letters cannot be used. They include directory names and the worker's
-    frames, which differ in a checkout. They also ignore the message, which is often the only sign that the code got
-    further within a function.
+    The dashboard groups errors by a fingerprint, but that is unsuitable here. It includes directory names and the
+    worker's frames, which differ on a developer's machine. It also ignores the message, which may be the only sign that
+    the function now fails at a later point.
     """
     new, old = (parse_error_text(clean_error_text(text))[0] for text in (error, original))
     if all(exception.type.endswith("TimeLimitExceeded") for exception in (new, old)):
-        return True  # A worker interrupts the code at any line, and a replay lets it finish.
+        return True  # Tracebacks cannot match: a worker interrupts the code, but a replay lets it finish.
     # `parse_error_text` keeps only the first line of a message, so read the whole message from the text if possible.
     if old.frames and starts_with_summary(original):
         summaries = (remove_quoted_arguments(Failure.from_stored(text, None).message) for text in (error, original))
         messages = [summary.split()[:_COMPARED_WORDS] for summary in summaries]
     else:
         messages = [exception.message.split()[:_COMPARED_WORDS_OF_SUMMARY] for exception in (new, old)]
+    # The functions that raised the two errors, without their directories. One entry means that they are the same.
     functions = {exception.frames[0].rpartition("/")[2] for exception in (new, old) if exception.frames}
     return (
         (new.type, new.code) == (old.type, old.code)

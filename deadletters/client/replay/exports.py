@@ -132,7 +132,7 @@ def read_export(path: str | Path, dead_letter_id: str | UUID | None, payload_pat
 
 
 def may_be_pickle(content_type: object) -> bool:
-    """Return True unless the content type is known to be safe to decode. A custom serializer may be built on pickle."""
+    """Return False for JSON, msgpack and YAML. Return True for any other content type, which may be built on pickle."""
     return (content_type or JSON) not in (JSON, "application/x-msgpack", "application/x-yaml")
 
 
@@ -163,7 +163,7 @@ class _Record(NamedTuple):
 
 
 def _read_letter(path: Path, dead_letter_id: str | UUID | None) -> _Record:
-    """Return the letter with this ID in a JSON or JSON Lines export, or else its only letter."""
+    """Return the letter with this ID from a JSON or JSON Lines export. Without an ID, the file must have one letter."""
     # Skip the objects {"export": ...} and {"end": ...}, which frame the letters in a JSON Lines export.
     records = [record for record in _read_records(path) if record.fields.keys() not in ({"export"}, {"end"})]
     if dead_letter_id:
@@ -183,6 +183,7 @@ def _read_records(path: Path) -> list[_Record]:
     try:
         data = data.decode(json.detect_encoding(data)).encode()  # A shell or an editor may have changed the encoding.
         lines = [line for line in data.splitlines() if line.strip()]
+        # In JSON Lines, each line is a complete object.
         is_json_lines = bool(lines) and lines[0].rstrip().endswith(b"}")
         texts = lines if is_json_lines else [data]
         records = [_Record(json.loads(text, parse_int=_parse_int), text) for text in texts]
@@ -214,7 +215,7 @@ def _invalid_export(path: Path, reason: str) -> CannotReplay:
 
 
 def _parse_int(digits: str) -> int | Decimal:
-    """Parse a JSON integer. Return a Decimal if it has more digits than `int()` accepts, as a payload's number can."""
+    """Parse a JSON integer. A number with more digits than `int()` accepts is returned as a Decimal."""
     return int(digits) if len(digits) <= sys.int_info.default_max_str_digits else Decimal(digits)
 
 

@@ -29,7 +29,8 @@ from deadletters.common.log_records import RecordFactory
 class _TaskMessage(NamedTuple):
     """A decoded Celery message.
 
-    `fields` has the task's name, ID and retries. They come from the headers or, in Celery's protocol 1, from the body.
+    `fields` has the task's name, ID and retries. Celery's protocol 2 has them in the headers, and protocol 1 in the
+    body.
     """
 
     args: list[Any]
@@ -147,6 +148,7 @@ def _apply_task(task: Task, args: Any, kwargs: Any, options: Mapping[str, Any]) 
 def _raise_caught(caught: CaughtError) -> NoReturn:
     """Raise an error that the task logged or reported, with a traceback that leads the debugger to that place."""
     error = caught.get_exception()
+    # Put the callers' frames in front of the traceback, as if the error had propagated through them.
     for frame, line_number in reversed(caught.get_callers()):
         error.with_traceback(TracebackType(error.__traceback__, frame, -1, line_number))
     if caught.record:

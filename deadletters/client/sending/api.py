@@ -31,7 +31,7 @@ MAX_WAIT_SECONDS = 15
 
 
 class RequestFailed(DashboardError):
-    """A request has failed, perhaps because of its content. `status` is None if there was no response."""
+    """A request has failed, perhaps because of its content. `status` is the HTTP status, or None without a response."""
 
     def __init__(self, message: str, status: int | None = None, *, retry_after: float = 0) -> None:
         super().__init__(message, retry_after=retry_after)
@@ -164,6 +164,7 @@ class API:
             case _:
                 advice = "See the logs of the dashboard and its proxy."
         message = f"The dashboard at {self.url} answered with the status {response.status}. {advice}"
+        # Statuses above 500, such as 503, can ask for a wait.
         retry_after = _read_retry_after(response) if response.status > HTTPStatus.INTERNAL_SERVER_ERROR else 0
         return RequestFailed(message, response.status, retry_after=retry_after)
 

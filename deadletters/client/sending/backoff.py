@@ -20,6 +20,8 @@ class Backoff:
     """Exponential back-off for one kind of request, with random jitter so that workers do not retry together.
 
     Attributes:
+        max_seconds: The highest value of `interval`.
+        max_retry_after: The longest wait, in seconds, that a response can ask for.
         interval: The current back-off in seconds. It is 0 after a success, and doubles from 1 with each failure.
         next_attempt: The monotonic time at which the request may be repeated.
         next_attempt_at_shutdown: An earlier time, which replaces `next_attempt` if the worker begins to shut down.

@@ -46,7 +46,7 @@ Route = tuple[Exchange, str]
 
 
 def check_broker(message: Redelivery, addresses: Sequence[str]) -> None:
-    """Raise Unpublishable if the task failed on a broker that has none of these addresses."""
+    """Raise Unpublishable if the task failed on another broker than the app's own, which `addresses` identify."""
     broker = message.properties.get(ORIGINAL_PROPERTY, {}).get("broker")  # Older letters do not name their broker.
     if broker and broker not in addresses:
         raise Unpublishable(
@@ -70,9 +70,10 @@ def check_serializer(message: Redelivery) -> None:
 def get_route(message: Redelivery, app: Celery) -> Route:
     """Return the exchange and routing key with which to publish a recovered task.
 
-    Normally, the task goes straight to its queue through the default exchange, because the original exchange could also
-    send a copy to queues where the task has succeeded. A letter has an "exchange" property only if its queue is
-    unknown, and only then is that exchange used.
+    Normally, the task goes straight to its queue through the default exchange. The original exchange is avoided,
+    because it could also send a copy to queues where the task has succeeded.
+
+    If the task's queue is unknown, its letter has an "exchange" property, and the task goes to that exchange.
     """
     exchange = message.properties.get("exchange", "")
     bindings = list_bindings(app.amqp.queues.values(), exchange) if exchange else []
@@ -109,6 +110,8 @@ def find_own_routes(message: Redelivery, queues: Sequence[Queue], *, is_amqp: bo
     own_exchange, _ = own[message.destination]
     if own_exchange.name:  # The destination is a broadcast. A queue is reached through the nameless default exchange.
         return [(own_exchange, key) if exchange else (Exchange(""), message.destination)]
+    # A letter has an exchange if its exact queue is unknown. Send the task to each of this worker's queues to which
+    # that exchange would deliver it.
     names = {queue.name for queue in route(queues, exchange, key)} if exchange else set()
     return [(Exchange(""), name) for name in sorted(names or {message.destination})]
 
@@ -178,8 +181,8 @@ def _restore_message(
 
 def _get_task_id(message: Redelivery) -> str | None:
     """Return the Celery task ID of a message, or None if it has none."""
-    # Protocol 1 has the ID in the body. Check that `identity` occurs there, because a message without a task ID has the
-    # name of its spool file as its `identity`.
+    # `identity` is normally the task ID. For a message without one, it is the name of a spool file instead. Protocol 1
+    # has the task ID in the body, so finding `identity` there shows that it is a real task ID.
     if message.identity and message.identity.encode() in message.body:
         return message.identity
     return message.headers.get("id")

@@ -65,7 +65,9 @@ class RemoteDashboard:
     Attributes:
         should_claim: Whether a claim is wanted. Only the response to a claim clears this, so a claim whose response
             was lost is always repeated.
-        helps_until: The monotonic time until which this worker claims even if it is not a poller.
+        claimed_queues: The worker's queues at its last claim. A change makes it claim again.
+        helps_until: The monotonic time until which this worker keeps claiming because it has just received recoveries.
+            Otherwise, only the workers that the dashboard has chosen as *pollers* claim regularly.
         description: The heartbeat fields that rarely change, as they were last sent in full.
         description_id: The dashboard's ID for `description`, which later heartbeats send in its place.
         clock_offset: How far the dashboard's clock is ahead of this host's.
@@ -99,6 +101,7 @@ class RemoteDashboard:
 
     def send_heartbeat(self, status: Status) -> None:
         problems = [self.last_refusal if status["refused"] else "", self.broker_problem]
+        # "follows_pace" tells the dashboard that this worker obeys "heartbeat_seconds" in the response.
         status = {**status, "warnings": [*status["warnings"], *filter(None, problems)], "follows_pace": True}
         if not self.capture.options.allow_pickle:
             status["checks"] = [*status["checks"], SERIALIZER_CHECK]
@@ -118,8 +121,9 @@ class RemoteDashboard:
     def _post_heartbeat(self, status: Status) -> dict[str, Any]:
         """Post a heartbeat, and return the response.
 
-        If the fields that rarely change are the same as before, send only their `description_id`. If the dashboard does
-        not confirm that ID, post the full heartbeat.
+        The fields that rarely change are sent in full once, and the dashboard answers with an ID for them. While these
+        fields stay the same, later heartbeats send only the ID. If the dashboard does not confirm the ID, the heartbeat
+        is repeated in full.
         """
         description = {name: status[name] for name in DESCRIPTION_FIELDS if name in status}
         if self.description_id and description == self.description:
@@ -135,19 +139,19 @@ class RemoteDashboard:
         self.worker_id = status.get("worker_id")
         try:
             if not self.uploader.send(partial(self.spool.read_batches, with_urgent=False), seconds):
-                self.next_upload = 0  # Waiting would not make the batches of a backlog any larger.
+                self.next_upload = 0  # The pause only serves to fill batches, and a backlog fills them already.
                 return False
         except OSError as error:
-            # If the spool is keeping records in memory instead, those have just been sent, so do not fail. Recoveries
-            # can then continue without a usable directory.
+            # The spool's directory is unusable. Records that the spool keeps in memory instead have just been sent,
+            # before the directory was read. Do not fail in that case, so that recoveries can continue.
             if self.spool.has_records() and not self.spool.count_unwritten():
                 raise DashboardError(f"The spool cannot be used ({error}). Check the option spool_dir.") from error
         return True
 
     def send_urgent(self, status: Status, deliveries: "Deliveries", seconds: float) -> bool:
         def read_batches() -> Iterator[list[Record]]:
-            # In a busy pool, a task starts when another ends. If urgent records are waiting anyway, include the tasks
-            # that are likely to run long, so that one request reports both.
+            # If urgent records need a request anyway, report the tasks that are likely to run long ahead of time. In a
+            # busy pool, where a task starts whenever another ends, that saves a second request.
             running = deliveries.read_running(status["worker_id"], early=self.spool.has_awaited(*URGENT_KINDS))
             return group_records(chain(self.spool.read_urgent(), running))
 
@@ -196,9 +200,9 @@ class RemoteDashboard:
                 self.poll_seconds = MIN_POLL_SECONDS
 
     def _stop_sending_if_copy(self, record: Record) -> bool:
-        """If `record` is the copy of a running task, stop sending that copy and return True.
+        """If `record` is the in-memory copy of a running task, stop sending that copy and return True.
 
-        Such a copy is built in memory. Return False for a record from the spool, which the caller must remove or keep.
+        Return False for a record from the spool, which the caller must remove or keep.
         """
         if record.get("kind") != "running" or not self.deliveries or self.spool.contains(record["record_id"]):
             return False
@@ -252,8 +256,8 @@ class RemoteDashboard:
             return RETRY_SECONDS if self.broker_problem else 0
         is_poller = claim.get("is_poller") is not False
         self.should_claim = is_poller or time.monotonic() < self.helps_until
-        # Only a poller uses `poll_seconds`. The value that other workers receive is meant for clients that do not read
-        # `should_claim` in the response to a heartbeat.
+        # Ignore the response's "poll_seconds" if this worker is not a poller. That value is meant for clients that must
+        # poll because they do not read "should_claim" in the response to a heartbeat.
         interval = read_seconds(claim.get("poll_seconds") if is_poller else None, default=2)
         self.poll_seconds = min(POLL_GROWTH * self.poll_seconds, interval)
         return self.poll_seconds if self.should_claim else POLL_SECONDS

@@ -52,9 +52,9 @@ MAX_HEARTBEAT_RETRY_AFTER = 30
 MAX_BUSY_SECONDS = 60
 """`DashboardBusy` is logged as a problem only after reporting has not worked for this long."""
 MAX_CLAIM_PAUSE_SECONDS = 60
-"""The longest time for which claims pause because the failure of a recovered task has not been reported yet.
+"""How long claims may pause while the failure of a recovered task is waiting to be sent.
 
-The pause is limited because that record may be impossible to send.
+The pause is limited because the failure's record may be impossible to send.
 """
 STALLED_SECONDS = 2
 """A stopping worker logs its unsent failures once reporting has not worked for this long."""
@@ -104,9 +104,10 @@ class Dashboard(Protocol):
         """
 
     def send_urgent(self, status: Status, deliveries: "Deliveries", seconds: float) -> bool:
-        """Send copies of the long-running tasks in `deliveries`, and any urgent records that `send_records` skips.
+        """Send the urgent records, and copies of the long-running tasks in `deliveries`.
 
-        No further batch starts after `seconds`. Return True if all were sent, and False if the time ran out.
+        An implementation can leave the urgent records to `send_records`. No further batch starts after `seconds`.
+        Return True if all were sent, and False if the time ran out.
         """
 
     def recover(self, status: Status, queues: Sequence[Queue]) -> float:
@@ -163,7 +164,7 @@ class Reporter(threading.Thread):
         self.heartbeat_phase = random.uniform(0, MAX_HEARTBEAT_SECONDS)  # noqa: S311
         """A random offset in seconds, which spreads out the heartbeats of workers that start or reconnect together."""
         self.has_sent_heartbeat = False
-        """Records wait for the first heartbeat, because its response has the clock time that corrects their times."""
+        """Records wait for the first heartbeat, whose response gives the clock offset for their timestamps."""
         self.has_backlog = False
         """The last pass ran out of time while it was sending records."""
         self.are_all_refused_due = True
@@ -171,7 +172,7 @@ class Reporter(threading.Thread):
 
         # Failed requests.
         self.problems: dict[str, None] = {}
-        """The errors since everything last worked, in order. Each is logged once."""
+        """The error messages of the current outage, as an ordered set. Each is logged once."""
         self.last_success = time.monotonic()
         self.heartbeat_backoff = Backoff(max_retry_after=MAX_HEARTBEAT_RETRY_AFTER)
         self.urgent_backoff = Backoff(max_seconds=RETRY_SECONDS)  # An acknowledgement must arrive within its lease.
@@ -187,9 +188,10 @@ class Reporter(threading.Thread):
     # Called by the worker's other threads.
 
     def wait_until_lost_tasks_are_sent(self) -> None:
-        """Wait a few seconds at most for the spool to be sent, if the tasks of a crashed worker have just been found.
+        """If the tasks of a crashed worker have just been found, wait a few seconds for their records to be sent.
 
-        A redelivered task may crash this worker too. Without the wait, such a crash loop might never be reported.
+        The broker may redeliver such a task, which may then crash this worker too. Without the wait, every worker could
+        crash before it has reported the previous crash.
         """
         deadline = self.worker.deliveries.last_loss + LOSS_WAIT_SECONDS
         while time.monotonic() < deadline and not self.problems and self.spool.has_records():
@@ -218,6 +220,7 @@ class Reporter(threading.Thread):
         if not self.is_failing():
             self.join(min(1, seconds))
         self.unsent_log.write()  # A container's supervisor may kill the worker at any moment.
+        # Wait a little longer before announcing a long wait.
         self.join(min(2, self.deadline - time.monotonic()))
         if self.is_alive() and self.has_unsent_records():
             log.warning("The shutdown waits for up to %g seconds to send the spool %s.", seconds, self.spool.directory)
@@ -262,9 +265,10 @@ class Reporter(threading.Thread):
                 return
 
     def run_pass(self, *, is_last_pass: bool) -> bool:
-        """Call `communicate` once, and wait until the next pass is due. Return True at once if the thread must end.
+        """Make the requests that are due, and then wait until the next pass is due.
 
-        `is_last_pass` is true for every pass after `stop()` has been called.
+        Return True, without waiting, if the thread must end. `is_last_pass` means that the worker is stopping. Despite
+        its name, it can be true for several passes.
         """
         try:
             if is_last_pass or self.worker.deliveries.is_stopping:
@@ -295,8 +299,8 @@ class Reporter(threading.Thread):
     def gather_outcomes(self) -> None:
         """Wait briefly for more recovered tasks to end, so that one request can report all their outcomes.
 
-        The wait ends early if the worker is idle or a claim is due, because a recovery run on the dashboard needs the
-        outcomes before it sends more letters.
+        The wait ends early if the worker is idle or a claim is due. Waiting longer would slow down a recovery run,
+        because the dashboard sends the run's next letters only after it has these outcomes.
         """
         deadline = min(time.monotonic() + self.dashboard.gather_seconds, self.next_recovery)
         while time.monotonic() < deadline:
@@ -372,7 +376,7 @@ class Reporter(threading.Thread):
     def send_heartbeat(self, *, is_stopped: bool = False) -> None:
         """Send a heartbeat, and schedule the next.
 
-        Unless the worker has stopped, also take over any records that this service has left in other spool directories.
+        A running worker then also takes over any records that this service has left in other spool directories.
         """
         self.spool.measure(force=is_stopped)
         self.status = self.build_status(is_stopped=is_stopped)
@@ -380,6 +384,7 @@ class Reporter(threading.Thread):
         self.capture.counter.confirm_batch()
         self.spool.mark_dropped_as_reported()
 
+        # Spools whose owner is uncertain cause a warning. If that list changes below, send a heartbeat again at once.
         uncertain_spools = self.capture.uncertain_spools
         if not is_stopped:
             self.worker.deliveries.crashes.prune()
@@ -392,6 +397,7 @@ class Reporter(threading.Thread):
         if have_warnings_changed:
             self.next_heartbeat = now
         else:
+            # Schedule the heartbeat at the next multiple of the interval, shifted by this worker's random offset.
             interval = self.dashboard.heartbeat_seconds
             elapsed = (now - self.heartbeat_phase) % interval
             self.next_heartbeat = now + (interval - elapsed)
@@ -411,7 +417,7 @@ class Reporter(threading.Thread):
             "routes": self.routes,
             "brokers": self.brokers,
             "visibility_timeout": get_visibility_timeout(self.worker.app),
-            # The ID says that a later worker could send this spool, which is untrue while records are only in memory.
+            # A spool ID promises that a later worker could send the records. Omit it while some are only in memory.
             "spool_id": "" if self.spool.count_unwritten() else self.spool.read_id(),
             "spooled": self.spool.waiting_count,
             "refused": self.spool.refused_count,
@@ -435,7 +441,7 @@ class Reporter(threading.Thread):
     # Records.
 
     def send_records(self, now: float, *, has_outcomes: bool, is_last_pass: bool) -> bool:
-        """Send the urgent records and then the others, unless they have to wait. Return True if all have been sent."""
+        """Send the records that are due, starting with the urgent ones. Return True if no record is left waiting."""
         removed_count = self.spool.removed_count
         self.has_backlog = False
         has_sent_urgent = self.send_urgent_records()
@@ -452,7 +458,7 @@ class Reporter(threading.Thread):
         return has_sent_all
 
     def send_urgent_records(self) -> bool:
-        """Send the urgent records unless their back-off is running. Return True if no urgent record is left."""
+        """Send the urgent records, and return True if none is left. During a back-off, nothing is sent."""
         if self.urgent_backoff.seconds_left:
             return not self.spool.has_awaited(*URGENT_KINDS)
         with self.attempt(self.urgent_backoff):
@@ -496,6 +502,7 @@ class Reporter(threading.Thread):
         """
         if not self.has_sent_heartbeat or self.claim_backoff.seconds_left:
             return False
+        # A wait this long comes from `Retry-After`, and would delay the acknowledgements of a new claim.
         if self.urgent_backoff.seconds_left > RETRY_SECONDS:
             return False
         are_records_delayed = self.urgent_backoff.is_failing or self.upload_backoff.is_failing or self.has_backlog
@@ -546,7 +553,10 @@ class Reporter(threading.Thread):
         self.problems = dict.fromkeys([*self.problems, message][-MAX_PROBLEMS:])
 
     def handle_success(self) -> None:
-        """After a pass without errors, clear `problems` and log the end of the outage, unless a back-off remains."""
+        """After a pass without errors, log that the outage has ended, and forget its errors.
+
+        Do nothing while any kind of request is still backing off after an error.
+        """
         if self.is_failing():  # The pass succeeded only because it skipped the request that fails.
             return
         self.last_success = time.monotonic()

@@ -17,7 +17,8 @@ MAX_LISTED = 10
 def describe_silent_loggers(app: Celery, capture: Capture) -> str:
     """Return a warning that names the loggers which discard errors, or "" if there are none.
 
-    Only the global variables in the modules of tasks that the option `logged_errors` covers are searched.
+    It looks at the tasks that the option `logged_errors` covers, and checks the loggers that are global variables in
+    their modules.
     """
     modules = {
         task.__module__

@@ -40,6 +40,7 @@ class UnsentLog:
         with self.lock:
             deadline = time.monotonic() + READ_SECONDS
             failures: list[str] = []
+            # Read at most `MAX_READ` records over all calls, and none once the log is full.
             limit = MAX_READ - len(self.seen) if self.count < MAX_LOGGED else 0
             for record in islice(self.spool.read_unsent(skip=self.seen), limit):
                 self.seen.add(record["record_id"])

@@ -26,11 +26,11 @@ MAX_SUSPECTS = 10_000
 
 @dataclass
 class Suspect:
-    """The state of a record whose request failed although the record was sent alone.
+    """The state of a record that may be making requests fail, because a request with only this record has failed.
 
     Attributes:
-        stored_count: How many records of the same kind had been stored at that time. If the number has grown since, the
-            dashboard works, so a further failure is this record's fault.
+        stored_count: How many records of the same kind the dashboard had stored when this record became a suspect. If
+            it has stored more since, the dashboard works, so a further failure is this record's fault.
         is_refused: The record has already been found to be the cause.
     """
 
@@ -41,14 +41,15 @@ class Suspect:
 class Uploader:
     """Sends records in batches, and shrinks the batches to find a record that makes requests fail.
 
-    There are two kinds of error:
+    Before blaming any record, it sends an empty request. If that fails too, the dashboard or the network is at fault.
+    Otherwise, the next step depends on the error:
 
-    - A status such as 413 or 500 points to the request's content. If an empty request works, the batch is halved at
-      once, until a single record is left and counts as refused.
+    - A status such as 413 or 500 points to the request's content. The batch is halved and resent until a single record
+      is left. That record counts as refused.
     - A timeout, a lost connection or a status such as 503 is ambiguous, because it may mean overload. The error is
-      raised, so that the caller backs off. If such errors continue while empty requests work, the batches shrink. A
-      record that fails alone becomes a `Suspect`, and waits while the others are sent. It counts as refused if it still
-      fails after another record of its kind has been stored.
+      raised, so that the caller backs off. If such errors continue, the batches shrink to a single record. That record
+      becomes a `Suspect`, and waits while the others are sent. It counts as refused if it still fails after another
+      record of its kind has been stored.
 
     Args:
         post: Sends a batch in one request, and handles the dashboard's result for each record.
@@ -101,7 +102,13 @@ class Uploader:
         return True
 
     def _is_due(self, record: Record) -> bool:
-        """Return False if a record must wait: it has been skipped, or the failure that it follows is still unsent."""
+        """Return True if a record can be sent now.
+
+        A record must wait in two cases:
+
+        - It has made a request fail, and is skipped until the other records have had their turn.
+        - It must follow a failure record that is still in the spool.
+        """
         # An "ended" record cancels the dashboard's copy of a running task, and its `after` is the ID of the task's
         # failure. If both were in one request, the dashboard could refuse the failure and still cancel the copy.
         failure_id = record.get("after")
@@ -109,11 +116,13 @@ class Uploader:
         return not is_early and record["record_id"] not in self.skipped
 
     def _postpone_ended_records(self, unsent: Iterable[Record]) -> None:
-        """Mark the "ended" records in `unsent` as refused if the failures that they follow were refused.
+        """Mark an "ended" record in `unsent` as refused if the dashboard has refused the same task's failure record.
 
-        They would otherwise count as waiting in the worker's heartbeats, and the dashboard would keep waiting for them.
+        An "ended" record cannot be sent before that failure. Without the mark, the worker's heartbeats would count the
+        record as waiting, and the dashboard would keep waiting for it.
         """
         for record in unsent:
+            # A skipped record only waits for its turn. Any other unsent record is blocked by a refused failure.
             if record["record_id"] not in self.skipped and record.get("after") not in self.skipped:
                 self.spool.postpone(record)
 
@@ -121,7 +130,7 @@ class Uploader:
         """Return how many of `records` go into the next request. A record in `suspects` is always sent alone."""
         for index, record in enumerate(records[: self.limit]):
             if record["record_id"] in self.suspects:
-                return index or 1
+                return index or 1  # End the batch before the suspect. If the suspect is first, send only that.
         return self.limit
 
     def _send_batch(self, batch: list[Record]) -> bool:
@@ -153,8 +162,8 @@ class Uploader:
     def _is_caused_by(self, batch: list[Record], error: RequestFailed) -> bool:
         """Return True if the records in `batch` are to blame for `error`, rather than the dashboard or the network.
 
-        If that is still unclear after `ATTEMPTS` failures, shrink the next batch or skip a single record, and return
-        False.
+        Return False while that is unclear. After `ATTEMPTS` unclear failures in a row, this method also narrows down
+        the cause: it makes the next batch smaller. If the batch has only one record, that record is skipped for now.
         """
         record = batch[0]
         suspect = self.suspects.get(record["record_id"])
@@ -162,7 +171,7 @@ class Uploader:
         self.failure_count += 1
         if not is_content_to_blame and self.failure_count < ATTEMPTS:
             return False
-        if error.retry_after:
+        if error.retry_after:  # The dashboard has asked for a wait, so the empty request must wait too.
             self.is_empty_request_due = True
         else:
             self._check_empty_request()
@@ -181,10 +190,14 @@ class Uploader:
         return False
 
     def _prepare_retry(self, batch: list[Record], error: RequestFailed) -> bool:
-        """Prepare to resend a batch whose content has caused `error`. Return False if its one record must be refused.
+        """Prepare to resend a batch whose content has caused `error`, and return True if another try could help.
 
-        A batch of several records is halved. A single record is repeated a few times after the status 500. If it may be
-        too large, it is then tried without its optional field "decoded", a readable view of the task's arguments.
+        - A batch of several records is halved.
+        - After the status 500, a single record is tried up to `ATTEMPTS` times.
+        - A single record that may be too large is tried once more without its optional field "decoded", which is a
+          readable view of the task's arguments.
+
+        False means that the batch has a single record, which must be treated as refused.
         """
         if len(batch) > 1:
             self.limit, self.failure_count = len(batch) // 2, 0
