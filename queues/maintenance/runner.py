@@ -285,7 +285,7 @@ def _run(state: PeriodicJobState, lease: timedelta) -> RunResult:
 def _renew_lease(leased: QuerySet[DueWork], has_ended: threading.Event) -> None:
     """Renew the lease of a run until `has_ended` is set. Stop after MAX_RUN_SECONDS, when the run counts as hanging."""
     deadline = time.monotonic() + MAX_RUN_SECONDS
-    # Renew three times per lease, so that one failed renewal does not lose it.
+    # Wait a third of the lease between renewals. If a renewal fails quickly, the next one is still in time.
     while not has_ended.wait(LEASE.total_seconds() / 3) and time.monotonic() < deadline:
         with suppress(Error), connect_for_short_queries():
             leased.update(lease_expiry=Greatest("lease_expiry", Now() + LEASE))

@@ -62,6 +62,7 @@ Lock order:
 
 To avoid deadlocks, code locks rows in this order: the run, groups, letters by ID, streams, messages, and then a
 letter's subjects, tokens, occurrences and items. "Locks:" in a function's comment lists the locks that it takes.
+`docs/sql.md` is the full reference, and lists the code that departs from this order.
 """
 
 import json

@@ -351,7 +351,7 @@ def format_error(name: str, code: str) -> str:
 
 
 def _describe_unseen_error(policy: RecoveryPolicy, seen: Sequence[tuple[str, str]]) -> str:
-    """Say that no letter has the policy's error, and suggest the most similar (class, code) pairs in `seen`."""
+    """Report that no letter has the policy's error, and suggest the most similar (class, code) pairs in `seen`."""
     error = format_error(policy.error_class, policy.error_code)
     text = _("No such letter has the error %(error)s. A class needs its module, and matches no subclass.")
     sentences = [text % {"error": display_name(error)}]

@@ -71,8 +71,8 @@ def get_review_context(
         "notes": notes,
         "group_notes": notes.on_groups if notes else None,
         "growth": growth_by_run.get(str(run.pk)),
-        # The template needs this value only if the run has identical calls (the same task with the same arguments).
-        # Passing a function saves the query for all other runs.
+        # A function, so that the query runs only if the template shows the options for identical calls (the same task
+        # with the same arguments).
         "unconfirmed_sources": cache(lambda: services.describe_unconfirmed_calls(run)),
     }
     if with_preview or letter_count <= MAX_INLINE_PREVIEW:

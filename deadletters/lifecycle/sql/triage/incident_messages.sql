@@ -87,8 +87,8 @@ BEGIN
             WHERE w.processed_at IS NULL AND w.dead_letter_id IS NULL  -- The letter of a recovery has its state.
             LIMIT 1) queued ON true
       LEFT JOIN LATERAL (
-           -- letter: the message's letter, if the message is not queued. Appending '' to source_table keeps the planner
-           -- from using an index of that column.
+           -- letter: the message's letter, if the message is not queued. Appending '' to source_table hides that
+           -- condition from the planner, so only source_id can be used for an index lookup.
            SELECT CASE WHEN l.recovery_status = {{RecoveryStatus.REDELIVERED}} AND l.redelivered_at > p_now - p_grace THEN 'waiting'
                        WHEN l.recovery_status NOT IN (
                             {{RecoveryStatus.PENDING}}, {{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.HELD}}) THEN 'finished'
