@@ -204,5 +204,5 @@ def _prune_workers() -> None:
     surplus = list(ranked.filter(number__gt=MAX_GONE_WORKERS).values_list("pk", flat=True)[:MAX_PRUNED])
     SourceWorker.objects.filter(pk__in=gone.filter(pk__in=surplus).select_for_update(skip_locked=True)).delete()
 
-    vacant = Poller.objects.filter(~Exists(SourceWorker.objects.live().filter(pk=OuterRef("worker_id"))))
-    Poller.objects.filter(pk__in=vacant.select_for_update(skip_locked=True)).delete()
+    orphaned_pollers = Poller.objects.filter(~Exists(SourceWorker.objects.live().filter(pk=OuterRef("worker_id"))))
+    Poller.objects.filter(pk__in=orphaned_pollers.select_for_update(skip_locked=True)).delete()

@@ -140,13 +140,13 @@ def check() -> set[str]:
     heartbeat_at = workers.filter(last_seen_at__gt=now - MAX_GAP).aggregate(at=Max("last_seen_at"))["at"]
     # One worker's heartbeat says nothing about those that use another web server, or that wait for a connection.
     late = workers.live().filter(last_seen_at__lte=now - MAX_GAP - F("heartbeat_delay"))
-    overdue = set(late.values_list("source", flat=True).distinct())
+    overdue_sources = set(late.values_list("source", flat=True).distinct())
     urls_by_reception = {}
     for reception in Reception.objects.filter(source__in=sources):
         urls = _list_urls(reception, now)
         # Heartbeats are arriving on time, so test only the URLs that have never answered. That shows whether this
         # process can reach them, which matters when they fail later.
-        if heartbeat_at and reception.source not in overdue:
+        if heartbeat_at and reception.source not in overdue_sources:
             urls -= set(reception.answered_urls)
         urls_by_reception[reception] = urls
     problems = find_problems(set().union(*urls_by_reception.values()))
@@ -234,7 +234,7 @@ def _advance(
         # The last failure is so long ago that all workers have had time to reconnect.
         reception.failing_since = reception.failed_at = None
     # While some requests fail, `heard_until` lags behind by this much.
-    excused = MAX_DELAY if reception.failed_at else timedelta(0)
+    lag = MAX_DELAY if reception.failed_at else timedelta(0)
 
     heard_until = reception.heard_until or now + MAX_GAP
     if reached_at is None:
@@ -245,10 +245,10 @@ def _advance(
         # This check is late, so everything may have been down since the previous check. If cron starts the checks
         # once a minute, each of them takes this branch.
         reception.reachable_since = now
-        heard_until = max(heard_until, previous_check - excused)
-    elif now >= reception.reachable_since + max(RETURN_TIME, excused):
+        heard_until = max(heard_until, previous_check - lag)
+    elif now >= reception.reachable_since + max(RETURN_TIME, lag):
         # The dashboard has been up for long enough. Assume that it stays up until the next check is late.
-        heard_until = max(heard_until, reached_at + MAX_GAP - excused)
+        heard_until = max(heard_until, reached_at + MAX_GAP - lag)
     reception.heard_until = heard_until
     reception.checked_at = now
     reception.answered_urls = sorted(reception.urls.keys() & {*reception.answered_urls, *answered})

@@ -181,8 +181,7 @@ def find_lost_tasks() -> bool:
 @transaction.atomic
 def delete_old_deliveries() -> None:
     """Delete the old `TaskDelivery` rows for which no further report is expected, unless their letter still exists."""
-    has_ended = Q(record=None, dead_letter_id=None, reported_at__lt=Now() - ENDED_LIFETIME)
+    is_old_ending = Q(record=None, dead_letter_id=None, reported_at__lt=Now() - ENDED_LIFETIME)
     has_letter = Exists(DeadLetter.objects.filter(pk=OuterRef("dead_letter_id")))
-    TaskDelivery.objects.filter(
-        has_ended | Q(~has_letter, reported_at__lt=Now() - SUCCESS_LIFETIME)
-    ).unlocked().delete()
+    is_expired = Q(~has_letter, reported_at__lt=Now() - SUCCESS_LIFETIME)
+    TaskDelivery.objects.filter(is_old_ending | is_expired).unlocked().delete()

@@ -167,9 +167,10 @@ class _LetterFacts:
         """
         for count in read_delivery_counts((self.letter.origin or {}).get("sightings", {})):
             others = [warning for warning in warnings if warning.get("delivery") != count.key]
+            is_warned = others != warnings
             if count.failures == count.deliveries:
                 warnings = others
-            elif 0 < count.failures < count.deliveries and others == warnings:
+            elif 0 < count.failures < count.deliveries and not is_warned:
                 warnings = [*others, REDELIVERED_WARNING._asdict() | {"delivery": count.key, "since": now.isoformat()}]
         return warnings
 
@@ -187,8 +188,10 @@ class _LetterFacts:
                 warnings.insert(0, crash_warning | {"delivery": LOST_DELIVERIES, "since": now.isoformat()})
                 # Keep a `DONE_BEFORE` warning in first place.
                 warnings.sort(key=lambda warning: warning["code"] != WarningCode.DONE_BEFORE)
-        has_returned = self.has_success or any(crash.state in ("SUCCESS", LOGGED_PROBLEM) for crash in self.crashes)
-        if has_returned and not _has_done_before(warnings):
+        has_task_returned = self.has_success or any(
+            crash.state in ("SUCCESS", LOGGED_PROBLEM) for crash in self.crashes
+        )
+        if has_task_returned and not _has_done_before(warnings):
             warnings.insert(0, SUCCESS_WARNING._asdict() | {"since": now.isoformat()})
         return warnings
 
@@ -236,13 +239,13 @@ def _cancel_and_close(ended: Mapping[str, list[UUID]], obsolete_ids: list[UUID],
     """
     # If it is too late to cancel a recovery, leave its letter as it is until the consumer's first report about that
     # recovery. A retry counts as such a report.
-    awaited_ids = cancel_recoveries(DeadLetter.objects.filter(pk__in=obsolete_ids)).too_late
+    too_late_ids = cancel_recoveries(DeadLetter.objects.filter(pk__in=obsolete_ids)).too_late
     retrying = RecoveryToken.objects.filter(
-        dead_letter__in=awaited_ids, cycle=F("dead_letter__cycle"), dead_letter__redelivered_at__isnull=False
+        dead_letter__in=too_late_ids, cycle=F("dead_letter__cycle"), dead_letter__redelivered_at__isnull=False
     ).exclude(retry_error=None)
-    awaited_ids -= set(retrying.values_list("dead_letter", flat=True))
+    too_late_ids -= set(retrying.values_list("dead_letter", flat=True))
     for state, ended_ids in ended.items():
-        closed_ids = apply_event(set(ended_ids) - awaited_ids, _EVENT_BY_STATE[state])
+        closed_ids = apply_event(set(ended_ids) - too_late_ids, _EVENT_BY_STATE[state])
         if state == "SUCCESS":
             _skip_sent_items(set(closed_ids).intersection(obsolete_ids), now)
         for letter_id in closed_ids:

@@ -150,9 +150,9 @@ def _import_batches(
                 result.has_more = True
                 break
 
-    has_seen_all = connector.imports_exclusively and not result.has_more
+    has_seen_all_warnings = connector.imports_exclusively and not result.has_more
     if state.exclude(warnings={}).exists():
-        keep_since = None if has_seen_all else started_at - WARNING_LIFETIME
+        keep_since = None if has_seen_all_warnings else started_at - WARNING_LIFETIME
         _save_warnings(state, result.warnings, keep_since=keep_since)
     if result.has_more or is_incomplete:
         state.update(last_import_at=Now(), has_backlog=True)

@@ -240,9 +240,11 @@ class Candidate(NamedTuple):
         # A failure that comes after a recovery but lacks its token is a new failure: the task was sent again with the
         # same ID. The exception is the broker's report of a rejected task, because a busy worker can reject the message
         # long after it has reported the failure.
-        is_later = not message.token and message.failed_at and recovered_at and message.failed_at > recovered_at
+        is_after_recovery = (
+            not message.token and message.failed_at and recovered_at and message.failed_at > recovered_at
+        )
         is_late_rejection = arrival.side is Side.BROKER and self.is_rejected
-        if arrival.side is None or (is_later and not is_late_rejection):
+        if arrival.side is None or (is_after_recovery and not is_late_rejection):
             return None
         return self.sightings.find_counterpart(arrival.side, message.token)
 

@@ -165,9 +165,9 @@ class RowBuilder:
             return {}  # Another copy of the message, which failed before the recovery.
         # The recovery run counts this failure in any case. But a message without a token may be another copy, while the
         # recovered copy has succeeded. So the failure ends the recovery only if the connector never returns tokens.
-        needs_no_token = letter.source == self.connector.name and not self.connector.carries_tokens
+        is_tokenless_source = letter.source == self.connector.name and not self.connector.carries_tokens
         return {
-            "ends_recovery": needs_no_token and delay >= timedelta(0),
+            "ends_recovery": is_tokenless_source and delay >= timedelta(0),
             "item_id": letter.current_item_id,
             "recovered_number": letter.occurrence_count,
         }

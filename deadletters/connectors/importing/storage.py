@@ -150,40 +150,40 @@ def _store_one_per_letter(builder: RowBuilder, arrivals: dict[int, Arrival]) -> 
     connector = builder.connector
     matcher = Matcher(connector, arrivals.values())
     results = {}
-    rows, bodies, pairs, other_letters = [], [], [], []
-    changed: set[UUID] = set()
+    rows, bodies, pairs, stray_tokens = [], [], [], []
+    changed_ids: set[UUID] = set()
     for index, arrival in arrivals.items():
         match = matcher.match(arrival)
         key = match.letter.id if match.letter else match.source_id
         if match.effect is Effect.IGNORE:
             results[index] = StoredMessage(key, ImportOutcome.DUPLICATE)
             continue
-        if _must_end_pass(connector, match, changed):
+        if _must_end_pass(connector, match, changed_ids):
             break
-        if key in changed:
+        if key in changed_ids:
             continue
-        changed.add(key)
+        changed_ids.add(key)
         row = builder.build(arrival, match)
         if arrival.token and arrival.token.dead_letter_id != row["dead_letter_id"]:
-            other_letters.append({"token_id": arrival.token.id, "dead_letter_id": row["dead_letter_id"]})
+            stray_tokens.append({"token_id": arrival.token.id, "dead_letter_id": row["dead_letter_id"]})
         if match.effect is Effect.PAIR:
             pairs.append(row)
         else:
             rows.append(row)
             bodies.append(arrival.message.body)
         results[index] = StoredMessage(row["dead_letter_id"], _OUTCOMES[match.effect])
-    _write_rows(connector.name, rows, bodies, pairs, other_letters)
+    _write_rows(connector.name, rows, bodies, pairs, stray_tokens)
     return results
 
 
-def _must_end_pass(connector: Connector, match: Match, changed: set[UUID]) -> bool:
+def _must_end_pass(connector: Connector, match: Match, changed_ids: set[UUID]) -> bool:
     """Return True if this message and all later ones must wait for the next pass, to keep letters in order.
 
     That is the case if the current pass already creates a letter with the message's ID. In the next pass the message
     may get a second letter, which must not be created after the letters of later messages. Workers' reports are exempt,
     because their order does not matter.
     """
-    return match.letter is None and match.source_id in changed and not connector.kind.is_worker
+    return match.letter is None and match.source_id in changed_ids and not connector.kind.is_worker
 
 
 def _write_rows(
@@ -191,7 +191,7 @@ def _write_rows(
     rows: list[dict[str, Any]],
     bodies: list[bytes],
     pairs: list[dict[str, Any]],
-    other_letters: list[dict[str, Any]],
+    stray_tokens: list[dict[str, Any]],
 ) -> None:
     """Write the results of one pass to the database.
 
@@ -200,15 +200,15 @@ def _write_rows(
         rows: The letters to create or reopen.
         bodies: The message body for each of `rows`.
         pairs: Second reports of failures that are already stored. See `sightings.py`.
-        other_letters: The tokens that came back in a message which belongs to another letter than the token's.
+        stray_tokens: The tokens that came back in a message which belongs to another letter than the token's.
     """
     if rows:
         arguments = [source, json.dumps(rows, default=str), bodies]
         fetch_all("SELECT deadletters_import(%s, %s, %s::bytea[])", arguments)
     if pairs:
         fetch_all("SELECT deadletters_pair_sightings(%s)", [json.dumps(pairs, default=str)])
-    if other_letters:
-        fetch_all("SELECT deadletters_record_other_letters(%s)", [json.dumps(other_letters, default=str)])
+    if stray_tokens:
+        fetch_all("SELECT deadletters_record_other_letters(%s)", [json.dumps(stray_tokens, default=str)])
         wakeups.wake_dispatcher()
 
 
