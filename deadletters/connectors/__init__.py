@@ -6,6 +6,8 @@ consumer's answer.
 
 Terms:
 
+- Source: the system that a connector imports from, such as a Kafka cluster. A letter names its source by the name of
+  the connector.
 - Recovery token (or token): a secret that a redelivered message carries. The consumer returns it with the outcome,
   which links that outcome to one recovery of one letter.
 - Receipt: a consumer's report that it has processed a redelivered message.

@@ -30,8 +30,8 @@ class ConnectorError(Exception):
 class Route(NamedTuple):
     """The facts that decide to which queue a letter is sent. A letter stores them as `origin["route"]`.
 
-    A broker does not always say where a dead-lettered message failed, so `destination` takes the best of four
-    candidates. An empty string means that a fact is unknown.
+    A broker does not always say where a dead-lettered message failed, so `destination` is the first known queue among
+    `chosen`, `failed_in`, `configured` and `guess`. An empty string means that a fact is unknown.
 
     Attributes:
         chosen: The queue that an operator has chosen.
@@ -68,16 +68,17 @@ class Route(NamedTuple):
 
     @property
     def warnings(self) -> list[LetterWarning]:
-        """A list with the warning that the destination may be wrong, or an empty list.
+        """Return a list with a warning that the destination may be wrong, or an empty list.
 
-        The warning is not needed if an operator has chosen a queue, or if `configured` names the same queue.
+        The warning's text is `doubt`. The doubt is settled, and the list is empty, if an operator has chosen a queue or
+        if the connector's `destinations` option confirms the doubtful queue.
         """
         is_settled = self.chosen or self.configured == (self.failed_in or self.guess)
         return [LetterWarning(WarningCode.ROUTE, self.doubt)] if self.doubt and not is_settled else []
 
 
 class Triage(NamedTuple):
-    """The hold and the latest note that an operator has put on a failure in the other system.
+    """The hold and the latest note that an operator has put on a failure in the system that it is imported from.
 
     `actor` is that operator's name.
     """
@@ -89,7 +90,9 @@ class Triage(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class RawRecord:
-    """The argument of an envelope reader: a record as it is in the dead-letter topic or queue.
+    """A record as it is in a dead-letter topic or queue. It is passed to an envelope reader.
+
+    An envelope reader is a function that a user writes to unwrap a custom dead-letter format.
 
     Attributes:
         body: The value or body.
@@ -104,7 +107,9 @@ class RawRecord:
 
 @dataclass(frozen=True, kw_only=True)
 class OriginalMessage:
-    """The result of an envelope reader: the message that failed, its error and its origin. Only `body` is required.
+    """A failed message, with its error and origin, as an envelope reader returns it. Only `body` is required.
+
+    An envelope reader is a function that a user writes to unwrap a custom dead-letter format.
 
     Attributes:
         body: The original value or body. Text is sent as UTF-8.
@@ -158,22 +163,24 @@ class ImportedMessage:
         decoded: For a body that is not JSON, the lists and dictionaries that its consumer has decoded. They are
             shown, searched and read by subject rules in its place, but never sent.
         type: The message type or task name.
-        destination: Where `Connector.redeliver` sends the message, usually a queue name. If it is None, an operator
-            must choose one, unless `unrecoverable_reason` says why the message can never be sent.
+        destination: Where `Connector.redeliver` sends the message, usually a queue name. None means that an operator
+            must choose one.
         route: The facts from which `destination` was chosen. Only the built-in broker connectors set it, because their
             `destination` is not always the queue where the message failed.
+        unrecoverable_reason: Why the message can never be sent. Set it together with a `destination` of None.
         consumer_queue: The consumer's own name for the queue where the message failed, if that is not `destination`.
             It replaces `destination` when a later failure is compared with the letter.
         identity: The source's own id for the message, such as a task id. A later failure with the same identity, type,
-            destination and body reopens the letter. Never derive it from the content. Without it, every import creates
-            a letter.
+            destination and body reopens the letter. Never derive it from the content, because separate messages can
+            have equal content. Without an identity, every import creates a letter.
         variant: Anything else that makes two messages with one identity different, such as their routing keys.
         token: The value of `Redelivery.token`, if the message carries one.
         likeness: Identifies the message by its contents, in case the consumer has dropped the token. Only the built-in
             broker connectors set it, for messages in a custom dead-letter format.
-        failure_id: Distinguishes failures that have the same identity and token. A failure that matches an earlier one
-            in all three is ignored, which makes it safe to import a batch twice. None means that the source cannot
-            tell failures apart. A match is then ignored only while its letter still awaits recovery.
+        failure_id: Distinguishes failures that have the same identity and token. A failure with the same identity,
+            token and `failure_id` as an earlier one is ignored, so a batch can safely be imported twice. Pass None if
+            the source cannot tell failures apart. A repeat is then ignored while its letter is open or held, and
+            otherwise counts as a new failure.
         is_first_fetch: True if the source knows that it has never returned this failure before. The failure is then
             never ignored as a duplicate.
         is_rejected: The consumer that reports this failure has rejected the message, so its broker may report it too.
@@ -191,7 +198,7 @@ class ImportedMessage:
         stream: Messages with the same stream name are redelivered in the order in which they failed.
         imported_from: Where the message was found, such as the name of a dead-letter queue. For display only.
         label: Replaces `Connector.label`, if the connector has messages of several systems.
-        message_format: Replaces `Connector.message_format` in the same way.
+        message_format: Replaces `Connector.message_format`, if the connector has messages of several formats.
         warnings: Texts that an operator should read before recovering the letter. A plain string or an unknown code
             gets `WarningCode.OTHER`.
         triage: The hold and the note that the failure has in its source. Changes to them are imported even if the
@@ -243,8 +250,8 @@ class Receipt:
 
     Attributes:
         token: The value of `Redelivery.token`.
-        succeeded_at: An aware datetime, from the clock of `ImportedMessage.failed_at`. With it, the later of a success
-            and a failure decides the letter's status, in whichever order they are imported.
+        succeeded_at: An aware datetime, from the clock of `ImportedMessage.failed_at`. If both a success and a
+            failure are reported, the one that happened later decides the letter's status.
         type: The type of the message that succeeded. It is needed to confirm a letter of another connector.
         logged_warning: The first warning that the consumer logged while it processed the message.
     """
@@ -271,8 +278,8 @@ class Refusal(NamedTuple):
         code: A short name for the reason.
         text: Tells the operator what to do.
         build: The version of the consumer, if known.
-        parameters: The task's parameter names in the consumer's code, if they have changed so that an argument would go
-            to another parameter.
+        parameters: The task's parameter names in the consumer's current code. They are given if a change to the
+            parameters would pass an argument to the wrong parameter.
         fits_by_name: The consumer would accept the task if it could match the arguments to the parameters by name.
     """
 
@@ -290,8 +297,8 @@ class Success(NamedTuple):
     Attributes:
         identity: The message's `ImportedMessage.identity`.
         succeeded_at: An aware datetime, from the same clock as `ImportedMessage.failed_at`.
-        digest: The result of `compute_message_digest`. A success with a time and a digest closes the letter that has
-            the same identity and digest. Otherwise it only adds a warning to the letter.
+        digest: The hash of the message, from `compute_message_digest`. A success with both a time and a digest closes
+            the letter that has the same identity and digest. Any other success only adds a warning to the letter.
         has_logged_problem: The task logged a warning or an error before it returned, so the success closes no letter.
     """
 
@@ -325,10 +332,9 @@ class Batch:
         successes: The identities of messages that succeeded without a token, for example because the broker delivered
             them twice. Their unrecovered letters get a warning that the work has been done, also if the failure is
             imported later.
-        refusals: Redelivered messages that their consumer has discarded. Only the reports of workers have `refusals`,
-            `retries` and `endings`.
-        retries: Redelivered messages that their consumer will try again.
-        endings: Tasks that were reported as running, and have now ended.
+        refusals: Redelivered messages that a worker has discarded.
+        retries: Redelivered messages that a worker will try again.
+        endings: Tasks that a worker had reported as running, and that have now ended.
         is_inferred: The crashes among `messages` were only inferred from a worker's missing heartbeats, so the tasks
             may still be running.
         cursor: A JSON value that is saved in the same transaction and passed to the next `Connector.fetch`.
@@ -409,8 +415,8 @@ class Connector:
         uses_default_exchange: Whether `redeliver` replaces the AMQP exchange of a message, but keeps its routing key.
         keeps_order: Whether a destination delivers all messages in the order in which they were sent, and not only the
             messages within each stream.
-        carries_tokens: Whether a redelivered message still has its token if it fails again. If not, its identity is
-            enough to prove that the recovery has failed.
+        carries_tokens: Whether a redelivered message still has its token if it fails again. If this is False, a later
+            failure with the same identity counts as the failure of the recovery.
         sends_receipts: Whether consumers confirm every success. If so, a redelivered letter stays in Recovering until
             its receipt arrives or times out. Otherwise it becomes Unconfirmed immediately.
     """
@@ -482,8 +488,8 @@ class Connector:
 
         Raises:
             NotReady: The source is unavailable and certainly does not have the message.
-            PublishUnconfirmed: The message was sent, but no confirmation arrived. It is not sent again: unless a
-                receipt arrives, the letter is held with a warning.
+            PublishUnconfirmed: The message was sent, but no confirmation arrived. It is not sent again. If no
+                receipt arrives either, the letter is held with a warning.
             Terminal: Another attempt cannot succeed.
         """
         raise NotImplementedError

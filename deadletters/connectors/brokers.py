@@ -53,9 +53,10 @@ class BrokerConnector(Connector):
         return {*self.known_queues, *(rule["queue"] for rules in self.rules.values() for rule in rules)}
 
     def apply_rules(self, route: Route, dead_letter_queue: str, headers: Mapping[str, Any]) -> Route:
-        """Return a copy of `route` whose `configured` queue comes from the first matching rule in `destinations`.
+        """Return a copy of `route` with `configured` set to the queue that the `destinations` option gives.
 
-        `configured` is "" if no rule of `dead_letter_queue` matches the message.
+        The option has a list of rules for each dead-letter queue, and the first rule that matches the message is used.
+        If no rule matches, `configured` is "".
         """
         route = route._replace(configured="", rules_digest=self.rules_digest)
         for rule in self.rules.get(dead_letter_queue, ()):
@@ -81,7 +82,10 @@ def _are_names(values: object) -> bool:
 
 
 def _parse_rules(value: object) -> Sequence[Mapping[str, Any]]:
-    """Validate one value of `destinations`, and return it as a list of rules. A queue name matches every message."""
+    """Validate one value of the `destinations` option, and return it as a list of rules.
+
+    A plain queue name becomes a single rule that matches every message.
+    """
     rules = value if isinstance(value, list | tuple) else [{"queue": value}]
     for rule in rules:
         if not (

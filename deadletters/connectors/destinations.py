@@ -75,6 +75,7 @@ def decide(letter: DeadLetter, choice: str | None = None) -> None:
     connector = get_connectors().get(letter.source_table)
     route = Route.load(letter.origin.get("route"), letter.destination)
     warnings = letter.warnings or []
+    # The digests differ if the `destinations` option has changed since the route was computed.
     if isinstance(connector, BrokerConnector) and route.rules_digest != connector.rules_digest:
         metadata = json.loads(letter.metadata)
         dead_letter_queue = letter.origin.get("imported_from", "")
@@ -90,11 +91,12 @@ def decide(letter: DeadLetter, choice: str | None = None) -> None:
 
     letter.warnings = _update_route_warnings(warnings, route) or None
     letter.origin = letter.origin | {"route": route.as_json()}
+    # Use the route as it is stored, because `as_json` truncates long values.
     letter.destination = Route(**letter.origin["route"]).destination
 
 
 def _select_rerouted(letters: QuerySet[DeadLetter]) -> QuerySet[DeadLetter]:
-    """Return the letters that came from a broker's connector, and have had their destination changed since."""
+    """Return the letters of broker connectors whose destination has changed since their import."""
     brokers = [name for name, connector in get_connectors().items() if isinstance(connector, BrokerConnector)]
     imported = Coalesce(KT("origin__route__imported"), Value(""), output_field=TextField())
     letters = letters.filter(source_table__in=brokers, origin__has_key="route").alias(imported=imported)
@@ -104,8 +106,10 @@ def _select_rerouted(letters: QuerySet[DeadLetter]) -> QuerySet[DeadLetter]:
 def warn_of_rerouting(letters: QuerySet[DeadLetter]) -> None:
     """Add `REROUTED_WARNING` to the broker letters whose destination has changed since their import.
 
-    The import checks that a message which fails again comes back to the dashboard, but only for the destination at that
-    time. Locks the letters that it changes, and skips those that are already locked.
+    The import checks whether a message would return to the dashboard if it failed again in its destination. That check
+    says nothing about a new destination.
+
+    Locks the letters that it changes, and skips those that are already locked.
     """
     unwarned = Q(warnings__isnull=True) | ~Q(warnings__contains=[{"code": WarningCode.MAY_NOT_RETURN}])
     letters = _select_rerouted(letters).filter(unwarned).only("warnings", "row_version", "source_table")
@@ -123,7 +127,7 @@ def _update_route_warnings(warnings: list[dict[str, Any]], route: Route) -> list
     An existing route warning that still applies is kept unchanged.
     """
     other_warnings = _remove_route_warnings(warnings)
-    if route.doubt and not route.warnings:
+    if route.doubt and not route.warnings:  # An operator or the `destinations` option has settled the doubt.
         return other_warnings
     has_route_warning = warnings != other_warnings
     if has_route_warning:
@@ -163,7 +167,11 @@ def refresh(letters: QuerySet[DeadLetter], limit: int | None = None) -> int:
 
 @transaction.atomic
 def _refresh_batch(letter_ids: list[UUID]) -> None:
-    """Lock some letters, save their recomputed destinations, and apply the effects on their policies and holds."""
+    """Lock some letters, and save their recomputed destinations.
+
+    Policies are then applied again to the changed letters. A letter that is held after a refusal is released if its new
+    destination may help.
+    """
     batch = DeadLetter.objects.filter(pk__in=letter_ids).only(*COLUMNS, "source_table", "recovery_status", "metadata")
     letters = list(batch.select_for_update(skip_locked=True))
     changed_ids: list[UUID] = []
@@ -199,8 +207,10 @@ def refresh_source(connector: Connector) -> None:
 def list_known_queues(source: str, wanted: str = "") -> list[str]:
     """Return the queues that an operator can choose as the destination of a source's letters.
 
-    These are the queues that the connector lists, and the queues where the source's recent letters failed. A source can
-    have too many queues to list them all, so the queue named `wanted` is added if a live worker consumes it.
+    These are the queues that the connector lists, and the queues where the source's recent letters failed.
+
+    `wanted` is a queue that the operator has asked for. The connector's list may be incomplete, so `wanted` is added if
+    a live worker consumes it.
     """
     connector = load_all_connectors().get(source)
     if connector is None or not connector.supports_edits:
@@ -250,7 +260,8 @@ def get_notices(letter: DeadLetter) -> list[str]:
     except ConnectorError:
         notices.append(_("The consumers of the queue “%(queue)s” could not be checked."))
     notices = [notice % {"queue": mask_text(letter.destination)} for notice in notices]
-    # A worker without `MOVES_CHECK` does not wait for an operator's consent when a task's parameters have changed.
+    # A change to a task's parameters can pass an argument to the wrong parameter. Only the workers that report
+    # `MOVES_CHECK` wait for an operator's consent in that case.
     workers = SourceWorker.objects.live().filter(source=letter.source_table)
     if letter.is_celery_task and workers.exclude(checks__contains=[MOVES_CHECK]).exists():
         notices.append(_("A worker does not check whether changes to the task's parameters move an argument."))

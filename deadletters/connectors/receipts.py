@@ -45,6 +45,9 @@ class IssuedToken(NamedTuple):
     """A `RecoveryToken` row, together with facts about its letter.
 
     Attributes:
+        cycle: The letter's delivery cycle that this recovery starts. Each recovery increments the number.
+        occurrence_number: Which of the letter's failures was recovered, counting from 1.
+        item_id: The `RecoveryItem` that tracks the letter in its recovery run, or None.
         first_failed_at: When the letter's message was first dead-lettered.
         succeeded_at: The latest time of success in any receipt for the same version of the payload, or None. It is
             always None for an outbox letter, whose message can have several consumers.
@@ -65,8 +68,11 @@ class IssuedToken(NamedTuple):
     def is_valid_for(self, connector: Connector) -> bool:
         """Return True if `connector` may report the outcome of this token's message.
 
-        A connector may use the tokens of its own letters. It may use those of another source only where both can see
-        the same message, as a broker and a worker do. See `SourceKind`.
+        A connector may always use the tokens of its own letters. A message can also be seen by two sources, so:
+
+        - A broker's connector may use the tokens of the outbox, of remote sources and of `SourceKind.WORKER`
+          connectors.
+        - A `SourceKind.WORKER` connector may use the tokens of a broker's connector.
         """
         if self.source == connector.name:
             return True
@@ -78,8 +84,8 @@ class IssuedToken(NamedTuple):
     def has_succeeded_after(self, failed_at: datetime | None) -> bool:
         """Return True if a receipt shows that the message succeeded after the failure at `failed_at`.
 
-        A time that is not after the letter's first failure proves nothing, because RabbitMQ reports the time of the
-        first failure for later failures too.
+        `failed_at` must also be later than the letter's first failure. RabbitMQ gives every failure the time of the
+        first, so a failure with that time may really have happened after the success.
         """
         return bool(failed_at and self.succeeded_at and self.first_failed_at < failed_at < self.succeeded_at)
 
@@ -107,9 +113,12 @@ def confirm_recovery(token: str | bytes | None, *, consumer_group: str = "") -> 
         consumer_group: The caller's Kafka consumer group. Only the group for which a record was sent can confirm it.
 
     Returns:
-        The letter's id. None if the token was not issued, was meant for another consumer group, or its letter was
-        purged. Also None if the letter has since been edited or reopened, or has failed again; the letter then gets a
-        warning that the work has been done once.
+        The letter's id, or None in these cases:
+
+        - The token was never issued, or was meant for another consumer group.
+        - The letter has been purged.
+        - The letter has since been edited or reopened, or has failed again. It then gets a warning that the work has
+          been done once.
     """
     for issued in find_tokens([token]).values():
         if not is_intended_consumer(issued, consumer_group):
@@ -147,10 +156,12 @@ def store_receipts(connector: Connector, receipts: Sequence[Receipt]) -> None:
         if token is None or (token.source != connector.name and token.message_type != receipt.type):
             ignored += 1
         else:
+            # If a token has several receipts, keep the latest known time.
             times[token.id] = max(filter(None, [times.get(token.id), receipt.succeeded_at]), default=None)
             if receipt.logged_warning:
                 text = excerpt(mask_tokens(receipt.logged_warning), DEFAULT_LIMITS.message)
-                # As in `deadletters_confirm`, `min` keeps the same warning in any order of arrival.
+                # Keep the alphabetically first warning, as `deadletters_confirm` does, so that the order of arrival
+                # does not matter.
                 warnings[token.id] = min(text, warnings.get(token.id, text))
     if ignored:
         log.warning("receipts_ignored", connector=connector.name, count=ignored)

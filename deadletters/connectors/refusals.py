@@ -38,13 +38,15 @@ QUERY_TIMEOUT_SECONDS = 10
 MAX_RELEASES_PER_BUILD = 3
 """How often one build can release the same letter. All builds without a name count as one build.
 
-The limit ends a loop of releases and refusals: a refusal may not name its build, and a restart may not have changed the
-code.
+Without a limit, a letter could be released and refused again for ever. That can happen if the refusal does not name its
+build, or if the workers restart with unchanged code.
 """
 
-# Finds the letters for `release_deployed`. `queues` has a row for each source and queue with live workers: the time at
-# which the oldest worker started, and the workers' build, or '' unless they all report the same named build. `t` is the
-# token of the refused recovery, and `e` ranges over all the tokens of the letter.
+# Finds the letters for `release_deployed`, whose docstring gives the rules. The aliases are:
+# - `q`: one row for each source and queue with live workers. `started_at` is when the oldest of those workers started.
+#   `build` is the named build that they all run, or '' if there is no such build.
+# - `t`: the token of the refused recovery.
+# - `e`: each of the letter's tokens. They record which builds have refused or released the letter before.
 _DEPLOYED_SQL = f"""
 WITH queues AS MATERIALIZED (
     SELECT w.source, destination, min(w.first_seen_at) AS started_at,
@@ -70,9 +72,12 @@ SELECT l.dead_letter_id, l.row_version, t.id AS token_id, q.build
  LIMIT %(limit)s
 """  # noqa: S608 - built from constants
 
-# Finds the held letters that another queue may help: those that need a build, and those that could not be sent
-# (`refused_at` is NULL), unless an operator removed the message. A consumer's other refusals, such as that of a revoked
-# task, would apply in any queue. "+ 0" keeps the planner from using an index on the status.
+# Finds the held letters that another queue may help:
+# - Letters that need a new build.
+# - Letters whose recovery could not be sent, so that `refused_at` is NULL. The code 'operator' is left out, because it
+#   means that an operator removed the message.
+# Other refusals, such as that of a revoked task, would apply in any queue. "+ 0" keeps the planner from using an index
+# on the status.
 _REROUTED_SQL = f"""
 SELECT l.dead_letter_id FROM wh_dead_letters l
  WHERE l.dead_letter_id = ANY (%s::uuid[]) AND l.recovery_status + 0 = {HELD}
@@ -119,9 +124,12 @@ def store_refusals(connector: Connector, refusals: Sequence[Refusal]) -> None:
 def release_deployed(*, except_sources: Collection[str]) -> int:
     """Release a batch of the letters that are held until a new build is deployed. Return how many were released.
 
-    A letter is released if all live workers of its queue run the same deployed build, and that build has not refused
-    the letter before. If the workers have no common build name, they must all have started after the refusal. Skips
-    locked letters, and the workers of `except_sources`.
+    A worker has refused each of these letters. The live workers of the letter's queue decide whether it is released:
+
+    - If they all run the same named build, that build must be deployed, and must never have refused the letter.
+    - Otherwise, they must all have started after the refusal.
+
+    Locked letters are skipped, and the workers of the sources in `except_sources` are ignored.
     """
     if not SourceWorker.objects.live().exclude(source__in=except_sources).exists():
         return 0

@@ -28,8 +28,10 @@ from queues.core.outcomes import Terminal
 from queues.db import as_dict, fetch_all, uuid_array
 from queues.transports.base import OutgoingMessage
 
-# Loads a `_Letter` for each token whose recovery is still waiting to be sent. An edited payload may be stored only as
-# jsonb, without `envelope_raw`. "LATERAL (... LIMIT 1)" forces a lookup by key.
+# Loads a `_Letter` for each token whose recovery is still waiting to be sent.
+# - `body`: an edited payload may be stored only as jsonb, without the exact bytes in `envelope_raw`.
+# - The property "deadletters" exists if Deadletters' client captured the task in a worker.
+# - "LATERAL (... LIMIT 1)" forces a lookup by key.
 _LETTERS_SQL = f"""
 SELECT t.secret, l.source_table AS source, l.message_type AS type, l.destination, l.origin ->> 'identity' AS identity,
        -- If an operator has chosen a queue for a Celery task, remove the original exchange and routing key.
@@ -74,7 +76,7 @@ class _Letter(NamedTuple):
         was_sent: An earlier attempt has already handed this recovery to the source, perhaps without a confirmation.
         by_name: An operator allows the worker to match the task's arguments to its parameters by name.
         parameters: The task's parameter names when it failed, which the worker compares with its own.
-        reason, error_text: The last failure. Both are None unless Deadletters' client in a worker captured the task.
+        reason, error_text: The last failure, if Deadletters' client captured the task in a worker. Otherwise None.
     """
 
     source: str
@@ -93,9 +95,10 @@ class _Letter(NamedTuple):
     error_text: str | None
 
     def add_headers(self, headers: dict[str, Any]) -> dict[str, Any]:
-        """Return the stored `headers`, plus the headers that tell a Celery worker about the letter.
+        """Return the message's stored `headers`, plus headers that describe the letter to a Celery worker.
 
-        The argument and the result are encoded with `typed_json`.
+        The added headers say, for example, why the task failed and which parameters it had then. Both `headers` and the
+        result are in the encoding of `typed_json`.
         """
         facts = {REASON_HEADER: self.reason, BY_NAME_HEADER: "1" if self.by_name else None}
         if self.message_format == CELERY_FORMAT:
@@ -110,9 +113,9 @@ class _Letter(NamedTuple):
 
 
 def find_token_secrets(cycles: Sequence[tuple[UUID | None, int]]) -> dict[tuple[Any, int], UUID]:
-    """Return the secrets of recovery tokens, by (letter id, cycle). A pair without a token is left out.
+    """Return the secret of the recovery token for each (letter id, cycle) pair in `cycles`.
 
-    A letter's cycle is a counter that tells its recoveries apart.
+    The cycle is a counter that each recovery of the letter increments. A pair without a token is left out.
     """
     letter_ids = [pk for pk, _ in cycles if pk]
     cycle_numbers = [cycle for pk, cycle in cycles if pk]

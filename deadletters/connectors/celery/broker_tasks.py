@@ -26,7 +26,7 @@ def identify_task(headers: Mapping[str, Any], body: bytes, content_type: object)
     if content_type != "application/json":
         return None
     body = decompress(headers, body)
-    if b'"kwargs"' in body:
+    if b'"kwargs"' in body:  # Avoids parsing a body that cannot be a task.
         with suppress(ValueError, RecursionError):
             match json.loads(body):
                 case {"task": str(name), "id": str(task_id), "args": _, "kwargs": _}:
@@ -37,8 +37,9 @@ def identify_task(headers: Mapping[str, Any], body: bytes, content_type: object)
 def get_task_id(headers: Mapping[str, Any], body: bytes, properties: Mapping[str, Any]) -> str | None:
     """Return the ID of the Celery task in a message, or None if the message is not a task.
 
-    Unlike `identify_task`, this also recognises a protocol 1 task whose body is not JSON. Its ID is the
-    `correlation_id` property, provided that the body contains that ID and Celery's field names.
+    Celery's message protocol 1 has the ID in the body, which may be in a format that is not parsed here, such as a
+    pickle. In that case the `correlation_id` property is returned, if the raw body contains both that ID and Celery's
+    field names.
     """
     content_type, correlation_id = properties.get("content_type"), properties.get("correlation_id")
     # Other applications also use headers named `task` and `id`, so require another sign of Celery.
@@ -76,7 +77,7 @@ def open_envelope(text: str) -> tuple[bytes, dict[str, Any], dict[str, Any]] | N
     """Unpack a task that kombu has wrapped for a broker without headers. Return None for any other text.
 
     Returns:
-        The task's body, its headers, and the properties from which `close_envelope` rebuilds the rest.
+        (body, headers, properties) of the task. Pass these to `close_envelope` to wrap the task again.
     """
     is_base64 = not text.startswith("{")
     with suppress(ValueError, RecursionError):

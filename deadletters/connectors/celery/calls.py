@@ -33,12 +33,12 @@ _IGNORED_OPTIONS = {"task_id", "root_id", "parent_id", "group_id", "group_index"
 
 
 def compute_digest(task: TaskMessage, body: bytes, headers: Mapping[str, Any]) -> str | None:
-    """Return the digest of a task's name, arguments, workflow and application headers.
+    """Return a hash of a task's name, arguments, workflow and application headers, for finding duplicate calls.
 
-    A body that cannot be read, such as a pickle, is hashed as it is.
+    If the body cannot be parsed, as with a pickle, its bytes are hashed in place of the arguments.
 
-    Returns None if the task must not count as a duplicate: if it cannot be hashed, or if it may belong to a chord,
-    which waits for that particular task.
+    None means that the task must never count as a duplicate. It is returned if the task cannot be hashed. It is also
+    returned if the task may belong to a chord, because a chord waits for each of its own tasks.
     """
     if "chord" in task.workflow or (not task.is_checked and headers.get("group")):
         return None
@@ -54,14 +54,15 @@ def compute_digest(task: TaskMessage, body: bytes, headers: Mapping[str, Any]) -
 def compute_generic_digest(
     name: str, identity: str | None, body: bytes, headers: Mapping[str, Any], properties: Mapping[str, Any]
 ) -> str | None:
-    """Return the digest of a message that is not a Celery task, ignoring its tracing headers, ID and timestamp.
+    """Return a hash for finding duplicates of a message that is not a Celery task.
 
-    Returns None for an empty body, because the message's ID may then be the only thing that identifies the work. For
-    the same reason, a header that repeats the ID stays in the digest.
+    The hash ignores tracing headers, and the properties with the message's ID and timestamp. Returns None for an empty
+    body, because such messages may stand for different work although only their IDs differ.
     """
     if body in (b"", b"{}", b"[]", b"null"):
         return None
-    # Keep the headers that have the names of Celery's own, such as "lang". In another format they can mean anything.
+    # Keep the headers that have the names of Celery's own, such as "lang". In another format they can mean anything. A
+    # header that repeats the message's ID is kept too, because the ID may identify the work.
     kept = _get_application_headers(headers) | {key: headers[key] for key in PROTOCOL_HEADERS & headers.keys()}
     ignored = {"timestamp", "message_id"} if properties.get("message_id") == identity else {"timestamp"}
     properties = {key: value for key, value in properties.items() if key not in ignored}

@@ -76,10 +76,10 @@ class CeleryConnector(WorkerConnector):
         self.capture = Capture(directory, conf().generation, Options(**options), self.find_spools)
 
     def find_spools(self) -> Iterator[tuple[Path, bool]]:
-        """Yield the spool directories that may hold this connector's records from an earlier configuration.
+        """Yield (directory, False) for each spool that may hold this connector's records from an earlier configuration.
 
-        A spool is named `NAME.DATABASE_HASH`, and is yielded if either part matches. The second value of each pair says
-        whether the records may be taken over. It is always False, so leftover records only cause a warning.
+        A spool's directory is named `CONNECTOR_NAME.DATABASE_HASH`. It is yielded if it has the current name or the
+        current hash. False tells the client only to warn about leftover records, and not to import them.
         """
         own = self.capture.spool.directory
         for path in own.parent.iterdir():
@@ -134,7 +134,9 @@ class LocalDashboard:
 
     def send_heartbeat(self, status: Status) -> None:
         if not (self.runs_application_tasks() or status["dropped"]):
-            return  # With a heartbeat, the Sources page would wrongly show that failures are being captured.
+            # This worker runs only Deadletters' own tasks. Its heartbeat would make the Sources page wrongly show that
+            # the application's failures are being captured.
+            return
         with _use_database():
             save_heartbeat(self.connector.name, **status | {"worker_id": UUID(status["worker_id"])})
 
@@ -143,10 +145,10 @@ class LocalDashboard:
             return not run_import(self.connector, seconds=seconds).has_more
 
     def send_urgent(self, status: Status, deliveries: "Deliveries", seconds: float) -> bool:
-        """Store the records of running tasks. Return False if `seconds` ran out while doing so.
+        """Store the worker's records of running tasks. Return False if this took longer than `seconds`.
 
-        Over HTTP, this method also sends urgent records ahead of the spool's backlog. That is unnecessary here, because
-        the database does not throttle `send_records`.
+        The HTTP version of this method also sends urgent records ahead of the spool's backlog. That is unnecessary
+        here, because the database does not throttle `send_records`.
         """
         deadline = time.monotonic() + seconds
         for batch in group_records(deliveries.read_running(status["worker_id"])):
@@ -159,7 +161,8 @@ class LocalDashboard:
     def send_running(self, records: Sequence[Record]) -> None:
         if not self.runs_application_tasks() and all(record["type"].startswith(_OWN_TASKS) for record in records):
             return
-        # This turns heartbeats on. Without them, the worker would count as crashed, and these tasks as lost.
+        # From now on, `send_heartbeat` saves this worker's heartbeats. Otherwise the worker would count as crashed, and
+        # these tasks as lost.
         self.has_reported_tasks = True
         tasks = []
         for record in records:
@@ -171,8 +174,10 @@ class LocalDashboard:
     def get_check(self, task_id: str) -> dict[str, Any]:
         """Return the data for the client's `check` command, which tests a worker's set-up.
 
-        The result has the keys of `describe_check`, and two more: `outbox_queue`, the Celery queue whose workers
-        publish recoveries, and `has_outbox_worker`, whether a live worker consumes that queue.
+        The result has the keys of `describe_check`, and two more:
+
+        - `outbox_queue`: the Celery queue whose workers publish recoveries.
+        - `has_outbox_worker`: whether a live worker consumes that queue.
         """
         queue = conf().get_celery_queue("outbox")
         with _use_database("The database cannot be used"):
@@ -181,10 +186,10 @@ class LocalDashboard:
             return describe_check(self.connector.name, UUID(task_id)) | outbox
 
     def recover(self, _status: Status, _queues: Sequence[Queue]) -> float:
-        """Do nothing, and return the seconds until the next call.
+        """Return the seconds until the next call, without fetching any recoveries.
 
-        This connector's recoveries are published by the outbox, which works even while the application's workers are
-        scaled to zero.
+        A worker that reports over HTTP fetches and publishes its recoveries here. This connector leaves that to the
+        outbox, which works even while the application's workers are scaled to zero.
         """
         return HEARTBEAT_SECONDS
 

@@ -67,6 +67,7 @@ def _clean(text: str, limit: int = 1_000) -> str:
     return escape_controls(mask_and_truncate(text, limit))
 
 
+# For each field of a heartbeat, the function that makes its value safe to store.
 _CLEANERS: Mapping[str, Callable[[Any], Any]] = {
     **dict.fromkeys(["name", "spool_id"], lambda text: _clean(text, 200)),
     # Builds and destinations are compared with those of letters, so they are stored in the same way.
@@ -125,17 +126,18 @@ def clean_status(status: Mapping[str, Any]) -> dict[str, Any]:
 
 @transaction.atomic(savepoint=False)
 def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_TIMEOUT, **status: Any) -> str | None:
-    """Create or update a worker's row, and add its `task_counts`. An unchanged description is not stored again.
+    """Store a heartbeat: create or update the worker's row, and add the heartbeat's task counts to the totals.
 
     Args:
         source: The name of the remote source or the connector.
         worker_id: The id of this run of the worker.
         max_gap: If the worker has made no request for longer than this, its `connected_since` is reset to now.
-        status: The other fields of the heartbeat. A `description_id` can replace all `DESCRIPTION_FIELDS`.
+        status: The other fields of the heartbeat. The fields that rarely change (`DESCRIPTION_FIELDS`) are the
+            worker's *description*. The worker can send their hash, `description_id`, in their place.
 
     Returns:
-        The `description_id` that the worker can send next time, or None if the heartbeat has no description. If the
-        heartbeat has only a `description_id` that does not match the stored one, nothing is saved and this is None.
+        The `description_id` that the worker can send next time. None if the heartbeat has neither a description nor
+        a matching `description_id`. A heartbeat whose `description_id` does not match is not saved.
 
     Raises:
         TooManyWorkers: The source has reached its limit of workers or queue names, so the heartbeat was not saved.
@@ -150,7 +152,7 @@ def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_
 
     # This locks the row, so a repeated heartbeat waits for the first, and then adds no counts.
     last_sequence = fetch_value(_UPDATE_SQL, params)
-    if last_sequence is None:
+    if last_sequence is None:  # The worker is new, or its description has changed.
         if description_id and not description:
             return None
         values = _get_defaults(description) | clean_status(description) | {"description_digest": digest or ""}
@@ -179,7 +181,10 @@ def _check_size(source: str) -> None:
 
 
 def _get_defaults(description: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the default `visibility_timeout` of a worker's brokers as a field value, or {} if it names no broker."""
+    """Return `{"visibility_timeout": seconds}` with the longest default timeout among a worker's brokers.
+
+    Returns {} if the worker's description names no broker.
+    """
     timeouts = [DEFAULT_VISIBILITY_TIMEOUTS.get(url.partition(":")[0], 0) for url in description.get("brokers", [])]
     return {"visibility_timeout": max(timeouts)} if timeouts else {}
 
@@ -189,9 +194,9 @@ def _hash(value: object) -> str:
 
 
 def _prune_workers() -> None:
-    """Delete the gone workers beyond each source's `MAX_GONE_WORKERS`. Skips locked rows.
+    """Delete the rows of gone workers, keeping `MAX_GONE_WORKERS` for each source. Skips locked rows.
 
-    Also deletes the `Poller` rows, which let a worker poll for recoveries, of the workers that are no longer live.
+    A `Poller` row lets a worker poll for recoveries. Such a row is also deleted if its worker is no longer live.
     """
     # Keep the workers that have running tasks. `running.py` needs their rows to decide whether they have crashed.
     running = TaskDelivery.objects.running().exclude(worker_id=None).values("worker_id")

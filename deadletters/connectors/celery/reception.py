@@ -34,7 +34,8 @@ CHECK_INTERVAL = timedelta(seconds=20)
 MAX_GAP = timedelta(seconds=30)
 """A check or a heartbeat is late if this much time has passed since the previous one.
 
-`MAX_GAP` plus one heartbeat interval is less than `WORKER_TIMEOUT`.
+`heard_until` can run ahead of the last check by this much. `MAX_GAP` plus one heartbeat interval is less than
+`WORKER_TIMEOUT`, so a worker still counts as live if an outage begins just after a check.
 """
 RETURN_TIME = timedelta(seconds=38)
 """How long workers need to reconnect after an outage: the client's timeout or `Retry-After`, plus its back-off."""
@@ -109,21 +110,21 @@ def get_heard_until(source: str, receptions: Mapping[str, Reception], now: datet
 
 
 def check_if_late() -> None:
-    """Run `check` if the periodic job that normally runs it is late.
+    """Run the reception check now, if the periodic job that normally runs it is late.
 
-    The workers that run that job may have crashed themselves. Without a check, `heard_until` would stand still, and
-    alerts could not report their silence.
+    The workers that run that job may have crashed. A worker's silence is measured only up to the last check, so without
+    this call no alert could report that crash.
     """
     if Reception.objects.filter(source=DATABASE, checked_at__lt=Now() - MAX_GAP).exists():
         check()
 
 
 def check() -> set[str]:
-    """Test whether the dashboard can receive each source's heartbeats, and advance its `Reception.heard_until`.
+    """Test whether the dashboard can receive each source's heartbeats, and save the result in its `Reception`.
 
     Returns:
-        The remote sources for which the dashboard is known to be reachable, because one of their URLs has answered or a
-        worker of any remote source has just sent a heartbeat.
+        The names of the remote sources that can reach the dashboard. A source is included if one of the dashboard URLs
+        that it uses has answered a test request. A recent heartbeat from any remote worker counts for all sources.
     """
     now = database_now()
     sources = list(RemoteSource.objects.values_list("name", flat=True))
@@ -138,7 +139,8 @@ def check() -> set[str]:
     delay = choose_heartbeat_delay(workers.live().count())
     Reception.objects.filter(source__in=sources).exclude(heartbeat_delay=delay).update(heartbeat_delay=delay)
     heartbeat_at = workers.filter(last_seen_at__gt=now - MAX_GAP).aggregate(at=Max("last_seen_at"))["at"]
-    # One worker's heartbeat says nothing about those that use another web server, or that wait for a connection.
+    # A recent heartbeat does not prove that every worker can get through. Others may use another web server, or wait
+    # for a connection. So the sources that have a late worker get all their URLs tested.
     late = workers.live().filter(last_seen_at__lte=now - MAX_GAP - F("heartbeat_delay"))
     overdue_sources = set(late.values_list("source", flat=True).distinct())
     urls_by_reception = {}
@@ -178,8 +180,8 @@ def _advance_remote_source(
     if has_failed or not is_reachable:
         for url in unanswered:
             log.warning("dashboard_unreachable", source=reception.source, url=url, error=problems[url])
-    # None of these URLs has ever answered, so this process may have no route to them. An outage then looks the same as
-    # a crash of the last worker, so let the silence count.
+    # None of these URLs has ever answered, so this process may have no network route to them. An outage then cannot be
+    # told from a crash of the last worker. Assume that the dashboard is up, so that `heard_until` advances.
     if not is_reachable and not has_failed:
         reached_at = now
     _advance(reception.source, now, reached_at=reached_at, has_failed=has_failed, answered=answered)
@@ -203,7 +205,8 @@ def _list_urls(reception: Reception, now: datetime) -> set[str]:
         # URLs that are stored with the running tasks.
         tasks = TaskDelivery.objects.running().filter(source=reception.source).exclude(url="")
         return set(tasks.values_list("url", flat=True).distinct()[:MAX_URLS])
-    # A URL's use is recorded only every `URL_SECONDS`, so allow a margin of several intervals.
+    # Select the URLs that were in use at the last recorded request, or at `heard_until` if that is earlier. A URL's use
+    # is recorded only every `URL_SECONDS`, so allow a margin of several intervals.
     cutoff = min(last_use, (reception.heard_until or now).timestamp()) - 3 * URL_SECONDS
     return {url for url, used_at in reception.urls.items() if used_at > cutoff}
 
@@ -212,9 +215,10 @@ def _list_urls(reception: Reception, now: datetime) -> set[str]:
 def _advance(
     source: str, now: datetime, *, reached_at: datetime | None, has_failed: bool = False, answered: Collection[str] = ()
 ) -> None:
-    """Store the result of a check in a source's `Reception`, and advance `heard_until` if the dashboard has been up.
+    """Store the result of a check in a source's `Reception`.
 
-    Does nothing if a later check has already been stored.
+    `Reception.heard_until` is the time until which the dashboard could have received heartbeats. It moves forward if
+    the dashboard has been up. Does nothing if a later check has already been stored.
 
     Args:
         source: The name of a remote source, or `DATABASE`.
@@ -233,7 +237,7 @@ def _advance(
     elif reception.failed_at and reception.failed_at < min(now, previous_check + MAX_GAP) - RETURN_TIME:
         # The last failure is so long ago that all workers have had time to reconnect.
         reception.failing_since = reception.failed_at = None
-    # While some requests fail, `heard_until` lags behind by this much.
+    # While some requests fail, keep `heard_until` behind, so that workers may be silent for that much longer.
     lag = MAX_DELAY if reception.failed_at else timedelta(0)
 
     heard_until = reception.heard_until or now + MAX_GAP

@@ -43,7 +43,7 @@ USAGE_SECONDS = 1
 """How long a process caches a source's total. Meanwhile, other processes can take the source beyond the limits."""
 MISSED_CHECKS = 4
 MAX_MISSED_CHECKS = MAX_DELAY // CHECK_INTERVAL
-"""Replaces `MISSED_CHECKS` while the task's `ended` record may still be waiting in the worker's spool."""
+"""How many checks a worker must miss if the task's `ended` record may still be waiting in the worker's spool."""
 ENDED_LIFETIME = timedelta(hours=1)
 """How long an ended delivery is kept, in case its running record or a report of its crash arrives late."""
 TIMEOUT_SECONDS = 30
@@ -86,8 +86,9 @@ _usages: dict[str, _Usage] = {}
 
 
 def save_running(source: str, tasks: Sequence[RunningTask], url: str = "") -> set[str]:
-    """Store the reports that tasks are running. Return the record IDs that were refused because the source is full.
+    """Store the reports that tasks are running. Return the record IDs of the reports that were refused.
 
+    A report is refused if it would take the source beyond `MAX_RECORDS` or `MAX_BYTES`.
     A report is ignored if its delivery is already stored, for example because the task has ended.
 
     Args:
@@ -139,17 +140,20 @@ def find_lost_tasks() -> bool:
     cutoff = Now() - WORKER_TIMEOUT
     is_reporting = Exists(_WORKER.filter(is_stopped=False, last_seen_at__gt=cutoff - F("heartbeat_delay")))
     silent = running.filter(~is_reporting, reported_at__lt=cutoff, source__in=list(connectors))
-    # The factor 0.75 lets a check count even if the previous check started late.
+    # `due` has the tasks that were last checked about one interval ago. The factor 0.75 lets a check count even if the
+    # previous check started late.
     due = silent.filter(missed_checks__lt=MAX_MISSED_CHECKS, checked_at__lt=Now() - CHECK_INTERVAL * 0.75)
+    # An outage can explain the silence for at most `MAX_OUTAGE`.
     is_recent = Q(reported_at__gt=Now() - MAX_OUTAGE) | Exists(_WORKER.filter(last_seen_at__gt=Now() - MAX_OUTAGE))
-    # A worker whose token has expired is silent because its requests are refused.
+    # A worker whose token has expired or been revoked may be silent only because its requests are refused.
     reachable -= set(SourceToken.objects.refused().values_list("source", flat=True))
     # A `WORKER` connector needs only the database, and this check proves that the database works.
     reachable |= {name for name, connector in connectors.items() if connector.kind is SourceKind.WORKER}
     recent = due.filter(is_recent)
-    # One web server can be down for longer than MAX_DELAY, while the source's other workers use another.
+    # A source can be reachable although the web server that this task's worker uses is down, so test each task's URL.
     down_urls = reception.find_down_urls(recent.values_list("url", flat=True).distinct())
-    # This also updates `checked_at`, which removes these rows from `due` before the next statement.
+    # Restart the count for the tasks whose worker cannot reach the dashboard. This also updates their `checked_at`, so
+    # they are no longer in `due` when the next statement increments the count.
     recent.filter(~Q(source__in=reachable) | Q(url__in=down_urls)).set_missed_checks(0)
     due.set_missed_checks(F("missed_checks") + 1)
 
@@ -164,6 +168,7 @@ def find_lost_tasks() -> bool:
     for key, source, is_restored in lost.values_list("key", "source", "is_restored")[:MAX_RECORDS]:
         try:
             with statement_timeout(TIMEOUT_SECONDS):
+                # Query again, because the task may have ended since the list was read. `records` is then empty.
                 records = [parse_record(json.loads(bytes(row.record or b""))) for row in lost.filter(key=key)]
                 store_records(connectors[source], build_batch(records, is_inferred=True))
                 if is_restored:  # The record comes from a backup, so the task may have ended since.
@@ -180,7 +185,10 @@ def find_lost_tasks() -> bool:
 
 @transaction.atomic
 def delete_old_deliveries() -> None:
-    """Delete the old `TaskDelivery` rows for which no further report is expected, unless their letter still exists."""
+    """Delete the `TaskDelivery` rows that are so old that no further report about them is expected.
+
+    A row is kept for as long as its letter exists.
+    """
     is_old_ending = Q(record=None, dead_letter_id=None, reported_at__lt=Now() - ENDED_LIFETIME)
     has_letter = Exists(DeadLetter.objects.filter(pk=OuterRef("dead_letter_id")))
     is_expired = Q(~has_letter, reported_at__lt=Now() - SUCCESS_LIFETIME)

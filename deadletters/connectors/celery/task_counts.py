@@ -37,6 +37,7 @@ def add_counts(source: str, counts: Mapping[str, Mapping[str, int]], age: float 
     """
     rows: dict[str, dict[str, int]] = {}
     fields = (*COUNT_FIELDS, "failed_attempts")
+    # If there are too many tasks, keep those that have logged the most errors.
     names_by_logged_errors = sorted(counts, key=lambda name: -counts[name].get("logged_error", 0))
     for name in names_by_logged_errors[:MAX_TASKS]:
         rows[get_task_name(name)] = {field: min(max(counts[name].get(field, 0), 0), _MAX_COUNT) for field in fields}
@@ -50,7 +51,8 @@ def add_counts(source: str, counts: Mapping[str, Mapping[str, int]], age: float 
 def count_crashes(source: str, tasks: Iterable[str]) -> None:
     """Count tasks that were lost in worker crashes as failures. `tasks` has the task name of each crash.
 
-    Does nothing if none of the source's workers reports task counts, because only its crashes would then be counted.
+    Does nothing for a source whose workers report no task counts. Its totals would have crashes but no successes, as if
+    every task had failed.
     """
     if SourceWorker.objects.filter(source=source, counts_sequence__isnull=False).exists():
         add_counts(source, {task: {"failed": count} for task, count in Counter(tasks).items()})

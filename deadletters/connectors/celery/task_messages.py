@@ -32,9 +32,10 @@ _UNKNOWN = (UNKNOWN_TASK, "")
 
 
 class _RepeatedKeys(dict[str, Any]):
-    """Marks a JSON object that repeats a key, so that `read_task` does not accept it as a plain `dict`.
+    """A parsed JSON object in which a key occurs more than once. `read_task` treats it as unreadable.
 
-    A worker uses the key's last value, but the dashboard shows the first value under that name.
+    A worker would use the key's last value, but the dashboard shows the first. The task could therefore run with other
+    arguments than an operator has seen.
     """
 
 
@@ -43,10 +44,11 @@ class TaskMessage(NamedTuple):
 
     Attributes:
         name: The task's name, or None if the name is only in a body that cannot be read.
+        args, kwargs: The task's arguments.
         workflow: The body's "callbacks", "errbacks", "chain" and "chord", without those that are empty.
         linked_tasks: (name, queue) for each other task that this task can start. The queue is "" if the message names
             none, and the name is `UNKNOWN_TASK` if it cannot be read.
-        is_checked: The body could be read. Otherwise `args` and `kwargs` are None, and `workflow` is empty.
+        is_checked: Whether the body could be read. If not, `args` and `kwargs` are None, and `workflow` is empty.
     """
 
     name: str | None
@@ -74,7 +76,9 @@ def read_task(
     is_for_celery: bool,
     trusted_view: Any = None,
 ) -> TaskMessage | None:
-    """Return the task in a message of protocol 2, protocol 1 or a mixture, or None if it has no task.
+    """Parse a message as a Celery task, or return None if it is not a task.
+
+    The message can be in Celery's message protocol 1 or 2, or in a mixture of both.
 
     Args:
         body: The stored bytes.
@@ -116,7 +120,9 @@ def _is_task(
 ) -> bool:
     """Return True if a message is a Celery task.
 
-    `fields` has the headers and, if the body is a dictionary as in protocol 1, the body's items.
+    `fields` has the message's headers. If the body is a dictionary, as in Celery's protocol 1, `fields` also has the
+    body's items. `is_decoded` says whether the body could be parsed. `is_for_celery` means that a recovery may publish
+    the message to Celery, so weaker signs of a task are accepted.
     """
     has_name = bool(_as_text(fields.get("task")))
     content_type = _as_text(properties.get("content_type"))
@@ -190,7 +196,11 @@ def _list_linked_tasks(name: str, kwargs: Any, options: Any, headers: Mapping[st
 
 
 def _find_in_options(options: Any) -> Iterator[tuple[str, str]]:
-    """Yield (name, queue) for each task that is linked in `options`: a request, a signature or its options."""
+    """Yield (name, queue) for each callback or other task that `options` refers to.
+
+    `options` is any Celery dictionary that can name further tasks: a task request, a signature, or a signature's
+    options.
+    """
     if not options:
         return
     if not isinstance(options, Mapping) or OMITTED in options:
@@ -221,7 +231,9 @@ def _find_in_signatures(value: Any, queue: str) -> Iterator[tuple[str, str]]:
                 yield from _find_in_signatures([kwargs.get(key) for key in ("tasks", "header", "body", OMITTED)], queue)
             elif kind and (kind, name) != ("chunks", "celery.chunks"):
                 yield _UNKNOWN
-            elif name.startswith("celery."):  # A chord can replace the arguments of a mutable signature.
+            elif name.startswith("celery."):
+                # A built-in task takes the tasks to run as arguments. A chord can replace the arguments of a mutable
+                # signature, so they can be relied on only if the signature is immutable.
                 fixed_kwargs = kwargs if value.get("immutable") is True else None
                 yield from _find_in_built_in(name, fixed_kwargs, queue)
             else:

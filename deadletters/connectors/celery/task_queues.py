@@ -25,7 +25,7 @@ MAX_OFFERED_QUEUES = 1_000
 MAX_SEARCHED_TABLES = 200
 """How many distinct route tables of a source are searched for a task.
 
-This is more than `MAX_VARIANTS`, because looking up a task costs less than reading a whole table.
+Queries that read whole tables use the lower limit `MAX_VARIANTS`, because they cost more than looking up a task.
 """
 FAILED_ROUTE_SQL = "l.metadata #>> '{properties, deadletters, route}'"
 """SQL for the queue that the worker's route table gave for a task when it failed. `l` is the task's letter.
@@ -34,8 +34,8 @@ If that route is unchanged but the letter has another destination, the sender ch
 """
 
 # Selects each distinct route table of the sources' live workers, with the id of the newest worker that has it.
-# Appending '{}' decompresses each table once, rather than once for each task that is looked up. "OFFSET 0" keeps
-# PostgreSQL from inlining the subquery.
+# PostgreSQL stores large values compressed, and would decompress a table again for each task that is looked up.
+# Appending '{}' makes a decompressed copy once. "OFFSET 0" keeps PostgreSQL from inlining the subquery.
 _ROUTE_TABLES_SQL = f"""
 SELECT s.name AS source, newest.id,
        (SELECT routes || '{{}}' FROM deadletters_source_workers WHERE id = newest.id) AS routes
@@ -66,9 +66,11 @@ SELECT source, queue
  GROUP BY 1, 2 ORDER BY sum(workers) DESC, queue LIKE '%%.dq2', queue LIMIT %(limit)s
 """  # noqa: S608 - built from constants
 
-# Selects a sample of a source's live workers. It groups the workers by queue and configuration, and takes one from each
-# group before a second from any, so that a large fleet hides no queue and no unusual worker. A queue with one consumer
-# and no route is private to that worker, and forms no group of its own. Only a worker's first 50 queues count.
+# Selects a varied sample of a source's live workers, so that a large fleet hides no queue and no unusual worker. The
+# workers are grouped by queue and configuration. The sample takes the first worker of every group, then the second, and
+# so on.
+# A queue with one consumer and no route to it is private to that worker, so it forms no group of its own. Only a
+# worker's first 50 queues are considered.
 _SAMPLE_SQL = f"""
 WITH consumers AS (
     SELECT id, brokers, checks, spool_id <> '' AS has_spool, cardinality(warnings) AS warnings,

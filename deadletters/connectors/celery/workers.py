@@ -27,7 +27,7 @@ RETENTION = timedelta(days=7)
 LEFTOVER_PERIOD = timedelta(days=1)
 """How long an abandoned spool needs attention.
 
-The period is limited because the worker may have sent the records after its last heartbeat.
+The period is limited because the alarm may be false: the worker may have sent the records after its last heartbeat.
 """
 
 _HAS_DROPPED = Q(dropped__gt=0, last_seen_at__gt=Now() - RETENTION)
@@ -39,6 +39,7 @@ _LAST_OF_EACH_SPOOL = (
     .distinct("spool_id", "source")
     .values("pk")
 )
+# No other worker has reported the same spool since. A worker that names no spool has no known successor.
 _HAS_NO_SUCCESSOR = Q(spool_id="") | Q(pk__in=_LAST_OF_EACH_SPOOL)
 _HAS_ABANDONED = (Q(spooled__gt=0) | Q(refused__gt=0)) & ~IS_LIVE & _IS_RECENT & _HAS_NO_SUCCESSOR
 HAS_UNSENT_RECORDS = _HAS_DROPPED | _HAS_ABANDONED | (Q(refused__gt=0) & IS_LIVE)

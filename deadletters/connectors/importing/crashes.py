@@ -2,12 +2,13 @@
 
 A crash is an `ImportedMessage` with the reason `WORKER_DIED`. Its `failed_at` is the time at which the delivery
 started. A crash can turn out to be harmless: the worker may report that the delivery ended after all (an `Ending`), or
-the task may succeed in a later delivery. The crash is then *settled*. A settled crash creates no letter, and
-`evidence.py` closes an existing letter whose failures are all settled crashes.
+the task may succeed in a later delivery. A harmless crash creates no letter. If the letter already exists,
+`evidence.py` closes it, provided that it has no other kind of failure.
 
 Crashes and endings can arrive in either order, so both are stored in the delivery's `TaskDelivery` row.
 
-Locks: those of `lock_imports` unless a batch has only endings, then deliveries in key order, then letters in id order.
+Locks: those of `lock_imports`, then deliveries in key order, then letters in id order. A batch that has only endings
+skips `lock_imports`.
 """
 
 import json
@@ -52,8 +53,9 @@ def update_deliveries(source: str, batch: Batch) -> tuple[list[ImportedMessage],
     Save the batch's successes before calling this, because a crash is dropped if its task has succeeded since.
 
     Returns:
-        The batch's messages, without the crashes that need no letter or already have one. Also the ids of the letters
-        to pass to `evidence.settle`, because their delivery has now ended or their crash has been confirmed.
+        Two lists. The first has the messages that the caller must still store. It omits the crashes that need no
+        letter or already have one. The second has the ids of the letters to pass to `evidence.settle`, because the
+        batch has news about their crashed deliveries.
     """
     states = {get_key(source, ending.running_id): _get_state(ending) for ending in batch.endings}
     crashes = {get_key(source, message.failure_id): message for message in batch.messages if message.is_crash}
@@ -66,6 +68,7 @@ def update_deliveries(source: str, batch: Batch) -> tuple[list[ImportedMessage],
     rows = list(TaskDelivery.objects.filter(key__in=crashes))
     letter_ids += _save_crashes(rows, crashes, is_inferred=batch.is_inferred)
 
+    # A crash needs a new letter if its delivery has no letter yet, and either never ended or logged a problem.
     unresolved_keys = [row.key for row in rows if row.state in ("", LOGGED_PROBLEM) and not row.dead_letter_id]
     new_crash_ids = _find_unsettled(source, [crashes[key] for key in unresolved_keys])
     messages = [message for message in batch.messages if not message.is_crash or message.failure_id in new_crash_ids]
@@ -83,9 +86,11 @@ def _get_state(ending: Ending) -> str:
 def _save_crashes(
     deliveries: list[TaskDelivery], crashes: Mapping[UUID, ImportedMessage], *, is_inferred: bool
 ) -> list[UUID]:
-    """Copy each crash's task ID and start time to its delivery, and return the letters whose crash is now confirmed.
+    """Copy each crash's task ID and start time to its `TaskDelivery`.
 
-    A crash is confirmed when a worker reports it, after it was first only inferred from missing heartbeats.
+    `is_inferred` is True if the crashes were only inferred from missing heartbeats, and False if a worker reported
+    them. A worker's report confirms a crash that was inferred earlier. Return the ids of the letters whose crash is
+    confirmed in this way.
     """
     letter_ids = []
     for delivery in deliveries:

@@ -5,9 +5,10 @@ worker that seemed to have crashed can later report that its task succeeded, so 
 therefore only stores a fact: a failure, a success, the state in which a delivery ended, or the time at which a message
 left its queue. `settle` draws the conclusions from all the facts together.
 
-A stored warning can have a `delivery` key, which says which facts can remove it:
+A warning that later facts can disprove is stored with a `delivery` key. Its value says what the warning is about:
 
-- `ORIGINAL_MESSAGE` or the cycle number of a recovery: that message may still be in its queue.
+- `ORIGINAL_MESSAGE`: the original message may still be in its queue.
+- The cycle number that identifies a recovery: the message of that recovery may still be in its queue.
 - `LOST_DELIVERIES`: the task may have run, or may be running, in a worker that seems to have crashed.
 - A `DeliveryCount.key`: the broker delivered that message more often than workers have reported failures.
 """
@@ -56,7 +57,7 @@ SUCCESS_WARNING = LetterWarning(
     WarningCode.DONE_BEFORE, "Another delivery of this message ran to its end. Recovering it may repeat the work."
 )
 MAX_EXAMINED = 1_000
-"""How many of a letter's newest crashes are examined. With that many, the letter always keeps its crash warning."""
+"""How many of a letter's newest crashes are examined. A letter that reaches this limit keeps its crash warning."""
 
 _EVENT_BY_STATE = {
     "SUCCESS": Event.SUCCEED,
@@ -92,9 +93,9 @@ class _LetterFacts:
     dequeued: dict[str, datetime | None] = field(default_factory=dict)
 
     def list_crash_states(self) -> list[str]:
-        """Return the state in which each delivery in `crashes` turned out to end, or "" where that is unknown.
+        """Return the Celery state in which each of the letter's crashed deliveries turned out to end, newest first.
 
-        A crashed delivery also counts as "SUCCESS" if a later delivery has succeeded.
+        The state is "" if it is unknown. A crashed delivery also counts as "SUCCESS" if a later delivery has succeeded.
         """
         states: list[str] = []
         for crash in self.crashes:
@@ -106,21 +107,27 @@ class _LetterFacts:
     def find_final_state(self) -> str:
         """Return the Celery state in which the letter's task is known to have ended, or "" if that is unknown.
 
-        The state is known if the same call succeeded after its last failure, or if the letter's failures are all
-        crashes whose deliveries turned out to end. It is never known for an edited letter.
+        The state is known in two cases:
+
+        - The same call has succeeded since its last failure.
+        - The letter's failures are all crashes, and each of those deliveries turned out to end after all.
+
+        The result is always "" for a letter whose payload has been edited.
         """
         letter = self.letter
         succeeded_at = self.successes.same_call
         if letter.edited_version is not None:
             return ""
         failed_at = letter.last_failed_at or letter.dead_lettered_at
+        # `original_id` is set once the letter has been recovered with an edited payload.
         if succeeded_at and not letter.original_id and succeeded_at >= max(failed_at, letter.reopened_at or failed_at):
             return "SUCCESS"
         states = self.list_crash_states()
         if not states or not all(states):
             return ""
-        # Do not close a letter that an operator has reopened or released since the latest delivery started. If that
-        # delivery succeeded, only `reopened_at` counts: it is set when an operator reopens work that seemed to be done.
+        # Do not close a letter that an operator has reopened or released (`decided_at`) since the latest delivery
+        # started. A success overrides most of these decisions. The exception is `reopened_at`, which records that the
+        # operator reopened the letter although its work seemed to be done.
         latest_state = states[0]
         reopened_at = letter.reopened_at if latest_state == "SUCCESS" else (letter.decided_at or letter.reopened_at)
         if reopened_at and (self.crashes[0].started_at or failed_at) < reopened_at:
@@ -138,7 +145,7 @@ class _LetterFacts:
         # `missed_checks` is set while a crash is only inferred from missing heartbeats.
         if any(crash.missed_checks and not state for crash, state in zip(self.crashes, states, strict=True)):
             return WarningCode.MAY_BE_RUNNING
-        # The result is no longer unknown if the task succeeded, or if a real error has replaced the crash as the
+        # The task's result is known if the task succeeded, or if a real error has replaced the crash as the letter's
         # reason.
         is_explained = states[0] == "SUCCESS" or self.letter.source_reason not in CRASH_REASONS
         if all(states) and is_explained and len(states) < MAX_EXAMINED:
@@ -159,11 +166,11 @@ class _LetterFacts:
         return any(time and time >= failed_at for time in times)
 
     def compare_deliveries(self, warnings: list[dict[str, Any]], now: datetime) -> list[dict[str, Any]]:
-        """Return `warnings` with `REDELIVERED_WARNING` added or removed for each of the task's messages.
+        """Return `warnings`, with the warning that another delivery may have done the work added or removed.
 
-        That warning says that another delivery may have done the work. It is added if workers have reported some
-        failures, but fewer than the broker's count of deliveries. It is removed if the numbers are equal, because every
-        delivery has then failed.
+        For each of the task's messages, the broker counts deliveries and the workers report failures. With 3 deliveries
+        and only 1 or 2 failures, a delivery may have succeeded, so `REDELIVERED_WARNING` is added. With 3 deliveries
+        and 3 failures, that warning is removed.
         """
         for count in read_delivery_counts((self.letter.origin or {}).get("sightings", {})):
             others = [warning for warning in warnings if warning.get("delivery") != count.key]
@@ -179,6 +186,7 @@ class _LetterFacts:
         warnings = [warning for warning in self.letter.warnings or () if not self.has_left_queue(warning)]
         warnings = self.compare_deliveries(warnings, now)
         if self.crashes:
+            # Replace an outdated crash warning with the one that the letter needs now, if any.
             code = self.find_crash_code()
             warnings = [
                 warning for warning in warnings if warning.get("delivery") != LOST_DELIVERIES or warning["code"] == code
@@ -237,8 +245,8 @@ def _cancel_and_close(ended: Mapping[str, list[UUID]], obsolete_ids: list[UUID],
         obsolete_ids: The letters whose recovery was started before it was known that the task had ended or succeeded.
         now: The database's current time.
     """
-    # If it is too late to cancel a recovery, leave its letter as it is until the consumer's first report about that
-    # recovery. A retry counts as such a report.
+    # A recovery that has already been sent cannot be cancelled. Its letter is not closed until the consumer has
+    # reported on that recovery. A report that the consumer will retry is enough.
     too_late_ids = cancel_recoveries(DeadLetter.objects.filter(pk__in=obsolete_ids)).too_late
     retrying = RecoveryToken.objects.filter(
         dead_letter__in=too_late_ids, cycle=F("dead_letter__cycle"), dead_letter__redelivered_at__isnull=False
@@ -255,10 +263,11 @@ def _cancel_and_close(ended: Mapping[str, list[UUID]], obsolete_ids: list[UUID],
 
 
 def settle_awaited(letter_ids: Collection[UUID]) -> None:
-    """Run `settle` again for the letters that have warnings, after a report about their recoveries.
+    """Run `settle` for those of the letters that have warnings. Call it after a consumer reports on their recoveries.
 
-    `settle` does not close a letter while its recovery may be on its way to the consumer. Once that recovery has been
-    refused, returned unsent or retried, a success that was reported earlier can close the letter.
+    A success can be reported while the letter's recovery is on its way to the consumer. `settle` then adds a warning,
+    but cannot close the letter yet. Once the recovery has been refused, returned unsent or retried, this second call
+    can close the letter.
     """
     if not letter_ids:
         return
@@ -269,7 +278,7 @@ def settle_awaited(letter_ids: Collection[UUID]) -> None:
 def save_warnings(letters: Collection[DeadLetter]) -> None:
     """Save the `warnings` and `row_version` of locked letters."""
     DeadLetter.objects.bulk_update(letters, ["warnings", "row_version"])
-    # Depending on the version of Django, `bulk_update` writes None as JSON's null.
+    # Depending on the version of Django, `bulk_update` writes None as JSON's null. Store SQL's NULL instead.
     DeadLetter.objects.filter(pk__in=[letter.pk for letter in letters if not letter.warnings]).update(warnings=None)
 
 
@@ -305,13 +314,14 @@ def _load_facts(letters: list[DeadLetter]) -> list[_LetterFacts]:
 
 
 def _add_successes(all_facts: list[_LetterFacts]) -> None:
-    """Load the successes of each letter's message, and set `successes` and `has_success` on its facts."""
+    """Load the stored successes of each letter's message into its `_LetterFacts`."""
     messages = []
     for facts in all_facts:
         letter = facts.letter
         key = letter.original_id or letter.source_id
         digest = (letter.origin or {}).get("digest", "")
-        # The letter may be stored under a fallback ID, so also look up the ID from which that was derived.
+        # `key` may be a fallback ID, which a letter gets if another letter has its message ID. `get_fallback_id`
+        # converts it back to the message ID, so look up both.
         messages += [(facts, (source_id, digest)) for source_id in {key, get_fallback_id(key, digest)}]
     successes = find_successes(message for _, message in messages)
     remote_sources = RemoteSource.objects.values_list("name", flat=True)
@@ -321,6 +331,8 @@ def _add_successes(all_facts: list[_LetterFacts]) -> None:
             if source == letter.source_table:
                 facts.successes = times
                 facts.has_success = True
+            # A worker can report the success of a task whose letter came from a broker. Remote sources are not trusted
+            # to do so.
             elif (letter.origin or {}).get("side") == Side.BROKER and source not in remote_sources:
                 facts.has_success = True
 

@@ -39,7 +39,8 @@ LEASE = timedelta(seconds=60)
 WARNING_LIFETIME = timedelta(minutes=5)
 """How long a connector's warning is kept after an import last reported it.
 
-A complete import of a connector with `imports_exclusively` immediately removes the warnings that it did not report.
+A connector with `imports_exclusively` has no other import that could report a warning. Each complete import therefore
+removes at once the warnings that it did not report.
 """
 MAX_ERROR_LENGTH = 1_000
 MAX_WARNINGS = 20
@@ -65,7 +66,7 @@ def run_import(
 
     Args:
         connector: The connector to fetch from.
-        seconds: Stop after the batch during which this time has passed. By default, continue until there are no more.
+        seconds: A time limit, which is checked after each batch. By default, the import runs until the source is empty.
         on_progress: Called with the number of messages after each batch.
 
     Raises:
@@ -73,7 +74,8 @@ def run_import(
         ConnectorError: The import failed. Batches that were already committed are kept.
     """
     try:
-        # The previous import failed or was killed if it has kept its lease, or has not recorded its end.
+        # Find out whether the previous import failed or was killed. If so, its lease is still set, or it has recorded
+        # its start (`started_at`) but not its end (`last_import_at`).
         is_unfinished = Q(lease_id__isnull=False) | Q(last_import_at=None) | Q(last_import_at__lt=F("started_at"))
         was_interrupted = ConnectorState.objects.filter(is_unfinished, name=connector.name).exists()
         with _lease(connector) as state:
@@ -101,8 +103,8 @@ def _lease(connector: Connector) -> Iterator[QuerySet[ConnectorState]]:
     Raises:
         ImportRunning: Another import has the lease.
     """
-    # This write fails before anything is fetched if the database is read-only. Some brokers discard a message that
-    # has been fetched too often without being acknowledged.
+    # If the database is read-only, this write fails before anything is fetched. That matters because some brokers
+    # discard a message that has been fetched too often without being acknowledged.
     ConnectorState.objects.bulk_create([ConnectorState(name=connector.name)], ignore_conflicts=True)
     state = ConnectorState.objects.filter(name=connector.name)
     if not connector.imports_exclusively:
@@ -197,9 +199,10 @@ def _keep_alive(connector: Connector, state: QuerySet[ConnectorState], elapsed: 
 
 @transaction.atomic
 def _save_warnings(state: QuerySet[ConnectorState], warnings: Sequence[str], *, keep_since: datetime | None) -> None:
-    """Save `warnings` in the connector's state, which maps each text to the Unix time of its latest report.
+    """Add `warnings` to the connector's state, which maps each text to the Unix time of its latest report.
 
-    Earlier warnings are kept only if they were reported after `keep_since`. With None, they are all removed.
+    Warnings that are already stored are kept if they were reported after `keep_since`. If `keep_since` is None,
+    `warnings` replaces them all.
     """
     for name, saved in state.select_for_update().values_list("name", "warnings"):
         for text in set(warnings) - saved.keys():
@@ -228,8 +231,8 @@ def store_records(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
     """Store a batch's failures and other reports in the caller's transaction, and count its messages by outcome."""
     receipts = [item if isinstance(item, Receipt) else Receipt(token=item) for item in batch.receipts]
     has_deliveries = batch.endings or any(message.is_crash for message in batch.messages)
-    # The import locks must come before any row lock. `store_messages` takes them itself, which is too late if an
-    # earlier step below locks rows or saves successes.
+    # The import locks must be taken before any row is locked or any success is saved. `store_messages` takes them too,
+    # but several of the steps below run before it.
     has_other_records = receipts or batch.refusals or batch.retries or has_deliveries
     if batch.successes or (batch.messages and has_other_records):
         lock_imports(connector, batch.messages)
@@ -238,6 +241,7 @@ def store_records(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
     messages, letter_ids = crashes.update_deliveries(connector.name, batch)
     letter_ids += find_succeeded_letters(connector, successes)
     reported_ids = []
+    # Each of these lists is stored by a separate step that locks letters.
     locking_steps = [records for records in (receipts, batch.messages, letter_ids) if records]
     if batch.refusals or batch.retries or len(locking_steps) > 1:
         # Lock the letters of all the steps below in one query. The outbox locks the same letters in id order, so

@@ -66,7 +66,7 @@ def read_batches(file: IO[bytes], *, file_name: str, connector: Connector) -> It
         if isinstance(connector, FileSource):
             reason = "It was imported from a file without naming a connector to recover it through."
             message = replace(message, destination=None, unrecoverable_reason=reason)
-        # A worker reports every failure, so only the other connectors may miss a second failure of this message.
+        # A worker reports every failure. Other connectors may not see this message if it fails again.
         elif not connector.kind.is_worker:
             message = replace(message, warnings=[*message.warnings, FILE_WARNING])
         messages.append(message)

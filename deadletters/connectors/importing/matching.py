@@ -9,7 +9,7 @@ for the message's letter in three ways, in this order:
    has no outcome yet, the message is assumed to be that recovery's failure. Each recovery is matched with only one
    failure, so identical messages still get a letter each.
 
-`Matcher.match` then applies the first row that fits:
+`Matcher.match` then applies the first row that fits. An *occurrence* is one stored failure of a letter.
 
 | Situation                                                            | Effect                          |
 |----------------------------------------------------------------------|---------------------------------|
@@ -17,7 +17,7 @@ for the message's letter in three ways, in this order:
 | This report has been imported before                                 | IGNORE the report               |
 | The token's receipt shows that the message succeeded afterwards      | IGNORE the report               |
 | The worker and the broker have now both reported this task's failure | PAIR the two, as one occurrence |
-| It reports a crash from before the letter's recovery or later error  | IGNORE the report               |
+| It reports a crash that preceded the letter's recovery or real error | IGNORE the report               |
 | Anything else                                                        | REOPEN, with a new occurrence   |
 
 `sightings.py` explains pairing. Letters store the keys that `Arrival.build` computes, so the way in which they are
@@ -55,8 +55,9 @@ MAX_TYPE_LENGTH = MAX_NAME_LENGTH - 100  # Leaves room for the truncation marker
 MAX_CLOCK_SKEW = timedelta(minutes=1)
 
 # Finds the unedited letters of a source that have one of the given `Likeness` digests and have been sent for recovery.
-# `is_awaited` means that the latest recovery has no outcome yet. Its second condition covers a message that fails again
-# before the outbox has recorded that it was sent.
+# For each digest, only the 100 most recently sent letters are considered.
+# `is_awaited` means that the latest recovery has no outcome yet. The part after OR covers a race: the outbox sends the
+# message, and the message fails again before the outbox has recorded the send.
 _FIND_ALIKE_SQL = f"""
 SELECT wanted.digest, l.dead_letter_id AS id, t.secret,
        deadletters_awaits_outcome(t) AND l.recovery_status <> {RecoveryStatus.RECOVERED}
@@ -134,6 +135,7 @@ class Arrival(NamedTuple):
             side = Side.BROKER if kind.is_trusted else None
         task = None
         if kind is not SourceKind.REPORTER:
+            # Trust the decoded body only if it comes from a worker that has access to the database.
             view = message.decoded if kind is SourceKind.WORKER else None
             task = read_task(
                 message.body, message.headers, message.properties, is_for_celery=kind.is_worker, trusted_view=view
@@ -174,6 +176,7 @@ class Candidate(NamedTuple):
         digest: The `Arrival.digest` of the message that created the letter, or None for an outbox letter.
         body_digest: The SHA-256 hash of the current body, including any edit.
         import_keys: The `Arrival.import_key` of each of the letter's occurrences.
+        is_rejected: A worker has rejected the message, so the broker may report the same failure.
     """
 
     side: Side | None
@@ -213,8 +216,9 @@ class Candidate(NamedTuple):
     def is_outdated_crash(self, message: ImportedMessage) -> bool:
         """Return True if `message` reports a worker crash that later events have made irrelevant.
 
-        That is the case if the crashed delivery started before the letter's latest recovery, or before a failure that
-        was not a crash.
+        If the letter is recovering or recovered, the crash is outdated if it has no token and its delivery started
+        before the latest recovery. For any other letter, the crash is outdated if the task has since failed with a real
+        error.
         """
         if not message.is_crash or not message.failed_at:
             return False
@@ -225,24 +229,26 @@ class Candidate(NamedTuple):
     def may_have_sent(self, message: ImportedMessage) -> bool:
         """Return True if `message`, which has no token, can be the failure of this letter's latest recovery.
 
-        It cannot be if it failed before that recovery, or in another queue than the letter's destination.
+        A message is ruled out if it failed before that recovery, or in a queue other than the letter's destination.
         """
         if message.failed_at and self.last_recovery_at and message.failed_at < self.last_recovery_at - MAX_CLOCK_SKEW:
             return False
         return message.likeness is not None and message.likeness.origin in ("", self.destination)
 
     def find_counterpart(self, arrival: Arrival) -> Sighting | None:
-        """Return the letter's earlier report of the same failure, if `arrival` is the second of a pair.
+        """Return the letter's earlier report of the failure that `arrival` reports, or None.
 
-        A pair is one report from the worker and one from the broker.
+        Both the worker and the broker can report one failure. If `arrival` is from the worker, the result is the
+        broker's report, and vice versa.
         """
         message, recovered_at = arrival.message, self.last_recovery_at
-        # A failure that comes after a recovery but lacks its token is a new failure: the task was sent again with the
-        # same ID. The exception is the broker's report of a rejected task, because a busy worker can reject the message
-        # long after it has reported the failure.
+        # A failure without a token that comes after a recovery is a new failure: the task was sent again with the same
+        # ID.
         is_after_recovery = (
             not message.token and message.failed_at and recovered_at and message.failed_at > recovered_at
         )
+        # The exception is the broker's report of a rejected task. A busy worker can report the failure first, and
+        # reject the message much later.
         is_late_rejection = arrival.side is Side.BROKER and self.is_rejected
         if arrival.side is None or (is_after_recovery and not is_late_rejection):
             return None
@@ -271,8 +277,9 @@ class Candidate(NamedTuple):
             return False
         if self.message_type == (excerpt(message.type, MAX_TYPE_LENGTH) or "unknown"):
             return has_same_identity or self.has_body(message.body)
-        # The types differ, but either may be only a placeholder: a message without a type is named after a queue, and a
-        # framework may record the type for only some failures. With the same identity, one placeholder is enough.
+        # The types differ. But a message without a type is named after its queue, and a framework may record the type
+        # for only some failures. So with the same identity, it is enough that one of the two is untyped. With different
+        # identities, both must be untyped.
         untyped = [message.type in (message.destination, message.imported_from), self.is_untyped]
         may_have_same_type = any(untyped) if has_same_identity else all(untyped)
         return self.has_body(message.body) and may_have_same_type
@@ -363,8 +370,10 @@ class Matcher:
     def find_by_id(self, arrival: Arrival) -> Candidate | None:
         """Return the letter that has the message's ID and digest, or None.
 
-        A letter of this connector is preferred. Otherwise the result can be the broker's letter for a worker's report
-        (or the reverse), or a letter that had this ID before it was edited.
+        This connector's own letter is preferred. Two other kinds of letter can also match:
+
+        - A letter from the other side, such as the broker's letter for a task that a worker now reports.
+        - A letter that had this ID before its payload was edited.
         """
         if own := self.own_by_source_id.get(self.choose_source_id(arrival)):
             return own
@@ -372,7 +381,8 @@ class Matcher:
             is_related = letter.source == self.source or {arrival.side, letter.side} == {Side.WORKER, Side.BROKER}
             if letter.digest != arrival.digest or not is_related:
                 continue
-            # A letter that was recovered with an edit can no longer send this body, so it takes no new failure.
+            # `original_id` means that the letter was recovered with an edited payload, and can no longer send this
+            # body. Such a letter matches only the failures that it already has.
             if not letter.original_id or letter.has_imported(arrival) or letter.find_counterpart(arrival):
                 return letter
         return None
@@ -381,8 +391,9 @@ class Matcher:
         """Find the letter of a message that has no token, among the letters with the same contents.
 
         Returns:
-            `(letter, None)` if that letter already has this failure, `(letter, token)` if the message can be the
-            failure of the recovery with that token, and otherwise `(None, None)`.
+            - `(letter, None)` if the letter already has this failure.
+            - `(letter, token)` if the message can be the failure of the letter's recovery, which has that token.
+            - `(None, None)` if no letter matches.
         """
         message = arrival.message
         alike = self.by_likeness[message.likeness.digest] if message.likeness and not message.token else []
@@ -395,10 +406,10 @@ class Matcher:
         return None, None
 
     def choose_source_id(self, arrival: Arrival) -> UUID:
-        """Return the `source_id` for the message's letter: its own ID, or `fallback_id` if that ID is taken.
+        """Return the `source_id` for the message's letter, which is normally the message's own ID.
 
-        The ID is taken if a letter with other contents has it. Reopening that letter would discard one of the two
-        messages.
+        If a letter with different contents already has that ID, return `arrival.fallback_id`. The two messages then get
+        separate letters, so that neither is lost.
         """
         letter = self.own_by_source_id.get(arrival.source_id)
         return arrival.fallback_id if letter and letter.digest != arrival.digest else arrival.source_id
@@ -426,5 +437,5 @@ def get_fallback_id(source_id: UUID, digest: str) -> UUID:
 
 
 def _escape(identity: str) -> str:
-    """Escape the characters that neither uuid5() nor PostgreSQL accepts."""
+    """Escape an identity as in a JSON string, because PostgreSQL rejects NUL and `uuid5` rejects lone surrogates."""
     return json.dumps(identity)[1:-1]

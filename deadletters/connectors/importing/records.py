@@ -91,6 +91,7 @@ def parse_running(record: Mapping[str, Any]) -> RunningTask:
     """
     read_fields(record, {"record_id": str}, required=("record_id",))
     failure = {**record, "kind": "failure", "source_reason": str(SourceReason.WORKER_DIED)}
+    # Parsing validates the record. The body can be in one of three fields, so store it in one form.
     failure |= {"body_base64": b64encode(_parse_failure(failure).body).decode(), "body": None, "payload": None}
     return RunningTask(record["record_id"], read_uuid(record, "worker_id"), json.dumps(failure).encode())
 
@@ -207,13 +208,14 @@ def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
     if _is_undeclared_task(values):
         values["message_format"] = CELERY_FORMAT
         warnings.append(INCOMPLETE_TASK_WARNING)
-    # Some languages send every field that they know, as null. So a null `payload` counts only if there is no body.
+    # Clients in some languages send unused fields as null. A null `payload` therefore means the JSON value null if the
+    # record has no body, and is ignored otherwise.
     has_body = "body" in values or "body_base64" in values
     has_payload = record.get("payload") is not None or ("payload" in record and not has_body)
     payload = dump_json(record["payload"]).encode() if has_payload else None
     message = read_message(values, payload)
     if values.get("source_reason") in CRASH_REASONS:
-        message["failed_at"] = _read_utc_time(values, "failed_at")
+        message["failed_at"] = _read_utc_time(values, "failed_at")  # Unlike `read_message`, this checks the range.
     # An interrupted task needs a warning that stops automatic recovery, even if the worker has sent none.
     # `REDELIVERED_WARNING` is not enough, because later reports can remove it.
     is_warned = any(warning.code == WarningCode.MAY_HAVE_RUN and warning != REDELIVERED_WARNING for warning in warnings)
@@ -241,16 +243,16 @@ def _find_interruption(values: Mapping[str, Any]) -> LetterWarning | None:
     """Return the warning for a task that a crash or a time limit has interrupted, or None for any other failure."""
     if values.get("source_reason") in CRASH_REASONS:
         return WORKER_DIED_WARNING
-    # If the limit has caused another error, clients of version 0.3.0 report it only in the traceback.
+    # A time limit can cause another exception. Clients of version 0.3.0 then mention the limit only in the traceback.
     if values.get("source_reason") in TIME_LIMIT_REASONS or SOFT_TIME_LIMIT in values.get("error", ""):
         return TIME_LIMIT_WARNING
     return None
 
 
 def _is_undeclared_task(values: Mapping[str, Any]) -> bool:
-    """Return True if a record has no `message_format`, but has the property that the Celery client adds to tasks.
+    """Return True if a failure record describes a Celery task without saying so in `message_format`.
 
-    Such a message must still be treated as a Celery task.
+    The task is recognised by `ORIGINAL_PROPERTY`, which Deadletters' Celery client adds to a task's properties.
     """
     return "message_format" not in values and isinstance(values.get("properties", {}).get(ORIGINAL_PROPERTY), dict)
 

@@ -29,7 +29,9 @@ class WrongConsumerGroup(Exception):
 
 @transaction.atomic
 def report_letter(*, user: Any, source: str, message: ImportedMessage) -> StoredMessage:
-    """Create or reopen a letter of a webhook connector. A duplicate changes nothing and is not audited.
+    """Store a failure that a program has reported to a webhook connector, by creating or reopening its letter.
+
+    A duplicate report changes nothing and is not audited.
 
     Raises:
         ObjectDoesNotExist: No webhook connector has that name.
@@ -55,7 +57,7 @@ def report_receipt(*, user: Any, token: str, consumer_group: str = "") -> UUID |
 
     Raises:
         ValidationError: The token is malformed.
-        DeadLetter.DoesNotExist: The token was not issued, or its source collects its own receipts.
+        DeadLetter.DoesNotExist: The token was never issued, or belongs to a source whose workers send the receipts.
         WrongConsumerGroup: The message was sent for another consumer group.
     """
     log.authorize_ignoring_limits(user, permissions.REPORT)

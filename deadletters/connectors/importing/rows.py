@@ -117,10 +117,10 @@ class RowBuilder:
         return row | self.describe_recovery(arrival.message, letter, match.token)
 
     def describe_delivery(self, arrival: Arrival, match: Match, reported: list[LetterWarning | str]) -> dict[str, Any]:
-        """Return the row's warnings, and the keys that say whether and when the message has left its queue.
+        """Return the row's keys for the warnings, and for whether and when the message has left its queue.
 
-        A warning that a later report can disprove gets a `delivery` key. `evidence.py` explains its values, and removes
-        such warnings.
+        `reported` has the message's warnings. Some of them can be disproved later, such as a warning that the message
+        may still be queued. Those are tagged with a `delivery` key, by which `evidence.py` finds and removes them.
         """
         message = arrival.message
         # A broker's time can be that of an earlier failure, so the time of the import replaces it.
@@ -151,7 +151,10 @@ class RowBuilder:
     def describe_recovery(
         self, message: ImportedMessage, letter: Candidate, token: IssuedToken | None
     ) -> dict[str, Any]:
-        """Return the keys that tell `deadletters_import` which recovery of the letter has failed, if any."""
+        """Return the row's keys that tell the SQL function `deadletters_import` which recovery has failed.
+
+        The result is empty if the message has no token and failed before the letter's latest recovery.
+        """
         if token:
             return {
                 "token_cycle": token.cycle,
@@ -163,8 +166,9 @@ class RowBuilder:
         delay = failed_at - recovered_at if failed_at and recovered_at else timedelta(0)
         if delay < -MAX_CLOCK_SKEW:
             return {}  # Another copy of the message, which failed before the recovery.
-        # The recovery run counts this failure in any case. But a message without a token may be another copy, while the
-        # recovered copy has succeeded. So the failure ends the recovery only if the connector never returns tokens.
+        # The message has no token, so it may be another copy, and the recovered copy may have succeeded. The recovery
+        # run counts the failure anyway. But the recovery itself is ended only for a connector whose messages never keep
+        # their token.
         is_tokenless_source = letter.source == self.connector.name and not self.connector.carries_tokens
         return {
             "ends_recovery": is_tokenless_source and delay >= timedelta(0),
@@ -229,10 +233,11 @@ class RowBuilder:
         }
 
     def encode_body(self, message: ImportedMessage) -> tuple[str, str | None]:
-        """Return two JSON texts to store for a message: its body, and the worker's decoded view of the body.
+        """Return the JSON texts to store for a message's body, as (body, decoded view).
 
-        If the body can be stored as JSON, the view is None. Otherwise the first text is a placeholder, and the view is
-        `message.decoded`, or None if the worker has not reported a list or a dictionary.
+        A JSON body needs no view, so the view is None. Any other body, such as a pickle, is replaced by a placeholder.
+        Its view is the list or dictionary that the worker has decoded from the body, or None if the worker has reported
+        neither.
         """
         try:
             return encode_bytes(message.body, limits=self.limits).json, None
@@ -304,6 +309,8 @@ class RowBuilder:
             return load_letter_secrets([letter.id])[letter.id]
         body = message.body[: MAX_PAYLOAD_BYTES + 1]
         text = worker_view or body.decode(errors="replace")
+        # A search of the text is reliable only for JSON. An `argsrepr` header can hide arguments whose names do not
+        # look secret.
         if text.startswith(("{", "[")) and "argsrepr" not in text + metadata and not mentions_secret(text + metadata):
             return None
         hidden = _describe_hidden(arrival, _list_hidden_parts(arrival))
@@ -380,11 +387,11 @@ def _list_hidden_parts(arrival: Arrival) -> list[str]:
 
 
 def _describe_hidden(arrival: Arrival, parts: list[str]) -> str:
-    """Return the `hidden_arguments` metadata, which tells masking which arguments of a task to hide.
+    """Return the `hidden_arguments` metadata, which tells masking which of a task's arguments to hide.
 
-    The result lists the hidden `parts`, followed by any arguments that the sender's `argsrepr` or `kwargsrepr` header
-    still shows. For example, the text "args kwargs args:0 kwargs:order_id" hides everything except the first argument
-    and `order_id`.
+    `parts` has "args", "kwargs" or both: the parts that the task's sender has hidden from logs with Celery's `argsrepr`
+    and `kwargsrepr` headers. Those headers may still show some arguments, which are then listed as exceptions. For
+    example, "args kwargs args:0 kwargs:order_id" hides everything except the first argument and `order_id`.
     """
     text = " ".join(parts)
     for part in parts:
@@ -432,9 +439,10 @@ def _choose_failure_time(message: ImportedMessage) -> datetime | None:
     failed_at = _get_reported_time(message)
     if failed_at is None or not message.is_crash:
         return failed_at
-    # A crash's `failed_at` is when its task started, which may be too long ago for alerts to notice. So prefer the time
-    # of the import. Keep the start if a receipt or an erasure of personal data may have come since, because those must
-    # still count as later than the failure.
+    # A crash's `failed_at` is when its task started, which may be too long ago for alerts to notice. So the time of the
+    # import is normally stored instead.
+    # But a receipt or an erasure of personal data may have come between the start and the import, and must still count
+    # as later than the failure. So keep the start time for a recovery (which has a token), and after an erasure.
     if message.token or Erasure.objects.filter(started_at__gte=failed_at).exists():
         return failed_at
     return None
@@ -463,10 +471,10 @@ def _update_sightings(arrival: Arrival, match: Match) -> Sightings | None:
 
 
 def _count_deliveries(message: ImportedMessage, side: Side) -> DeliveryCount | None:
-    """Return the deliveries or the failure that this report adds to its message's count, or None.
+    """Return the numbers that this report adds to its message's `DeliveryCount`, or None if it adds nothing.
 
-    A broker reports how often it delivered the message. A worker reports one failure, if it left the message in the
-    queue. A crash is not counted, because the task may have finished its work.
+    A broker's report adds the number of times that the message was delivered. A worker's report adds one failure if the
+    worker left the message in the queue. A crash adds nothing, because the task may have finished its work.
     """
     if side is Side.BROKER and message.reason is SourceReason.MAX_RECEIVES_EXCEEDED:
         return DeliveryCount(get_message_key(message.token, message.headers), deliveries=message.attempts)

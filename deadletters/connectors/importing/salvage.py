@@ -21,7 +21,10 @@ from queues.masking.text import mask_and_truncate, mask_tokens
 log = get_logger(__name__)
 
 MAX_BYTES = 256 * 1024 * 1024
-"""The maximum size of the bodies in one statement. Encoding doubles it, and PostgreSQL disconnects above 1 GB."""
+"""The maximum total size of the bodies in one SQL statement.
+
+Encoding doubles their size, and PostgreSQL closes the connection if a statement exceeds 1 GB.
+"""
 PART_BYTES = 32 * 1024 * 1024
 
 _LIMIT_SQLSTATES = ("54", "XX000")  # "Program limit exceeded", and the failure to allocate more than 1 GB.

@@ -61,7 +61,7 @@ class Sightings(NamedTuple):
     """The contents of `origin["sightings"]`: which failures of a task the worker and the broker have reported.
 
     Attributes:
-        unpaired: The failures that only one of the two has reported so far.
+        unpaired: The failures that only the worker or only the broker has reported so far.
         paired: The `Arrival.import_key` of each report that completed a pair. Such a report creates no occurrence, so
             its key is kept here to recognise a repeated import.
         delivery_counts: A count for each message that the broker may have delivered more than once. Its JSON key is
@@ -76,7 +76,8 @@ class Sightings(NamedTuple):
     def load(cls, text: str | None, first_side: Side | None) -> Self:
         """Parse the JSON text of a letter's `origin["sightings"]`.
 
-        If `text` is None, assume a single sighting without a token: that of `first_side`, which created the letter.
+        `first_side` is the side whose report created the letter. Nothing is stored for the usual case of just that one
+        report, without a token. So if `text` is None, the result has that one sighting.
         """
         if text is None:
             return cls().add(first_side, None, 1) if first_side else cls()
@@ -120,9 +121,9 @@ def read_delivery_counts(stored: Mapping[str, Any]) -> tuple[DeliveryCount, ...]
 
 
 def get_message_key(token: object, headers: Mapping[str, Any]) -> str:
-    """Return a key that distinguishes a task's message from the task's other retries and recoveries.
+    """Return a key for one message of a task. Each retry and each recovery of the task gets a different key.
 
-    A stored warning about the message has this key as its `delivery` value.
+    The key links a `DeliveryCount` to the stored warning about that message.
     """
     return f"message-{_hash([token or None, headers.get('retries') or 0])}"
 

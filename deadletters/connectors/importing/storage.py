@@ -142,10 +142,11 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
 
 
 def _store_one_per_letter(builder: RowBuilder, arrivals: dict[int, Arrival]) -> dict[int, StoredMessage]:
-    """Store at most one message for each letter, and return the results under the keys of `arrivals`.
+    """Run one pass of the import, which stores at most one message for each letter.
 
-    A second message for the same letter is left for the next pass and has no result, because storing the first message
-    can change how the second is matched.
+    Storing a message can change how the next message for the same letter is matched, so that next message waits for a
+    later pass. `arrivals` and the result are both keyed by the message's index in the batch. A message that has to wait
+    is missing from the result.
     """
     connector = builder.connector
     matcher = Matcher(connector, arrivals.values())
@@ -177,11 +178,13 @@ def _store_one_per_letter(builder: RowBuilder, arrivals: dict[int, Arrival]) -> 
 
 
 def _must_end_pass(connector: Connector, match: Match, changed_ids: set[UUID]) -> bool:
-    """Return True if this message and all later ones must wait for the next pass, to keep letters in order.
+    """Return True if this message and all later ones must wait for the next pass over the batch.
 
-    That is the case if the current pass already creates a letter with the message's ID. In the next pass the message
-    may get a second letter, which must not be created after the letters of later messages. Workers' reports are exempt,
-    because their order does not matter.
+    Suppose that the messages A and B have the same ID, and are followed by C. This pass creates a letter for A, so B
+    has to wait for the next pass, where it may get a letter of its own. C must wait too, or its letter would be created
+    before B's. Workers' reports are exempt, because their order does not matter.
+
+    `changed_ids` has the source IDs of the letters that this pass creates, and the ids of those that it updates.
     """
     return match.letter is None and match.source_id in changed_ids and not connector.kind.is_worker
 
@@ -200,7 +203,7 @@ def _write_rows(
         rows: The letters to create or reopen.
         bodies: The message body for each of `rows`.
         pairs: Second reports of failures that are already stored. See `sightings.py`.
-        stray_tokens: The tokens that came back in a message which belongs to another letter than the token's.
+        stray_tokens: The cases in which a message carried one letter's token, but was stored as another letter.
     """
     if rows:
         arguments = [source, json.dumps(rows, default=str), bodies]
@@ -234,7 +237,10 @@ def try_lock_source(connector: Connector) -> bool:
 
 
 def find_succeeded_letters(connector: Connector, successes: Sequence[Success]) -> list[UUID]:
-    """Return the ids of the letters whose messages are among `successes`, and that the connector may change."""
+    """Return the ids of the letters whose messages have succeeded, according to `successes`.
+
+    Only the letters that `connector` may change are included.
+    """
     if not successes:
         return []
     source_ids = [get_source_id(success.identity) for success in successes]

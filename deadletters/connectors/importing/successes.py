@@ -5,9 +5,10 @@ Such a success closes the message's letter or adds a warning to it (see `evidenc
 
 Two different calls can have the same message ID, so a success is stored in up to two rows:
 
-- A row under the message's ID always exists. It shows that some call with this ID has succeeded.
-- If the report has a digest of the call or `has_logged_problem`, its time goes in a second row, whose key includes both
-  values. The success of one call therefore never overwrites that of another.
+- The first row is keyed by the message's ID alone. It shows that some call with this ID has succeeded.
+- The second row is written if the report has a digest of the call, or says that the task logged a problem. Its key
+  includes those details, and the time of the success is stored there. The success of one call therefore never
+  overwrites the success of another.
 """
 
 from collections.abc import Iterable, Sequence
@@ -45,7 +46,7 @@ def _get_key(source_id: UUID, digest: str, *, has_logged_problem: bool) -> UUID:
 
 
 def _list_keys(source_id: UUID, digest: str) -> list[UUID]:
-    """Return the three `MessageSuccess.source_id` keys of a call, in the order of the fields of `SuccessTimes`."""
+    """Return the three keys under which a call's success can be stored, one for each field of `SuccessTimes`."""
     return [source_id, *(_get_key(source_id, digest, has_logged_problem=flag) for flag in (False, True))]
 
 
@@ -68,6 +69,7 @@ def save_successes(source: str, successes: Sequence[Success]) -> None:
         reported.append((key, now if is_future else success.succeeded_at))
     known = MessageSuccess.objects.filter(connector=source, source_id__in=list(dict(reported)))
     times = dict(known.values_list("source_id", "succeeded_at"))
+    # Keep the latest known time for each key. A time of None never replaces a known time.
     for key, time in reported:
         times[key] = max(filter(None, [time, times.get(key)]), default=None)
     MessageSuccess.objects.bulk_create(
@@ -79,10 +81,10 @@ def save_successes(source: str, successes: Sequence[Success]) -> None:
 
 
 def find_successes(messages: Iterable[tuple[UUID, str]]) -> dict[tuple[UUID, str], dict[str, SuccessTimes]]:
-    """Look up the stored successes of messages, each given as (source ID, digest).
+    """Look up the stored successes of messages, each given as (message ID as a UUID, digest).
 
     Returns:
-        For each message, its `SuccessTimes` by the name of each source that has reported a success with that ID.
+        `{message: {source name: SuccessTimes}}`. A source is included if it has reported a success with that ID.
     """
     keys = {message: _list_keys(*message) for message in messages}
     rows = MessageSuccess.objects.filter(source_id__in=[key for own_keys in keys.values() for key in own_keys])

@@ -18,11 +18,13 @@ MAX_ACTOR_LENGTH = 200
 
 
 def store_triage(source: str, triage_by_letter: Mapping[UUID, Triage]) -> None:
-    """Apply the holds and notes that are new in the source since the last import.
+    """Copy to letters the holds and notes that operators have added in the source system since the last import.
 
-    Each letter's `origin` remembers the values that were last imported, so importing them again does not undo what an
-    operator has done in the dashboard. A hold that was removed in the source is not released, because an operator may
-    have confirmed it in the dashboard.
+    Each letter's `origin` remembers the values that were last imported, and unchanged values are skipped. An import
+    therefore does not undo an operator's actions in the dashboard.
+
+    Removing a hold in the source system does not release the letter, because an operator may have confirmed the hold in
+    the dashboard.
 
     Locks: the letters, in id order.
     """
