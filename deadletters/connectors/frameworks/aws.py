@@ -26,7 +26,9 @@ def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:  # no
     error = _read_function_error(response)
     failure = error or Failure(message=f"{get_text(context, 'condition')}: Lambda gave up.")
     # The letter stores the event instead of the record, so the rest of the response is kept in the failure's detail.
-    extra_fields = {name: value for name, value in response.items() if not (error and _is_in_error(name, value))}
+    extra_fields = {
+        name: value for name, value in response.items() if not (error and _is_copied_to_failure(name, value))
+    }
     extra_response = extra_fields if response else record.get("responsePayload")
     return Report(
         failure=replace(failure, detail={"responsePayload": extra_response} if extra_response else {}),
@@ -35,7 +37,7 @@ def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:  # no
     )
 
 
-def _is_in_error(name: str, value: object) -> bool:
+def _is_copied_to_failure(name: str, value: object) -> bool:
     """Return True if `_read_function_error` includes this field of the function's response in its `Failure`."""
     if name in ("stackTrace", "trace"):
         return isinstance(value, list) and all(isinstance(line, str) for line in value)

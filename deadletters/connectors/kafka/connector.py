@@ -192,7 +192,7 @@ class KafkaConnector(BrokerConnector):
         if properties.get("may_be_deletion"):
             warnings.append(DELETION_WARNING)
         application_headers = get_application_headers(headers)
-        properties |= _describe_order(names, application_headers)
+        properties |= _build_order_property(names, application_headers)
 
         _timestamp_type, timestamp = record.timestamp()
         position = f"{topic}/{record.partition()}/{record.offset()}"
@@ -225,7 +225,7 @@ class KafkaConnector(BrokerConnector):
             imported_from=topic,
             warnings=[*route.warnings, *warnings],
         )
-        message = _drop_usual_origin(reading, consumer).complete(message, application_headers)
+        message = _ignore_original_topic(reading, consumer).complete(message, application_headers)
         if recovery:
             message = self._link_to_letter(message, recovery, diagnosis, latest_headers)
         if diagnosis.is_reference:
@@ -468,7 +468,7 @@ def _read_recovery(headers: Mapping[str, Any]) -> _Recovery | None:
     return None
 
 
-def _drop_usual_origin(reading: Reading, consumer: ListedConsumer | None) -> Reading:
+def _ignore_original_topic(reading: Reading, consumer: ListedConsumer | None) -> Reading:
     """Clear `reading.origin` if it is the consumer's original topic.
 
     Custom code may report the original topic even for a record that it read from the replay topic. That origin must not
@@ -477,7 +477,7 @@ def _drop_usual_origin(reading: Reading, consumer: ListedConsumer | None) -> Rea
     return replace(reading, origin="") if consumer and reading.origin == consumer.topic else reading
 
 
-def _describe_order(names: Sequence[str], application_headers: Mapping[str, Any]) -> dict[str, list[str]]:
+def _build_order_property(names: Sequence[str], application_headers: Mapping[str, Any]) -> dict[str, list[str]]:
     """Return the `header_order` property, with which a recovery restores the order of the headers.
 
     Return {} if there are fewer than two application headers.

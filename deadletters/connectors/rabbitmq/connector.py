@@ -201,10 +201,10 @@ class _Session:
         of the message to that queue.
         """
 
-        def is_free(key: str) -> bool:
+        def is_safe(key: str) -> bool:
             return len(key.encode()) <= MAX_NAME_BYTES and self.count_consumers(key) is None
 
-        return [key if key != destination and is_free(key) else destination for key in keys]
+        return [key if key != destination and is_safe(key) else destination for key in keys]
 
     def take(self, queue: str) -> _Delivery | None:
         """Get the next message of a queue without acknowledging it. Return None if the queue is empty."""
@@ -253,15 +253,15 @@ class _Backlog:
 
     Attributes:
         remaining: How many more messages to take, or None until `measure` is called.
-        trial_size: The size at which a redelivered message ends a batch. An earlier import may have failed on that
-            message, and each failure raises the delivery count of the whole batch. The size therefore starts at one,
-            and doubles with each batch.
+        repeat_batch_size: A redelivered message ends its batch if the batch has at least this many messages. That
+            message may have made an earlier import fail. If this import fails too, the delivery count of every message
+            in the batch rises. To limit that damage, the size starts at one, and doubles with each batch.
         consumers: The number of other consumers, whose unacknowledged messages an import cannot see.
     """
 
     queue: str
     remaining: int | None = None
-    trial_size: int = 1
+    repeat_batch_size: int = 1
     consumers: int = 0
 
     def measure(self, session: _Session) -> None:
@@ -449,9 +449,9 @@ class RabbitMQConnector(BrokerConnector):
             backlog.remaining -= 1
             deliveries.append(delivery)
             size += delivery.size
-            if delivery.is_repeat and len(deliveries) >= backlog.trial_size:
+            if delivery.is_repeat and len(deliveries) >= backlog.repeat_batch_size:
                 break
-        backlog.trial_size = min(2 * backlog.trial_size, BATCH_SIZE)
+        backlog.repeat_batch_size = min(2 * backlog.repeat_batch_size, BATCH_SIZE)
         return deliveries
 
     def _move_to_end(self, session: _Session, delivery: _Delivery) -> bool:
@@ -637,9 +637,9 @@ class RabbitMQConnector(BrokerConnector):
         returned: list[object] = []
         session.channel.events["basic_return"] = {lambda *reply: returned.append(reply)}
         try:
-            if requires_keys and (taken := set(keys) - set(usable_keys)):
+            if requires_keys and (unsafe_keys := set(keys) - set(usable_keys)):
                 raise Terminal(
-                    f'The queue "{min(taken)}" would get a copy, because it has the name of the routing key. '
+                    f'The queue "{min(unsafe_keys)}" would get a copy, because it has the name of the routing key. '
                     "Choose a destination to send the message without that key."
                 )
             routing_key, *other_keys = dict.fromkeys([*usable_keys, queue])
@@ -794,8 +794,8 @@ def _warn_of_lost_key(
         return []
     if not diagnosis.routing_keys:
         problem = "Its original routing key was not recorded."
-    elif taken := set(keys) - set(usable_keys):
-        problem = f'It is sent without the routing key "{min(taken)}", which may be the name of a queue.'
+    elif unsafe_keys := set(keys) - set(usable_keys):
+        problem = f'It is sent without the routing key "{min(unsafe_keys)}", which may be the name of a queue.'
     else:
         return []
     text = f"{problem} If it fails again, it may not return to the dead-letter queue."

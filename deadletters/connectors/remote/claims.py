@@ -103,7 +103,8 @@ def claim(
     """
     # Maps each locked outbox row to whether an earlier claim's lease on it has expired.
     expired_by_id: dict[UUID, bool] = {}
-    if _begin_claim(source, worker_id, claim_id, destinations, brokers):
+    is_repeated = _begin_claim(source, worker_id, claim_id, destinations, brokers)
+    if is_repeated:
         leased_rows = _get_rows(source).filter(lease_token=claim_id, instance_id=worker_id)
         expired_by_id = dict.fromkeys(_lock(leased_rows), False)
     if not expired_by_id:
@@ -189,16 +190,16 @@ def acknowledge(source: str, acknowledgements: Sequence[Acknowledgement]) -> Non
     rows = _get_rows(source).filter(pk__in=[acknowledgement.recovery_id for acknowledgement in acknowledgements])
     if not acknowledgements or not _lock(rows):
         return
-    states = {row.pk: row for row in rows.values_list("pk", "lease_token", "created_at", named=True)}
-    released = [
+    rows_by_id = {row.pk: row for row in rows.values_list("pk", "lease_token", "created_at", named=True)}
+    released_ids = [
         acknowledgement.recovery_id for acknowledgement in acknowledgements if acknowledgement.outcome == "released"
     ]
-    overtaken = set(rows.filter(~_is_awaited(), pk__in=released).values_list("pk", flat=True))
+    overtaken_ids = set(rows.filter(~_is_awaited(), pk__in=released_ids).values_list("pk", flat=True))
     accepted: dict[UUID, Acknowledgement] = {}
     published_first = sorted(acknowledgements, key=lambda acknowledgement: acknowledgement.outcome != "published")
     for acknowledgement in published_first:
-        state = states.get(acknowledgement.recovery_id)
-        if state and (acknowledgement.outcome == "published" or acknowledgement.claim_id == state.lease_token):
+        row = rows_by_id.get(acknowledgement.recovery_id)
+        if row and (acknowledgement.outcome == "published" or acknowledgement.claim_id == row.lease_token):
             accepted.setdefault(acknowledgement.recovery_id, acknowledgement)
     if not accepted:
         return
@@ -208,15 +209,15 @@ def acknowledge(source: str, acknowledgements: Sequence[Acknowledgement]) -> Non
     for delivery in _lease(accepted, uuid4(), uuid4()):
         message_id = delivery.row.message_id
         # Do not put an overtaken row back in the queue, where it would later be treated as possibly sent.
-        can_wait = message_id not in overtaken and states[message_id].created_at >= cutoff
-        results.append(_build_result(delivery, accepted[message_id], can_wait=can_wait))
+        can_requeue = message_id not in overtaken_ids and rows_by_id[message_id].created_at >= cutoff
+        results.append(_build_result(delivery, accepted[message_id], can_requeue=can_requeue))
     record.write(results)
 
 
-def _build_result(delivery: Delivery, acknowledgement: Acknowledgement, *, can_wait: bool) -> Result:
+def _build_result(delivery: Delivery, acknowledgement: Acknowledgement, *, can_requeue: bool) -> Result:
     """Convert a worker's acknowledgement to the `Result` that updates the recovery's outbox row.
 
-    A "released" recovery goes back in the queue if `can_wait` is True, and otherwise ends with an error.
+    A "released" recovery goes back in the queue if `can_requeue` is True, and otherwise ends with an error.
     """
     outcome, error = acknowledgement.outcome, acknowledgement.error
     if outcome == "published":
@@ -227,7 +228,7 @@ def _build_result(delivery: Delivery, acknowledgement: Acknowledgement, *, can_w
         return Result(delivery, OutcomeKind.UNCONFIRMED, delivery.account(Event.FAILED).counters, failure=failure)
     if outcome == "refused":
         return _end(delivery, failure.message)
-    if not can_wait:
+    if not can_requeue:
         return _end(delivery, f"The message could not be published in time: {error}", cause=Cause.ATTEMPTS_EXHAUSTED)
     return replace(delivery.released(RELEASE_DELAY), failure=failure)
 
@@ -260,8 +261,8 @@ def end_abandoned(limit: int) -> int:
     # Allow extra time while the lease holder has unsent records in its spool, which may include the acknowledgement.
     # `HEARD_UNTIL` is normally the current time, but stops while the dashboard is unreachable for the source.
     holder = SourceWorker.objects.live().filter(source=OuterRef("source"), worker_id=OuterRef("instance_id"))
-    is_sending = Q(Exists(holder.filter(spooled__gt=0)), lease_expiry__gt=HEARD_UNTIL - pace.PATIENCE)
-    is_expired = Q(lease_expiry__lte=HEARD_UNTIL - conf().lease) & ~is_sending
+    may_still_acknowledge = Q(Exists(holder.filter(spooled__gt=0)), lease_expiry__gt=HEARD_UNTIL - pace.PATIENCE)
+    is_expired = Q(lease_expiry__lte=HEARD_UNTIL - conf().lease) & ~may_still_acknowledge
     return _end_rows(_get_rows().filter(is_removed | is_overtaken | is_expired), limit)
 
 

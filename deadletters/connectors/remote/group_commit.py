@@ -48,7 +48,7 @@ class GroupCommitter:
     def __init__(self) -> None:
         self.next_group = _Group()
         self._lock = threading.Lock()  # Protects `next_group`.
-        self._turn = threading.Lock()  # Held while a group is being committed.
+        self._commit_lock = threading.Lock()  # Held while a group is being committed.
 
     def commit(self, records: list[ParsedRecord], store: Callable[[list[ParsedRecord]], None], *, gather: bool) -> None:
         """Commit the records of one upload together with any concurrent uploads, and block until that is done.
@@ -80,12 +80,12 @@ class GroupCommitter:
     def _commit_group(self, group: _Group, store: Callable[[list[ParsedRecord]], None]) -> None:
         """Wait for more uploads and for the previous group's commit, then store the group and wake its threads."""
         group.gathered.wait(GATHER_SECONDS)
-        has_turn = self._turn.acquire(timeout=WAIT_SECONDS)
+        has_commit_lock = self._commit_lock.acquire(timeout=WAIT_SECONDS)
         try:
             with self._lock:
                 if self.next_group is group:
                     self.next_group = _Group()
-            if has_turn:
+            if has_commit_lock:
                 store([record for upload in group.uploads for record in upload])
                 group.is_committed = True
         except Exception as error:
@@ -94,5 +94,5 @@ class GroupCommitter:
             group.has_error = True
         finally:
             group.ended.set()
-            if has_turn:
-                self._turn.release()
+            if has_commit_lock:
+                self._commit_lock.release()

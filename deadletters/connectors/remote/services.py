@@ -36,7 +36,7 @@ from deadletters.models import (
 
 GRACE_HOURS = 24
 MAX_GRACE_HOURS = 30 * 24
-MAX_REOPENED = 1_000
+MAX_ENDED_RECOVERIES = 1_000
 """How many waiting recoveries `remove_source` ends immediately. The periodic check for timeouts ends any others."""
 
 
@@ -118,7 +118,7 @@ def remove_source(*, user: Any, name: str, reason: str = "") -> None:
     """
     actor = log.authorize(user, permissions.REMOVE_SOURCE, sources=[name])
     _lock(name).delete()
-    claims.end_abandoned(MAX_REOPENED)
+    claims.end_abandoned(MAX_ENDED_RECOVERIES)
     Reception.objects.filter(source=name).delete()
     SourceWorker.objects.filter(source=name).delete()
     TaskCount.objects.filter(source=name).delete()

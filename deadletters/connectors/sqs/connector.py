@@ -214,8 +214,8 @@ class SQSConnector(BrokerConnector):
         contents = envelopes.unpack(reading.body, _read_attributes(message), message["Attributes"])
         if reading.origin and reading.origin not in self.queues:
             contents = replace(contents, report=replace(contents.report, queue=reading.origin))
-        route, doubts = self._find_route(message, contents, queue, list_sources)
-        imported = _convert(message, contents, queue, route, doubts, get_size_limit(route.destination))
+        route, warnings = self._find_route(message, contents, queue, list_sources)
+        imported = _convert(message, contents, queue, route, warnings, get_size_limit(route.destination))
         return reading.complete(imported, remove_failure_headers(contents.headers))
 
     def _find_route(
@@ -311,9 +311,8 @@ class SQSConnector(BrokerConnector):
             raise ConnectorError(f'Imported messages could not be deleted from "{queue}": {failed[0].get("Code")}')
 
     def redeliver(self, message: Redelivery) -> None:
-        client = self._get_client(
-            attempts=1
-        )  # boto3 must not retry, because the caller counts and limits the attempts.
+        # boto3 must not retry, because the caller counts and limits the attempts.
+        client = self._get_client(attempts=1)
         message = self._read_letter(message)
         is_sending = False
         try:
@@ -349,7 +348,7 @@ class SQSConnector(BrokerConnector):
         key = _get_group(properties)
         reading = self.custom_format.read_letter(letter, key, [*message.headers.items()], self.queues)
         if reading.is_unwrapped:
-            properties |= {"MessageAttributeTypes": {}, **_describe_group(reading.key)}
+            properties |= {"MessageAttributeTypes": {}, **_build_group_attribute(reading.key)}
         return replace(message, body=reading.body, headers=dict(reading.headers), properties=properties)
 
     def close(self) -> None:
@@ -425,7 +424,7 @@ def _get_group(system_attributes: Mapping[str, Any]) -> bytes | None:
     return str(system_attributes.get("MessageGroupId") or "").encode(errors="replace") or None
 
 
-def _describe_group(key: bytes | None) -> dict[str, str]:
+def _build_group_attribute(key: bytes | None) -> dict[str, str]:
     return {"MessageGroupId": key.decode()} if key else {}
 
 
@@ -440,7 +439,7 @@ def _replace_contents(message: Mapping[str, Any], reading: Reading) -> dict[str,
         name: typed_attributes[name] if name in values and values[name] == value else _build_attribute(value)
         for name, value in reading.headers
     }
-    system = {**message["Attributes"], **_describe_group(reading.key)}
+    system = {**message["Attributes"], **_build_group_attribute(reading.key)}
     return {**message, "Body": reading.body.decode(), "MessageAttributes": attributes, "Attributes": system}
 
 
