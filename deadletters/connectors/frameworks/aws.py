@@ -25,7 +25,8 @@ def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:  # no
     response = load_object(record.get("responsePayload", ""))
     error = _read_function_error(response)
     failure = error or Failure(message=f"{get_text(context, 'condition')}: Lambda gave up.")
-    # The letter stores the event instead of the record, so the rest of the response is kept in the failure's detail.
+    # The letter stores only the event, not the whole record. So that the function's response is not lost, the fields
+    # that `failure` lacks go into its detail. A response that is not a JSON object goes there whole.
     extra_fields = {
         name: value for name, value in response.items() if not (error and _is_copied_to_failure(name, value))
     }
@@ -38,7 +39,7 @@ def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:  # no
 
 
 def _is_copied_to_failure(name: str, value: object) -> bool:
-    """Return True if `_read_function_error` includes this field of the function's response in its `Failure`."""
+    """Return True if this field of a Lambda function's response is part of the error's message or stack trace."""
     if name in ("stackTrace", "trace"):
         return isinstance(value, list) and all(isinstance(line, str) for line in value)
     return name in ("errorType", "errorMessage") and isinstance(value, str)
@@ -54,10 +55,8 @@ def find_record(body: bytes) -> dict[str, str]:
 
 
 def get_event(text: str) -> str:
-    """Return the JSON text of the event inside a Lambda on-failure record. Return any other text unchanged.
-
-    Unlike `find_record`, this always parses the text, so it also recognises a record whose keys contain JSON escapes.
-    """
+    """Return the JSON text of the event inside a Lambda on-failure record. Return any other text unchanged."""
+    # Unlike `find_record`, always parse the text, to also recognise a record whose keys contain JSON escapes.
     return _split_record(text).get("requestPayload", text)
 
 

@@ -33,7 +33,7 @@ from queues.masking.documents import mask_json
 Pairs = Sequence[tuple[str, Any]]
 
 UNWRAPPED = "is_unwrapped"
-"""This property is True if a letter's body has been unwrapped. Without it, the body may still be an envelope."""
+"""The name of a letter property, which is True if the body was unwrapped. Otherwise, the body may be an envelope."""
 MAX_GROWTH_BYTES = 8 * 1024 * 1024
 """The number of bytes by which an unwrapped message may exceed the size of its envelope."""
 MAX_NAME_LENGTH = 255
@@ -64,6 +64,8 @@ class Reading:
     Attributes:
         body, key: The body and key of the message that failed.
         headers: That message's headers in order, plus any that a broker, a framework or a recovery added to the record.
+        failure: The error that the consumer recorded.
+        detail: Further facts about the failure, from the envelope or from headers.
         origin: The queue or topic in which the message failed.
         is_custom: At least one of the two options matched the record.
         is_unwrapped: The record was an envelope, and `body` is the message from inside it.
@@ -87,8 +89,8 @@ class Reading:
     def complete(self, message: ImportedMessage, compared: Mapping[str, Any]) -> ImportedMessage:
         """Return a copy of `message` with this reading's error, attempts, detail and warnings added.
 
-        A consumer with a custom format may drop the recovery token when a recovered message fails again. The copy
-        therefore gets a hash of its contents (`likeness`), by which the import can find the existing letter.
+        The copy also gets a hash of its contents (`likeness`). When a recovered message fails again, a team's own
+        dead-letter code may drop the recovery token. The import then finds the existing letter by this hash.
 
         Args:
             message: The message that the connector has built from this reading.
@@ -111,6 +113,7 @@ class Reading:
             # The error text may quote these secrets. Masking hides a quoted secret if it finds the value in the
             # letter's properties, but it does not search the failure's detail.
             properties["detail"] = secrets
+        # Deadletters' own headers differ between the first failure and a failed recovery, so the hash omits them.
         compared_values = sorted(ascii(item) for item in compared.items() if not str(item[0]).startswith(_OWN_PREFIX))
         digest_input = ascii([message.imported_from, self.consumer_group, self.key, compared_values])
         return replace(
@@ -172,10 +175,11 @@ class CustomFormat:
         return reader
 
     def read(self, body: bytes, key: bytes | None, headers: Pairs, *, may_be_envelope: bool = True) -> Reading:
-        """Unwrap a record if it is an envelope, and extract the failure from the headers that `header_names` lists.
+        """Apply the options `envelope_reader` and `header_names` to a dead-lettered message.
 
-        If the envelope reader fails, its error is returned in a `Reading` with `is_unread` set, instead of being
-        raised.
+        First the envelope reader unwraps the message. `may_be_envelope=False` skips that step. Then the failure is read
+        from the headers. If the envelope reader raises an exception, the result has `is_unread` set and holds that
+        error.
 
         Raises:
             ConnectorError: The envelope reader cannot be loaded.
@@ -198,11 +202,12 @@ class CustomFormat:
         Args:
             letter: The letter that is being recovered.
             key, headers: The letter's key and headers, in the form that `read` takes.
-            origins: The queues or topics, besides the letter's destination, that are acceptable as its origin.
+            origins: Further queues or topics in which the message may say that it failed. The letter's destination is
+                always accepted.
 
         Raises:
-            Terminal: The envelope reader failed, or the message names an unexpected origin and the letter has not been
-                rerouted.
+            Terminal: The envelope reader failed, or the message says that it failed somewhere else. The second check is
+                skipped for a letter whose destination has been changed.
         """
         may_be_envelope = not (letter.properties.get(UNWRAPPED) or letter.properties.get("is_tombstone"))
         reading = self.read(letter.body, key, headers, may_be_envelope=may_be_envelope)
@@ -222,10 +227,10 @@ class CustomFormat:
         return is_listed and not name.startswith(_OWN_PREFIX)
 
     def _read_headers(self, reading: Reading) -> Reading:
-        """Return the reading with the headers that `header_names` lists moved into its fields.
+        """Return a copy of `reading` whose error and origin are filled in from the headers that `header_names` lists.
 
-        A value from the envelope takes precedence over a header. Headers that only match an "other" pattern go into
-        `detail`.
+        Those headers are removed from the copy. A field that the envelope has already filled in keeps its value.
+        Headers that are listed under `header_names["other"]` go into `detail`.
         """
         failure_headers = {name: value for name, value in reading.headers if self._is_named(name)}
         if not failure_headers:
@@ -264,8 +269,9 @@ class CustomFormat:
             body.decode()
             (key or b"").decode()
 
-        # Keep the outer headers that describe the failure or a recovery (`added_names`). The other outer headers belong
-        # to the envelope, so they become detail unless the reader has returned them.
+        # `outer` has the envelope's headers, and `inner` has the headers that the reader returned. Outer headers that
+        # describe the failure or a recovery (`added_names`) stay on the message. Any other outer header that `inner`
+        # lacks is only kept as detail.
         application_headers = self.keep(outer)
         inner = dict(headers)
         added_names = {
@@ -391,6 +397,7 @@ def _is_name(value: object) -> bool:
 def _build_failure(error_type: str, message: str, trace: str) -> Failure | None:
     """Combine an exception's type, message and stack trace into a `Failure`. Return None if all three are empty."""
     from_trace = read_traceback(trace.rstrip())
+    # Use the trace alone if its summary already has the exception's type and message.
     if from_trace and error_type in from_trace.message and message in from_trace.message:
         return from_trace
     summary = message if message.startswith(f"{error_type}:") else ": ".join(filter(None, [error_type, message]))

@@ -30,6 +30,7 @@ class Message(NamedTuple):
     """A parsed Dramatiq message.
 
     Attributes:
+        actor: The name of the task function.
         options: The decoded `options` field.
         members: The original JSON text of each top-level field, so that the arguments are never re-encoded.
         kept_options: The original JSON text of each option, except those that describe earlier attempts.
@@ -63,8 +64,8 @@ class Message(NamedTuple):
 
         Args:
             token: The recovery token.
-            queue: A new `queue_name`, or "" to keep it. A worker acknowledges and retries a message in the queue that
-                its body names, so this must change if the message is sent to another queue.
+            queue: The name of the new queue if the message is sent to another one, or "". The body must name the right
+                queue, because a Dramatiq worker acknowledges and retries the message there.
         """
         changes = {
             "options": join_object(self.kept_options | {TOKEN_HEADER: json.dumps(token)}),
@@ -124,7 +125,8 @@ def is_allowed_edit(before: str, after: str) -> bool:
 def is_encoded_message(body: str | bytes) -> bool:
     """Return True if the body is a Base64-encoded Dramatiq message, which is the format of the dramatiq-sqs broker.
 
-    Like that broker, the decoder skips characters that are not Base64. An encoded message in JSON quotes matches too.
+    Like that broker, this skips characters that are not Base64. An encoded message is therefore recognised even with
+    quotes around it.
     """
     try:
         return _is_message(load_object(b64decode(body)))

@@ -28,7 +28,7 @@ class Report:
     Attributes:
         failed_at: An aware datetime.
         queue: The queue where the message failed.
-        queue_suffixes: The suffixes, such as "_error", with which the framework names a queue's dead-letter queues.
+        queue_suffixes: The suffixes, such as "_error", that turn a queue's name into its dead-letter queue's name.
         is_moved_by_framework: The framework itself moves a failed message to a fixed queue, without the broker's help.
     """
 
@@ -76,7 +76,10 @@ def get_text(fields: object, name: str) -> str:
 
 
 def get_count(fields: object, name: str) -> int | None:
-    """Return `fields[name]` as an integer, or None. Digits are accepted too, because some brokers only carry text."""
+    """Return `fields[name]` as an integer, or None if it is missing or invalid.
+
+    Text such as "3" is converted, because some brokers carry only text.
+    """
     value = fields.get(name) if isinstance(fields, Mapping) else None
     if isinstance(value, int):
         return value
@@ -91,10 +94,10 @@ def get_number(fields: Mapping[str, Any], name: str) -> int | None:
 def parse_number(value: object) -> int | None:
     """Convert a header value to an integer, or return None if it is not a number.
 
-    The value can be an int, decimal digits, or up to 8 bytes of big-endian binary, which Java clients write. Bytes that
-    consist of ASCII digits are read as decimal text. That is safe, because a binary partition, offset or timestamp
-    would have to be unrealistically large to look like digits.
+    The value can be an int, decimal text, or up to 8 bytes of big-endian binary, which Java clients write.
     """
+    # Bytes such as b"42" could be text or binary. Assume text: as binary, they would be an unrealistically large
+    # partition, offset or timestamp.
     text = value.decode("latin-1") if isinstance(value, bytes) else value
     if isinstance(text, str) and re.fullmatch(r"-?[0-9]{1,19}", text):
         return int(text)
@@ -116,10 +119,12 @@ def parse_time(value: object) -> datetime | None:
 def read_traceback(text: str) -> Failure | None:
     """Convert a stack trace to a `Failure`, or return None if the text is empty.
 
-    For a Python traceback, the failure's message is the text after the indented frames of the last chained exception.
+    For a Python traceback, the failure's message is the final exception, such as "KeyError: 'id'".
     """
     if not text:
         return None
+    # Chained exceptions repeat the "Traceback" header. Take the lines after the last header, and skip the indented
+    # frames.
     last_lines = f"\n{text}".rpartition(f"\n{HEADER}\n")[2].splitlines()
     summary = "\n".join(dropwhile(lambda line: line.startswith(" "), last_lines))
     if summary and text.startswith(HEADER):
@@ -128,7 +133,10 @@ def read_traceback(text: str) -> Failure | None:
 
 
 def parse_epoch(value: object) -> datetime | None:
-    """Convert a Unix time in seconds or milliseconds to a datetime. Return None unless it is between 2001 and 2286."""
+    """Convert a Unix time in seconds or milliseconds to a datetime.
+
+    The unit is guessed: the result must be in the years 2001 to 2286. Return None for any other value.
+    """
     if isinstance(value, int):
         for seconds in (value, value / 1000):
             if 10**9 <= seconds < 10**10:

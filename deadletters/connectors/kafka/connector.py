@@ -201,6 +201,7 @@ class KafkaConnector(BrokerConnector):
         consumer = self._find_consumer(properties)
         original = _identify_original(record, diagnosis, application_headers, consumer)
         identity, variant = original or (position, occurrence)
+        # The topic that the consumer reads. For a replayed record, use the consumer's original topic.
         consumer_queue = diagnosis.topic or topic
         if consumer and is_replayed:
             consumer_queue = consumer.topic
@@ -251,10 +252,9 @@ class KafkaConnector(BrokerConnector):
     ) -> ImportedMessage:
         """Link a failed recovery to its existing letter, by returning `message` with that letter's token and identity.
 
-        Our headers alone do not prove that a record is that recovery. A consumer can copy them to other records, and
-        another consumer group can fail on the same record. The key, topic and group must therefore match too, or
-        `message` is returned unchanged. If the record names no group and several groups read the topic, the message
-        gets a warning instead of the link.
+        The recovery's headers alone are no proof. A consumer can copy them to other records, and another consumer group
+        can fail on the same record. The key, topic and group must therefore match too. On a mismatch, `message` is
+        returned unchanged.
 
         Args:
             message: The newly imported failure.
@@ -265,7 +265,7 @@ class KafkaConnector(BrokerConnector):
         if recovery.key_digest != _digest_key(to_bytes(message.properties.get("key"))):
             return message
         consumer = self._find_consumer(message.properties)
-        is_custom_format = message.likeness is not None
+        is_custom_format = message.likeness is not None  # Only a custom format sets this hash of the contents.
         if is_custom_format and consumer and not consumer.uses_original_topic and diagnosis.topic == consumer.topic:
             # Custom code may report the original topic even for a record from the replay topic, so ignore the topic.
             diagnosis = replace(diagnosis, topic="")
@@ -274,6 +274,7 @@ class KafkaConnector(BrokerConnector):
             return message
         intended_group = headers.get(GROUP_HEADER)
         if not diagnosis.group:
+            # The record names no group. If another group reads the topic too, either may have failed, so only warn.
             consumers = self.consumers[message.imported_from]
             groups = {consumer.group for consumer in consumers if consumer.topic == recovery.topic}
             if groups - {str(intended_group)}:
@@ -309,13 +310,13 @@ class KafkaConnector(BrokerConnector):
         return route._replace(configured=consumer.destination) if consumer else route
 
     def _find_consumer(self, properties: Mapping[str, Any]) -> ListedConsumer | None:
-        """Return the configured consumer in which a letter failed, or None unless exactly one matches.
+        """Return the entry of the `topics` option for the consumer in which a letter failed.
 
-        The candidates are the consumers that the `topics` option lists for the letter's dead-letter topic. Their group
-        and topic must agree with those in `properties`, where these are known. A failed recovery may name the
-        consumer's replay topic instead of its original topic.
+        An entry of the letter's dead-letter topic matches if it has the group and the original topic in the letter's
+        `properties`. An unknown group or topic matches any entry. Return None if no entry matches, or if several do.
         """
         topic, group = properties.get("original_topic"), properties.get("consumer_group")
+        # A failed recovery may name the consumer's replay topic (`destination`) instead of its original topic.
         matches = {
             (consumer.group, consumer.destination): consumer
             for consumer in self.consumers.get(str(properties.get("topic")), ())
@@ -382,21 +383,19 @@ class KafkaConnector(BrokerConnector):
 def _identify_original(
     record: "Message", diagnosis: Diagnosis, headers: Mapping[str, Any], consumer: ListedConsumer | None
 ) -> tuple[str, str] | None:
-    """Return the `identity` and `variant` by which the import recognises duplicates of a failed record.
+    """Return two strings, (identity, variant), that are the same for all dead-letter copies of one failed record.
 
-    A consumer that crashes before committing its offset dead-letters the same record again. Both copies get the same
-    pair of values, so that they become one letter.
+    A consumer may dead-letter a record, crash before committing its offset, and then dead-letter the record again. With
+    the same two strings, both copies become one letter.
 
-    The identity is the original "topic/partition/offset". That alone could match a different record, because any
-    producer can write these headers and a recreated topic reuses offsets. The variant therefore adds the consumer
-    group, timestamp, key and headers.
-
-    If the record names no group, the group of `consumer` is used. Return None if the group or position is unknown.
+    Return None if the consumer group or the record's original position is unknown.
     """
     group = diagnosis.group or (consumer.group if consumer else "")
     if not (group and is_topic_name(diagnosis.topic)) or None in (diagnosis.partition, diagnosis.offset):
         return None
     timestamp = diagnosis.timestamp if diagnosis.has_failure_time else record.timestamp()[1]
+    # The identity is the original "topic/partition/offset". That alone could match a different record, because any
+    # producer can write these headers and a recreated topic reuses offsets. The variant tells such records apart.
     variant = repr((record.topic(), group, timestamp, record.key(), record.value() is None, headers))
     return f"{diagnosis.topic}/{diagnosis.partition}/{diagnosis.offset}", variant
 
@@ -440,15 +439,16 @@ def _build_properties(record: "Message", diagnosis: Diagnosis, *, is_recovery: b
 def _choose_failure_time(record: "Message", diagnosis: Diagnosis, reader: Reader) -> datetime:
     """Return the failure time to store for a record, and save it in the reader's cursor.
 
-    This is the record's timestamp if that is the time of the failure, and otherwise the current time. The result is
-    always later than that of the partition's previous record, because letters with the same key are recovered in the
-    order of their failure times.
+    Some frameworks set the record's timestamp to the time of the failure. For other records, the current time is used.
+
+    Letters with the same key are recovered in the order of their failure times. To preserve Kafka's order, the result
+    is always later than the time of the partition's previous record.
     """
     now = time.time()
     _timestamp_type, milliseconds = record.timestamp()
     partition = str(record.partition())
-    # A record that is imported a second time also uses its timestamp. With the current time, it could appear to have
-    # failed after its subject's data was erased, and would bring that data back.
+    # A record that is imported a second time also uses its timestamp. Its subject's data may have been erased since the
+    # first import. With the current time, the record would look like a new failure, and bring that data back.
     uses_timestamp = diagnosis.has_failure_time or reader.may_have_imported(record)
     seconds = min(milliseconds / 1000, now) if uses_timestamp and milliseconds > 0 else now
     cursor = reader.topics[str(record.topic())]
@@ -469,10 +469,10 @@ def _read_recovery(headers: Mapping[str, Any]) -> _Recovery | None:
 
 
 def _ignore_original_topic(reading: Reading, consumer: ListedConsumer | None) -> Reading:
-    """Clear `reading.origin` if it is the consumer's original topic.
+    """Return `reading` without its `origin` if that origin is the consumer's original topic.
 
-    Custom code may report the original topic even for a record that it read from the replay topic. That origin must not
-    stop the import from recognising the record as a failed recovery.
+    A recovered record fails in the replay topic, but a team's dead-letter code may still report the original topic. The
+    import would see the mismatch, and would not recognise the record as a failed recovery.
     """
     return replace(reading, origin="") if consumer and reading.origin == consumer.topic else reading
 

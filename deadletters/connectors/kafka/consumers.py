@@ -19,7 +19,8 @@ class ListedConsumer(NamedTuple):
     """One entry of the `topics` option: a consumer group and the topic that it reads.
 
     Attributes:
-        destination: The topic to which the group's letters are sent on recovery: its replay topic, or else `topic`.
+        destination: The topic to which the group's letters are sent on recovery. This is its replay topic, or the
+            original `topic` if the entry sets `use_original_topic`.
     """
 
     group: str
@@ -39,6 +40,7 @@ def parse_topics(topics: object) -> dict[str, list[ListedConsumer]]:
         and all(is_topic_name(name) and isinstance(entries, list | tuple) for name, entries in topics.items())
     ):
         raise ValueError('topics must map dead-letter topics to lists of consumers, as in {"orders-dlt": []}.')
+    # `dict.fromkeys` drops repeated entries.
     parsed = {name: list(dict.fromkeys(map(_parse_consumer, entries))) for name, entries in topics.items()}
 
     consumers = [consumer for entries in parsed.values() for consumer in entries]

@@ -68,9 +68,9 @@ class Diagnosis:
         timestamp: The original record's timestamp, in milliseconds.
         group: The consumer group in which the record failed.
         type: The message type, if the framework records one with its failure.
-        has_failure_time: The dead-letter record's timestamp is the time of the failure. Otherwise, it may be a copy of
-            the original record's timestamp.
-        is_reference: The dead-letter record has only the original's position, without its key and value.
+        has_failure_time: True if the dead-letter record's timestamp is the time of the failure. If False, it may be a
+            copy of the original record's timestamp.
+        is_reference: True if the dead-letter record has only the original's position, without its key and value.
     """
 
     failure: Failure | None = None
@@ -103,9 +103,10 @@ class Diagnosis:
 
 
 def to_readable(value: bytes | None) -> str | bytes | None:
-    """Decode UTF-8 text without control characters to a string, and return any other value unchanged.
+    """Return a key or header value as a string if it is readable text. Return any other value unchanged.
 
-    Tabs and line breaks count as text. `to_bytes` reverses the conversion exactly.
+    Readable text is valid UTF-8 whose only control characters are tabs and line breaks. `to_bytes` reverses the
+    conversion exactly.
     """
     if value is not None and len(value.translate(None, _CONTROL_BYTES)) == len(value):
         with suppress(UnicodeDecodeError):
@@ -127,7 +128,7 @@ def to_mapping(pairs: Pairs) -> dict[str, Any]:
     """Convert (name, bytes) header pairs to a dictionary of readable values. A repeated name maps to a list."""
     values: dict[str, list[Any]] = {}
     for name, value in pairs:
-        # Parsing loses the original encoding. That is harmless, because a recovery omits these headers.
+        # Decode Spring's binary numbers. `to_pairs` cannot restore their bytes, but a recovery omits these headers.
         number = parse_number(value) if name in _NUMBERS else None
         values.setdefault(name, []).append(to_readable(value) if number is None else number)
     return {name: items[0] if len(items) == 1 else items for name, items in values.items()}
@@ -204,6 +205,7 @@ def diagnose(names: Sequence[str], latest: Mapping[str, Any], value: bytes | Non
             has_failure_time=True,
             **origin,
         )
+    # There are no error headers of a Kafka framework, so try the frameworks that work with any broker.
     group = get_text(latest, _GUIDE_GROUP) or get_text(latest, _SPRING_GROUP)
     if report := read_report(latest, value or b""):
         return Diagnosis(

@@ -4,10 +4,15 @@ The reader joins no consumer group and commits nothing to Kafka. Its offsets are
 that is saved in the transaction that stores the letters. The offsets therefore match the stored letters even after a
 crash, or after the database has been restored from a backup.
 
-Kafka can invalidate a saved offset in three ways: retention deletes records, a topic is recreated, or a new partition
-leader lacks the latest records and reuses their offsets. In each case, the reader adds a warning and *rewinds*: it
-reads the partition again from its first record. To detect reused offsets, it fetches the last imported record again and
-compares its leader epoch, which is Kafka's counter of leader changes.
+Kafka can invalidate a saved offset in three ways:
+
+- Retention deletes records that have not been imported yet.
+- The topic is recreated.
+- A partition gets a new leader that lacks the latest records, and reuses their offsets. To detect this, the reader
+  fetches the last imported record again, and checks that its leader epoch (Kafka's counter of leader changes) is the
+  saved one.
+
+In each case, the reader adds a warning and *rewinds*: it reads the partition again from its first record.
 """
 
 import time
@@ -39,7 +44,7 @@ BATCH_BYTES = 8 * 1024 * 1024
 HEADER_OVERHEAD_BYTES = 64
 """Added to the size of each header, because even an empty header takes memory."""
 SILENCE_SECONDS = 20
-"""The time limit for reading one batch. It is well below the import's lease. A batch that stays empty is an error."""
+"""The time limit for reading one batch, well below the import's lease. Getting no record in this time is an error."""
 POLL_SECONDS = 0.2
 WARNING_SECONDS = 7 * 24 * 3600
 """How long a warning about lost records is shown."""
@@ -144,7 +149,8 @@ class Reader:
     def find_pending(self, topics: Collection[str], destinations: Collection[str]) -> None:
         """Find the partitions that have to be read, by comparing the saved cursor with Kafka's current offsets.
 
-        Problems are collected in `errors` and `warnings`. A missing recovery topic in `destinations` is a warning.
+        `topics` are the dead-letter topics. A topic that cannot be read adds a message to `errors`. `destinations` are
+        the topics to which recoveries are sent. A missing destination adds a message to `warnings`.
 
         Raises:
             ConnectorError: librdkafka rejects a property.
@@ -194,9 +200,10 @@ class Reader:
                     )
 
     def _plan_partition(self, partition: Partition, end: int) -> None:
-        """Add a partition to `ends` if it needs reading, and remember its last imported record for verification.
+        """Decide whether a partition needs reading. If so, add its `end` offset to `self.ends`.
 
-        A partition with a new leader is read even without new records, because the leader may lack that last record.
+        A partition needs reading if it has new records. It also needs reading if it has a new leader, to check that
+        this leader still has the last imported record.
         """
         topic, number = partition
         cursor = self.topics[topic]
@@ -308,8 +315,8 @@ class Reader:
     def _advance(self, consumer: Consumer, event: Message) -> bool:
         """Move the cursor past one result of `consumer.poll`. Return True if the event is a new record to import.
 
-        The event can also be an error, the end of a partition, or the last imported record. If the first event of a
-        partition shows that a new leader has replaced that record, the partition is rewound.
+        The event can also be an error, the end of a partition, or the last imported record, which is fetched again as a
+        check. If a new leader has lost that record, the partition is read again from its start.
         """
         topic, number, offset, error = event.topic(), event.partition(), event.offset(), event.error()
         # Ignore events of finished partitions, and errors without a partition. Such errors concern the unused consumer
@@ -366,13 +373,12 @@ class Reader:
 
 
 def _read_headers(record: Message) -> Pairs | None:
-    """Return a record's headers, or None if a header name is not valid UTF-8. Call this only once per record.
-
-    This works around a bug in confluent-kafka, which returns a corrupt list for such a name and leaves an exception
-    pending. Python normally notices this and raises `SystemError`, but it skips the check in a direct call that it has
-    optimised. Using the list would then crash the process. A call through `methodcaller` is always checked.
-    """
+    """Return a record's headers, or None if a header name is not valid UTF-8. Call this only once per record."""
     try:
+        # `methodcaller` works around a bug in confluent-kafka. For an invalid name, `headers()` returns a corrupt list
+        # and leaves an exception pending. Python normally notices that, and raises `SystemError`. Once it has optimised
+        # a direct call, however, it skips the check, and using the list crashes the process. A call through
+        # `methodcaller` is always checked.
         return methodcaller("headers")(record) or []
     except (UnicodeDecodeError, SystemError):
         return None

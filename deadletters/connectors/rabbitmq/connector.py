@@ -2,9 +2,11 @@
 
 Importing (`fetch`) takes messages, lets the caller store them, and only then acknowledges them. Much of the code guards
 against RabbitMQ's *delivery limit*: a quorum queue counts each time that a message is returned unacknowledged, and
-discards the message at the limit. The import therefore takes messages one at a time with `basic.get`, because a
-consumer's prefetch would hold messages of unknown total size and return the unused ones. A message that is close to the
-limit is replaced by a fresh copy (`_move_to_end`).
+discards the message at the limit. There are two precautions:
+
+- The import takes messages one at a time with `basic.get`. With a consumer's prefetch, it could get more messages than
+  fit in a batch, and would have to return the rest.
+- A message that is close to the limit is replaced by a fresh copy, whose count starts at zero (`_move_to_end`).
 
 Recovering (`redeliver`) publishes through the default exchange, so that only the failed queue gets the message. It
 keeps the original routing keys where possible, because they may be needed to dead-letter the message again.
@@ -108,8 +110,8 @@ class _Delivery:
 
     Attributes:
         tag: The delivery tag with which the message is acknowledged.
-        is_repeat: The message was delivered before, either to an earlier import or, on RabbitMQ 4, to a consumer of the
-            quorum queue where it failed.
+        is_repeat: True if the message was delivered before, normally to an earlier import. RabbitMQ 4 also counts
+            deliveries from the quorum queue where the message failed.
         delivery_count: How often the message was returned to a quorum queue unacknowledged. RabbitMQ 4 includes the
             returns to the queue where it failed.
     """
@@ -252,7 +254,7 @@ class _Backlog:
     """The progress of one import through one dead-letter queue.
 
     Attributes:
-        remaining: How many more messages to take, or None until `measure` is called.
+        remaining: How many more messages to take. It is None until the queue's length has been read.
         repeat_batch_size: A redelivered message ends its batch if the batch has at least this many messages. That
             message may have made an earlier import fail. If this import fails too, the delivery count of every message
             in the batch rises. To limit that damage, the size starts at one, and doubles with each batch.
@@ -333,8 +335,9 @@ class RabbitMQConnector(BrokerConnector):
 
         Taking turns keeps a large backlog in one queue from delaying the others.
 
-        The cursor is `{checksum: count}` for the messages that were stored but may not have been acknowledged
-        (`unsettled`). If RabbitMQ delivers such a message again, its letter gets a warning that it may be a duplicate.
+        An import can stop after storing a message but before acknowledging it. RabbitMQ then delivers the message
+        again. The cursor lists these *unsettled* messages as `{checksum: count}`, so that the next import can warn of a
+        possible duplicate.
         """
         self.custom_format.load_reader()  # Fail before any message is taken.
         unsettled: Counter[str] = Counter(cursor)
@@ -383,11 +386,13 @@ class RabbitMQConnector(BrokerConnector):
     def _fetch_batch(self, session: _Session, backlog: _Backlog, unsettled: Counter[str]) -> Iterator[Batch]:
         """Take the next messages of a queue, and yield them as at most one `Batch`.
 
-        `unsettled` counts, by checksum, the messages that are stored but not acknowledged. It is updated in place.
+        `unsettled` counts, by checksum, the messages that are stored but not acknowledged. This adds the batch's
+        messages to it. Acknowledging the batch removes them again.
         """
         if backlog.remaining is None:
             backlog.measure(session)
         deliveries = self._take_batch(session, backlog)
+        # The caller calls `acknowledge` once it has stored the batch, which empties this list.
         unstored = list(deliveries)
         checksums = Counter(delivery.checksum for delivery in deliveries)
 
@@ -404,7 +409,8 @@ class RabbitMQConnector(BrokerConnector):
         if not (deliveries or backlog.consumers):
             return
         queue = backlog.queue
-        # A delivery count shows that this is a quorum queue, and one below 20 that the default limit may apply.
+        # Only a quorum queue counts deliveries. A count of 20 or more shows that the queue lacks the default limit, so
+        # only lower counts deserve a warning.
         is_counted = any(0 < delivery.delivery_count < RISKY_DELIVERY_COUNTS.stop for delivery in deliveries)
         consumer_warning = f'"{queue}" has another consumer. The messages that it takes are not imported.'
         limit_warning = (
@@ -479,11 +485,11 @@ class RabbitMQConnector(BrokerConnector):
         reading = self.custom_format.read(delivery.body, delivery.routing_key.encode(), [*delivery.headers.items()])
         delivery = replace(delivery, body=reading.body, headers=dict(reading.headers))
         message = self._build_message(session, delivery, reading, may_be_stored=may_be_stored)
-        # `complete` hashes the message to recognise a failed recovery. Omit properties that can differ between the two
-        # failures.
+        # `reading.complete` hashes the message, so that it is recognised if it is recovered and fails again. The hash
+        # must omit the properties that can change on the way.
         ignored = ("timestamp", "header_types", "user_id", "message_id" if reading.is_unwrapped else "")
         compared = {f"property {name}": value for name, value in delivery.properties.items() if name not in ignored}
-        # Unless it comes from an envelope, the key only routed the message to the dead-letter queue, so omit it too.
+        # Hash the routing key only if it comes from an envelope. Any other key merely led to the dead-letter queue.
         reading = replace(reading, key=reading.key if reading.is_unwrapped else None)
         return reading.complete(message, remove_failure_headers(delivery.headers) | compared)
 
@@ -528,8 +534,9 @@ class RabbitMQConnector(BrokerConnector):
             warnings.append(UNPAIRED_TASK_WARNING)
         if may_be_stored:
             warnings.append(REPEAT_WARNING)
-        # With a failure time, the import can recognise a duplicate exactly, so any redelivered message is checked.
-        # Without one, only a message that the cursor lists is checked.
+        # Decide whether the import should look for an existing copy of this failure. A failure time identifies a copy
+        # exactly, so it is safe to look for any redelivered message. Without that time, look only if an interrupted
+        # import may have stored the message.
         may_be_duplicate = delivery.is_repeat if diagnosis.failed_at else may_be_stored
         return ImportedMessage(
             body=contents.body,
@@ -557,9 +564,8 @@ class RabbitMQConnector(BrokerConnector):
     def redeliver(self, message: Redelivery) -> None:
         """Send a letter to its destination queue, with a recovery token and without the headers of earlier failures.
 
-        The routing keys are normally those that `_plan_route` stored during the import. If the destination has changed,
-        or no keys were stored, they are read from the letter's headers. Celery and Dramatiq tasks also get their retry
-        count reset.
+        The message keeps its original routing keys where possible. Celery and Dramatiq tasks get their retry count
+        reset.
         """
         message = self._read_letter(message)
         headers = remove_failure_headers(message.headers) | {TOKEN_HEADER: message.token}
@@ -568,11 +574,14 @@ class RabbitMQConnector(BrokerConnector):
         # Read the original route from the headers. Report a consumer for the destination, so that `diagnose` does not
         # mistake it for a queue that only delays retries.
         diagnosis = diagnose(message.headers, "", count_consumers=lambda queue: int(queue == message.destination))
+        # Normally, use the keys that `_plan_route` stored during the import. They were chosen for the destination at
+        # that time, so a rerouted letter prefers the keys in its headers.
         keys = properties.get("routing_keys", ())
         is_planned = "routing_keys" in properties and not message.is_rerouted
         if message.is_rerouted:
             keys = diagnosis.routing_keys or keys
             headers.pop(ROUTING_HEADER, None)
+        # From here on, the recorded route applies only if the letter returns to the queue where it failed.
         diagnosis = diagnosis if diagnosis.queue == message.destination else Diagnosis()
         if "routing_keys" not in properties:  # The letter has no planned route, as when it comes from a file.
             keys = keys or diagnosis.routing_keys
@@ -626,8 +635,8 @@ class RabbitMQConnector(BrokerConnector):
         can therefore keep its original `keys`, and reach `queue` through BCC. The consumer sees the first key, and a
         dead-letter exchange routes by all of them.
 
-        A key that is also the name of another queue is dropped, or raises `Terminal` if `requires_keys` is set. See
-        `Connector.redeliver` for the meaning of the exceptions.
+        If one of the `keys` is the name of another queue, that queue would get a copy, so the key is dropped. With
+        `requires_keys`, `Terminal` is raised instead. See `Connector.redeliver` for the meaning of the exceptions.
         """
         user = properties.get("user_id")
         if user is not None and user in self._refused_users:
@@ -642,6 +651,7 @@ class RabbitMQConnector(BrokerConnector):
                     f'The queue "{min(unsafe_keys)}" would get a copy, because it has the name of the routing key. '
                     "Choose a destination to send the message without that key."
                 )
+            # Drop repeated keys. The first key becomes the routing key, and the others go into BCC.
             routing_key, *other_keys = dict.fromkeys([*usable_keys, queue])
             headers = {name: value for name, value in headers.items() if name != "BCC"}
             bcc_header = {"BCC": other_keys} if other_keys else {}
@@ -669,9 +679,10 @@ class RabbitMQConnector(BrokerConnector):
             disconnect(session.connection)
 
     def _prepare_session(self, keys: Sequence[str], queue: str) -> tuple[_Session, list[str]]:
-        """Return a working session for publishing, and the result of `find_usable_keys` for `keys` and `queue`.
+        """Return a working session for publishing to `queue`, and the routing `keys` with unsafe ones replaced.
 
-        An idle session is reused if it answers a ping. Otherwise a new one is opened.
+        See `_Session.find_usable_keys` for the keys. An idle session is reused if it answers a ping. Otherwise a new
+        one is opened.
 
         Raises:
             NotReady: RabbitMQ cannot be reached. No message has been sent at this point.
@@ -756,6 +767,7 @@ def _plan_route(
         keys = [delivery.routing_key]
     usable_keys = session.find_usable_keys(keys, destination) if destination else list(keys)
     warnings = _warn_of_lost_key(delivery, diagnosis, keys, usable_keys) if diagnosis.has_way_back else [PARKED_WARNING]
+    # If the recovery has any key besides the destination's name, that name is an extra key, sent in BCC.
     if set(usable_keys) - {destination} and has_retry_loop(delivery.headers, destination):
         text = (
             f'Recovery adds the routing key "{destination}". If the message is retried through an exchange, other '
@@ -782,13 +794,13 @@ def _plan_route(
 def _warn_of_lost_key(
     delivery: _Delivery, diagnosis: Diagnosis, keys: Sequence[str], usable_keys: Sequence[str]
 ) -> list[LetterWarning]:
-    """Return a list with a warning if the recovery may lack the routing key that leads to the dead-letter queue.
+    """Return a list with one warning if a recovery that fails might not return to the dead-letter queue, or else [].
 
-    Without that key, a message that fails again may be lost. The original key may be unknown, or it may be unusable
-    because it is also the name of a queue.
+    That can happen if the message needs its original routing key to get there, and the recovery lacks that key. Either
+    the key was not recorded, or it had to be dropped because it may be the name of a queue.
     """
-    # If the message arrived under an unrelated key, its queue has a fixed dead-letter routing key, and the original key
-    # does not matter. `endswith` allows for the prefix that Spring adds to the original key.
+    # Check whether the message reached the dead-letter queue under its original key, to which Spring adds a prefix. If
+    # not, its queue dead-letters with a fixed key, and the original key does not matter.
     is_routed_by_key = bool(keys) and delivery.routing_key.endswith(keys[0]) and not diagnosis.is_moved_by_framework
     if not is_routed_by_key:
         return []

@@ -81,7 +81,8 @@ def diagnose(
         headers: The headers of the message.
         dead_letter_queue: The queue in which the message was found.
         count_consumers: Returns a queue's number of consumers, to distinguish work queues from delay queues.
-        other_dead_letter_queues: A message can pass through these queues, but does not fail there.
+        other_dead_letter_queues: Queues that are never reported as the place of the failure, even if `x-death` lists
+            them.
         body: The message body, in which some frameworks record the type or the error. It never affects the route.
     """
     report = read_report(headers, body) or Report()
@@ -114,9 +115,10 @@ def _read_route(
 
 
 def has_retry_loop(headers: Mapping[str, Any], queue: str) -> bool:
-    """Return True if `x-death` shows that the message was dead-lettered from `queue` and also expired in another.
+    """Return True if `x-death` suggests that the consumer of `queue` retries messages through a delay queue.
 
-    This indicates that the application retries through a delay queue. Celery's own delay queues do not count.
+    The evidence is one entry for `queue`, and one for another queue in which the message expired. Celery's own delay
+    queues do not count.
     """
     entries = headers.get("x-death")
     deaths = [entry for entry in (entries if isinstance(entries, list) else []) if isinstance(entry, Mapping)]
@@ -128,13 +130,14 @@ def has_retry_loop(headers: Mapping[str, Any], queue: str) -> bool:
 def _read_deaths(deaths: Sequence[Mapping[str, Any]], count_consumers: CountConsumers) -> Diagnosis:
     """Choose the `x-death` entry that describes the failure, and return its diagnosis. `deaths` is newest first.
 
-    The newest entry is used unless it may come from a delay queue. That happens when a consumer gives up after delayed
-    retries and publishes the message to the dead-letter queue itself. The message then still has the delay queue's
-    "expired" entry, and no header names the queue in which it really failed.
+    The newest entry is normally right, but it can come from a delay queue. For example, a message expires in a delay
+    queue and is retried. Its consumer then gives up, and publishes it to the dead-letter queue, which adds no entry.
+    The newest entry still names the delay queue, so an older entry is preferred if it shows a consumer's failure.
     """
     if not deaths:
         return Diagnosis()
     latest = replace(_read_death(deaths[0]), has_way_back=True)
+    # A queue in which a consumer failed, or which has consumers now, is not a delay queue.
     if deaths[0].get("reason") in _CONSUMER_REASONS or count_consumers(latest.queue):
         return latest
     if earlier := _read_earlier_failure(deaths):

@@ -31,8 +31,8 @@ UNREADABLE_HEADER = "deadletters-unreadable-properties"
 
 ENCODING_ERRORS = (StructError, ValueError, TypeError, LookupError, AttributeError, ArithmeticError)
 
-# The message properties, in the order of the 16-bit flags that say which are present, from the highest bit. "s" is a
-# short string and "F" is a table. "B" and "Q" are `struct` formats.
+# The message properties and their types: "s" is a short string, "F" is a table, and "B" and "Q" are `struct` formats.
+# Encoded properties start with 16 bits that say which are present. The bits are in this order, from the highest.
 _PROPERTIES = {
     "content_type": "s",
     "content_encoding": "s",
@@ -59,9 +59,9 @@ _GET_OK = pack(">HH", 60, 71)  # The class ID and method ID of `basic.get-ok`.
 def decode_properties(encoded: bytes) -> tuple[dict[str, Any], dict[str, Any]]:
     """Decode the raw AMQP properties of a message, and return (headers, other properties). Never raises.
 
-    Several AMQP types decode to the same Python type. If a header does not have the default type for its value, the
-    extra property `header_types` records its type letter, so that `encode_properties` can restore it. For example:
-    `{"count": "l", "table": {"digest": "x"}, "array": {"0": "b"}}`.
+    Several AMQP types decode to the same Python type. For example, a 32-bit and a 64-bit 5 both become the int 5, which
+    `encode_properties` writes with 32 bits by default. To preserve other types, this adds the property `header_types`
+    with AMQP's letter for each, as in `{"count": "l"}`. Tables and arrays are nested: `{"array": {"0": "b"}}`.
 
     Strings that are not UTF-8 are returned as bytes. Malformed input is returned in the header `UNREADABLE_HEADER`.
     """
@@ -149,9 +149,10 @@ def create_frame_writer(connection: Any, transport: Any) -> Callable[..., None]:
 
 
 def _read_field(stream: BytesIO, kind: str, depth: int) -> tuple[Any, Any]:
-    """Read one header value of the AMQP type `kind`, and return (value, entry for `header_types`).
+    """Read one header value whose AMQP type letter is `kind`. `depth` is the number of nesting levels left.
 
-    The entry is None or empty if the type can be derived from the value. `depth` is the number of nesting levels left.
+    Return the value, and the type to record so that the value can be encoded in the same way again. The type is None or
+    empty if `_get_default_type` would choose it anyway.
     """
     if kind in ("F", "A"):
         return _read_container(stream, kind, depth)

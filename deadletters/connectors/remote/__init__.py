@@ -12,6 +12,6 @@ Terms:
     Claim: A request with which a worker leases recoveries, to publish them to its own broker.
     Acknowledgement: A record that says whether the worker has published a claimed recovery.
     Recovery token: The random value ("dlr_...") that links a recovered task to its letter.
-    Overtaken recovery: A recovery whose task's result has arrived before the acknowledgement.
+    Overtaken recovery: A recovery whose task has reported its result before the worker's acknowledgement has arrived.
     Poller: One of the few workers that claim every few seconds. The others wait until they are asked to claim.
 """

@@ -1,9 +1,9 @@
 """Limit how many threads of a WSGI server the workers of one remote source can occupy.
 
-Reading a slow request body, or waiting for a source's import lock, blocks a thread. Without a limit, one busy source
+Reading a slow request body, or waiting for a database lock, blocks a thread. Without a limit, one busy source
 could block every thread and make the dashboard unreachable. Requests over the limit are refused with `SourceBusy`.
 
-The limits apply per process. The stand-alone product's server does not need them, because it queues such requests.
+The limits apply per process. The stand-alone server does not need them, because it queues a busy source's requests.
 """
 
 import threading
@@ -41,7 +41,8 @@ def limit_reads(source: str, content_length: str) -> AbstractContextManager[None
 def limit_imports(source: str) -> AbstractContextManager[None]:
     """Return a context manager that lets at most half of the web threads store failures of `source` at once.
 
-    Such threads may have to wait for the source's import lock. Entering raises `SourceBusy` at the limit.
+    The limit exists because these threads may all be waiting for the same database lock. Entering the context manager
+    raises `SourceBusy` at the limit.
     """
     return _limit(source, "imports", max(conf().web_threads // 2, 1))
 

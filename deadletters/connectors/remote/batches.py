@@ -53,20 +53,22 @@ _committers: dict[str, GroupCommitter] = {}
 
 
 def can_wait(body: bytes) -> bool:
-    """Return True if an upload has low priority: it has failures or successes, and no urgent records.
+    """Return True if an upload has low priority.
 
-    Acknowledgements and reports of running tasks are urgent. The body is searched instead of parsed, so text in a
-    task's payload can cause a false match. That affects only how long the request may wait.
+    An upload has low priority if it reports failures or successes. However, an acknowledgement or a report of a running
+    task makes the whole upload urgent.
     """
+    # The body is searched instead of parsed, so text in a task's payload can cause a false match. That affects only how
+    # long the request may wait.
     kinds = {match[1] for match in _KIND.finditer(body)}
     return bool(kinds & {b"failure", b"success"}) and not kinds & {b"acknowledgement", b"running"}
 
 
 def is_paced(body: bytes) -> bool:
-    """Return True if a worker should delay an upload like this one under load, to collect a larger batch.
+    """Return True if the worker should be asked to send such uploads less often while the dashboard is busy.
 
-    This applies to small uploads of low priority (see `can_wait`). A large upload is already a batch. An upload with a
-    recovery token ("dlr_...") is exempt too, because a recovery run is waiting for that result.
+    This applies to small uploads of low priority (see `can_wait`), which the worker can combine into larger ones. An
+    upload with a recovery token ("dlr_...") is exempt, because a recovery run is waiting for the result in it.
     """
     return len(body) <= admission.MAX_SMALL_BYTES and can_wait(body) and b'"dlr_' not in body
 
@@ -161,9 +163,10 @@ def _commit_running(source: str, running: list[RunningTask], url: str, results: 
 
 
 def _commit_in_turn(source: str, records: list[ParsedRecord], *, was_queued: bool, gather: bool) -> None:
-    """Commit records. If they include failures or successes, share a transaction with concurrent uploads.
+    """Commit the records of an upload. The arguments are those of `store_batch`.
 
-    Only failures and successes need the source's import lock, so other records are committed directly.
+    Failures and successes need the source's import lock. An upload that has any therefore shares one transaction with
+    concurrent uploads. Any other upload is committed by itself.
     """
     lock_seconds = LOCK_SECONDS if was_queued else WSGI_LOCK_SECONDS
     store = partial(_commit_records, source, lock_seconds=lock_seconds)
@@ -178,7 +181,7 @@ def _commit_in_turn(source: str, records: list[ParsedRecord], *, was_queued: boo
 
 
 def _commit_records(source: str, records: list[ParsedRecord], *, lock_seconds: float) -> None:
-    """Store records in one transaction, and remove from the outbox the recoveries whose results they report.
+    """Store records in one transaction. If a record reports a recovery's result, also end that recovery.
 
     Raises:
         SourceBusy: The source's import lock was not available within `lock_seconds`.
@@ -214,11 +217,10 @@ def _load(text: str) -> dict[str, Any]:
 
 
 def _find_id(text: str) -> str | None:
-    """Return the `record_id` of a record that `_load` could not parse, or None if the ID is unreadable too.
-
-    Nested values are skipped, and integers are read as floats, because Python refuses very long integers.
-    """
+    """Return the `record_id` in the JSON text of an invalid record, or None if the ID is unreadable too."""
     with suppress(ValueError, TypeError, KeyError):
+        # Avoid the errors that `_load` may have met: skip nested values, and read integers as floats, because Python
+        # refuses very long integers.
         outline, _parts = fold_nested(text, depth=1)
         record_id = json.loads(outline, parse_int=float)["record_id"]
         return record_id if isinstance(record_id, str) else None

@@ -8,11 +8,12 @@ The dashboard cannot reach a remote service's broker, so the service's workers p
    worker's ID.
 3. The worker publishes the tasks, and reports each outcome to `acknowledge`.
 
-A recovery is *overtaken* if its task's receipt or new failure arrives before the acknowledgement. Its row is then
-simply deleted. A recovery whose lease has expired is never sent again, because the worker may have published it.
+A published task can run and report its result before step 3. The recovery is then *overtaken*, and its row is simply
+deleted. A recovery whose lease has expired is never sent again, because the worker may have published it.
 
-Outcomes are written with the drainer's own `Delivery` and `Result` classes. All functions run in the caller's
-transaction, and lock letters before outbox rows. The SQL functions are in `lifecycle/sql/recovery/remote.sql`.
+Rows are updated with the drainer's own code: a `Delivery` wraps a leased row, a `Result` describes its outcome, and
+`record.write` saves the results. All functions run in the caller's transaction, and lock letters before outbox rows.
+The SQL functions are in `lifecycle/sql/recovery/remote.sql`.
 """
 
 import json
@@ -62,6 +63,7 @@ class Acknowledgement(NamedTuple):
     """A worker's report of whether it has published a recovery that it claimed.
 
     Attributes:
+        claim_id: The ID of the claim with which the worker leased the recovery.
         recovery_id: The ID of the recovery's outbox row.
         outcome: "published", "unconfirmed" (it may have been sent), "released" (not sent, so try again) or "refused"
             (not sent, and another attempt would not help).
@@ -110,6 +112,7 @@ def claim(
     if not expired_by_id:
         queue_names = list(filter(is_storable_text, destinations))
         broker_names = list(filter(is_storable_text, brokers))
+        # The SQL function uses these three durations to decide how long a recovery stays reserved for other workers.
         waits = [conf().lease, pace.get_max_silence(), pace.PATIENCE]
         expired_by_id = dict(
             fetch_all(
@@ -161,10 +164,10 @@ def claim(
 def _begin_claim(
     source: str, worker_id: UUID, claim_id: UUID, destinations: Sequence[str], brokers: Sequence[str]
 ) -> bool:
-    """Take a lock that serialises a worker's claims, and return True if this claim is a repeated request.
+    """Take a lock that serialises a worker's claims, and return True if the worker has sent this claim before.
 
-    A claim is repeated if recoveries are already leased to `claim_id`. This also saves a heartbeat for the worker if
-    its last one is missing or old, or lists other destinations or brokers.
+    A repeated claim is recognised by the recoveries that are already leased to `claim_id`. A claim also counts as a
+    heartbeat, so this updates the worker's row if that row is missing or out of date.
     """
     status: dict[str, Any] = {"destinations": destinations}
     if brokers:
@@ -174,7 +177,7 @@ def _begin_claim(
         "SELECT * FROM deadletters_begin_claim(%s, %s, %s, %s::text[], %s::text[], %s)",
         [source, worker_id, claim_id, cleaned["destinations"], cleaned.get("brokers"), pace.HEARTBEAT_INTERVAL],
     )
-    if not state.is_described:
+    if not state.is_described:  # The worker has no row, or its row lists other destinations or brokers.
         save_heartbeat(source, worker_id=worker_id, max_gap=pace.get_max_gap(), **status)
     elif not state.is_recent:
         save_heartbeat(source, worker_id=worker_id, max_gap=pace.get_max_gap())
@@ -184,17 +187,26 @@ def _begin_claim(
 def acknowledge(source: str, acknowledgements: Sequence[Acknowledgement]) -> None:
     """Record whether the workers of a source have published the recoveries that they claimed.
 
-    An acknowledgement is ignored if its recovery has already ended, belongs to another source, or is no longer leased
-    to its claim. "published" is accepted even without the lease, so that the recovery is not handed out again.
+    Each acknowledgement names a recovery, and the claim with which the worker leased it.
+
+    - The outcome "published" is accepted from any claim, so that a published task is not handed out again.
+    - Any other outcome is accepted only from the claim that currently holds the lease.
+
+    Acknowledgements of recoveries that have already ended, or that belong to another source, are ignored.
     """
     rows = _get_rows(source).filter(pk__in=[acknowledgement.recovery_id for acknowledgement in acknowledgements])
     if not acknowledgements or not _lock(rows):
         return
     rows_by_id = {row.pk: row for row in rows.values_list("pk", "lease_token", "created_at", named=True)}
+
+    # A "released" recovery normally goes back in the queue. Find those that are overtaken, which means that their task
+    # has already reported a result. Back in the queue, they would later be treated as possibly sent.
     released_ids = [
         acknowledgement.recovery_id for acknowledgement in acknowledgements if acknowledgement.outcome == "released"
     ]
     overtaken_ids = set(rows.filter(~_is_awaited(), pk__in=released_ids).values_list("pk", flat=True))
+
+    # Accept one acknowledgement for each recovery. If there are several, "published" wins.
     accepted: dict[UUID, Acknowledgement] = {}
     published_first = sorted(acknowledgements, key=lambda acknowledgement: acknowledgement.outcome != "published")
     for acknowledgement in published_first:
@@ -204,11 +216,11 @@ def acknowledge(source: str, acknowledgements: Sequence[Acknowledgement]) -> Non
     if not accepted:
         return
 
+    # A recovery that was created before the cutoff has waited too long to be queued again.
     cutoff = database_now() - timedelta(seconds=conf().transport_max_wait_seconds)
     results = []
-    for delivery in _lease(accepted, uuid4(), uuid4()):
+    for delivery in _lease(accepted, uuid4(), uuid4()):  # `record.write` needs a lease, but any IDs will do.
         message_id = delivery.row.message_id
-        # Do not put an overtaken row back in the queue, where it would later be treated as possibly sent.
         can_requeue = message_id not in overtaken_ids and rows_by_id[message_id].created_at >= cutoff
         results.append(_build_result(delivery, accepted[message_id], can_requeue=can_requeue))
     record.write(results)
@@ -224,7 +236,8 @@ def _build_result(delivery: Delivery, acknowledgement: Acknowledgement, *, can_r
         return delivery.succeeded()
     failure = Failure(message=error or f'The worker reported "{outcome}" without an error.')
     if outcome == "unconfirmed":
-        # Unless a receipt arrives first, the next claim ends this recovery, and the letter is held for an operator.
+        # The row stays for now, in case the task's receipt arrives. Without a receipt, the next claim ends the
+        # recovery, and the letter is held for an operator.
         return Result(delivery, OutcomeKind.UNCONFIRMED, delivery.account(Event.FAILED).counters, failure=failure)
     if outcome == "refused":
         return _end(delivery, failure.message)
@@ -258,8 +271,9 @@ def end_abandoned(limit: int) -> int:
     """
     is_removed = ~Q(source__in=RemoteSource.objects.values("name"))
     is_overtaken = ~_is_awaited() & (Q(lease_expiry=None) | Q(lease_expiry__lte=Now()))
-    # Allow extra time while the lease holder has unsent records in its spool, which may include the acknowledgement.
-    # `HEARD_UNTIL` is normally the current time, but stops while the dashboard is unreachable for the source.
+    # After a lease has expired, wait for one more lease period. Wait for up to `PATIENCE` if the worker still has
+    # records to upload (`spooled`), because the acknowledgement may be among them. `HEARD_UNTIL` is a clock that stops
+    # while the source cannot reach the dashboard, so that an outage does not expire leases.
     holder = SourceWorker.objects.live().filter(source=OuterRef("source"), worker_id=OuterRef("instance_id"))
     may_still_acknowledge = Q(Exists(holder.filter(spooled__gt=0)), lease_expiry__gt=HEARD_UNTIL - pace.PATIENCE)
     is_expired = Q(lease_expiry__lte=HEARD_UNTIL - conf().lease) & ~may_still_acknowledge
@@ -280,11 +294,11 @@ def count_waiting(source: str | None = None) -> QuerySet[OutboxMessage, dict[str
 
 
 def _get_rows(source: str | None = None) -> QuerySet[Any]:
-    """Return the unprocessed outbox rows of one remote source's recoveries, or of all remote sources for None.
+    """Return the unprocessed outbox rows of a remote source's recoveries, annotated with the name of their `source`.
 
-    Each row is annotated with its `source`. The `lane` alias, which is the row's destination, repeats the expression of
-    an index on the outbox, so that PostgreSQL can use that index.
+    If `source` is None, return the rows of all remote sources.
     """
+    # `lane` is the row's destination. It repeats the expression of an index, so that PostgreSQL can use that index.
     rows = OutboxMessage.objects.alias(lane=Coalesce("destination", Value(""))).filter(
         stream_id=None, processed_at=None
     )
@@ -294,17 +308,18 @@ def _get_rows(source: str | None = None) -> QuerySet[Any]:
 
 
 def _is_awaited() -> Q:
-    """Return a filter for the outbox rows whose letter is still waiting for the result of that recovery.
-
-    `cycle` numbers the deliveries of a message. A recovery's row has the next number, and the letter catches up only
-    when an outcome is recorded.
-    """
+    """Return a filter for the outbox rows of recoveries whose result has not arrived yet."""
+    # `cycle` numbers the deliveries of a message. A recovery's row starts with a higher `cycle` than its letter. The
+    # letter catches up when the recovery's outcome is recorded.
     letters = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), cycle__lt=OuterRef("cycle"))
     return Q(Exists(letters.filter(recovery_status=RecoveryStatus.RECOVERING)))
 
 
 def _lock(rows: QuerySet[Any], limit: int | None = None) -> list[UUID]:
-    """Lock up to `limit` outbox rows, after locking their letters. Return the IDs of the rows that still match."""
+    """Lock up to `limit` of the outbox `rows`, after locking their letters. Return the IDs of the locked rows.
+
+    A row is omitted if another transaction has changed it meanwhile, so that it no longer matches the queryset.
+    """
     letter_ids = dict(rows.values_list("pk", "dead_letter_id")[:limit])
     if not letter_ids:
         return []
@@ -315,7 +330,8 @@ def _lock(rows: QuerySet[Any], limit: int | None = None) -> list[UUID]:
 def _lease(message_ids: Collection[UUID], token: UUID, worker_id: UUID) -> list[Delivery]:
     """Lease outbox rows that are already locked, and return a `Delivery` for each.
 
-    `record.write` accepts a result only for a leased row. A caller that merely ends rows therefore passes random IDs.
+    An outcome can be saved only for a leased row, so a row must be leased even to end it. In that case, `token` and
+    `worker_id` can be random.
     """
     rows = OutboxMessage.objects.filter(pk__in=list(message_ids))
     rows.update(lease_token=token, instance_id=worker_id, lease_expiry=Now() + conf().lease)
@@ -327,14 +343,16 @@ def _lease(message_ids: Collection[UUID], token: UUID, worker_id: UUID) -> list[
 
 
 def _end_rows(rows: QuerySet[Any], limit: int | None = None) -> int:
-    """End up to `limit` of the recoveries in `rows`, and return their number.
+    """End up to `limit` of the abandoned or overtaken recoveries in `rows`, and return their number.
 
-    An overtaken recovery is deleted. Any other ends with an error: its lease has expired if it was claimed, and
-    otherwise its source was removed.
+    - A recovery whose task has already reported a result is deleted.
+    - A recovery that a worker has claimed ends with the error that it was not acknowledged.
+    - An unclaimed recovery ends with the error that its source was removed.
     """
     if not (message_ids := _lock(rows, limit)):
         return 0
     awaited = OutboxMessage.objects.filter(_is_awaited(), pk__in=message_ids)
+    # Maps each row that is not overtaken to the ID of its claim, or to None if it is unclaimed.
     claim_ids = dict(awaited.values_list("pk", "lease_token"))
     results = []
     for delivery in _lease(message_ids, uuid4(), uuid4()):
@@ -351,7 +369,7 @@ def _end_rows(rows: QuerySet[Any], limit: int | None = None) -> int:
 def _end(delivery: Delivery, message: str, *, cause: Cause = Cause.TERMINAL) -> Result:
     """Return a `Result` that ends a recovery with the error `message`, without another attempt.
 
-    The outcome is UNCONFIRMED if a worker may have published the task, and TERMINAL if none can have.
+    The outcome is UNCONFIRMED if a worker may have published the task, and TERMINAL if it was certainly not published.
     """
     row = delivery.row
     # `used` counts earlier attempts. `is_suspect` means that an earlier attempt may have been interrupted by a crash.

@@ -27,9 +27,10 @@ class _Group:
     """The uploads that are committed in one transaction.
 
     Attributes:
+        uploads: The records of each upload.
         gathered: Set when the group should stop waiting for more uploads.
         ended: Set when the attempt to commit is over, whether or not it succeeded.
-        has_error: The shared transaction failed, so each upload must be stored separately.
+        has_error: True if the shared transaction failed. Each upload must then be stored separately.
     """
 
     uploads: list[list[ParsedRecord]] = field(default_factory=list)

@@ -17,20 +17,21 @@ HEARTBEAT_INTERVAL = timedelta(seconds=20)
 WORKERS_PER_INTERVAL = 250
 """To limit the load, every 250 live workers lengthen the time between heartbeats by another `HEARTBEAT_INTERVAL`."""
 MAX_HEARTBEAT_DELAY = timedelta(seconds=40)
-"""The most that is added to `HEARTBEAT_INTERVAL`. Any added delay also postpones the detection of a crash."""
+"""The most that is added to `HEARTBEAT_INTERVAL`. It is capped because rarer heartbeats reveal a crash later."""
 POLL_INTERVAL = timedelta(seconds=2)
 OVERDUE = timedelta(seconds=1)
-"""Once a recovery has waited this long, other workers are told to claim, as the pollers may be gone or too few."""
+"""Once a recovery has waited this long, the pollers may be gone or too few, so other workers are told to claim."""
 PATIENCE = timedelta(minutes=10)
-"""How long a recovery stays reserved for particular workers.
+"""How long a recovery stays reserved for particular workers. This limit has two uses:
 
-A live worker has this long to acknowledge a recovery that it has claimed. Also, if the workers of a recovery's broker
-stop sending requests, the workers of other brokers can claim the recovery only after this time.
+- A live worker has this long to acknowledge a recovery that it has claimed.
+- A recovery is reserved for the workers that use its broker. Once they have been silent for this long, workers that use
+  other brokers may claim it.
 """
 
 
 def get_max_gap() -> timedelta:
-    """Return the longest gap between two requests of a worker for which the worker still counts as connected."""
+    """Return the longest time that may pass between a worker's requests while the worker counts as connected."""
     return max(HEARTBEAT_INTERVAL * 1.5, conf().lease / 2)
 
 
@@ -47,7 +48,8 @@ def renew_poller(source: str, worker_id: UUID, *, has_broker: bool) -> bool:
 
     Call this in the transaction of the worker's claim. `has_broker` says whether the worker can reach its broker.
     """
-    # The choice is saved once per heartbeat interval, and stays valid for three more polls.
+    # The choice is saved once per heartbeat interval. It stays valid for three polls longer than that, so that the
+    # worker can renew it in time.
     params = [source, worker_id, has_broker, HEARTBEAT_INTERVAL, 3 * POLL_INTERVAL]
     return bool(fetch_value("SELECT deadletters_renew_poller(%s, %s, %s, %s, %s)", params))
 
@@ -60,7 +62,8 @@ def choose_heartbeat_delay(live_workers: int) -> timedelta:
 def set_pace(source: str, worker_id: UUID, *, has_broker: bool, follows_pace: bool) -> tuple[bool, timedelta]:
     """Decide whether a worker should claim recoveries now, and when it should send its next heartbeat.
 
-    Call this after saving the worker's heartbeat. Any delay that is added to the interval is saved in the worker's row.
+    Call this after saving the worker's heartbeat. With many workers, the time between heartbeats is extended to limit
+    the load. That extra delay is saved in the worker's row.
 
     Args:
         source: The name of the remote source.

@@ -5,7 +5,7 @@ has the token can receive the unmasked payloads of that source's recoveries. A n
 once, and is never stored, logged or audited.
 
 Each function that makes a change takes the acting `user`, and a `reason` for the audit log. It raises
-`PermissionDenied` unless the user may manage the source, and `ObjectDoesNotExist` for an unknown source or token.
+`PermissionDenied` if the user may not manage the source, and `ObjectDoesNotExist` for an unknown source or token.
 """
 
 from datetime import timedelta
@@ -76,12 +76,12 @@ def rotate_token(
     Args:
         user: Needs the permission to change the source.
         name: The name of the source.
-        grace_hours: 0 ends the other tokens at once.
-        newest_token_id: The result of `get_newest_token_id` that the user saw, or None to skip the check.
+        grace_hours: How long the old tokens stay valid at most. With 0, they expire at once.
+        newest_token_id: The ID of the newest token when the user opened the form, or None to skip this check.
         reason: A comment for the audit log.
 
     Raises:
-        StaleChange: Another token has been issued since, for example because a form was submitted twice.
+        StaleChange: A token newer than `newest_token_id` exists, for example because the form was submitted twice.
         ValidationError: `grace_hours` is out of range.
     """
     actor = log.authorize(user, permissions.CHANGE_SOURCE, sources=[name])
@@ -98,7 +98,10 @@ def rotate_token(
 
 @transaction.atomic
 def revoke_tokens(*, user: Any, name: str, token_id: int | None = None, reason: str = "") -> int:
-    """Revoke the token `token_id` immediately, or all of the source's valid tokens if it is None. Return the count."""
+    """Revoke a source's token immediately, and return the number of revoked tokens.
+
+    If `token_id` is None, all of the source's valid tokens are revoked.
+    """
     actor = log.authorize(user, permissions.CHANGE_SOURCE, sources=[name])
     tokens = _lock(name).tokens.valid()
     revoked = list(tokens.order_by("pk")) if token_id is None else [tokens.get(pk=token_id)]

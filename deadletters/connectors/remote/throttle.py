@@ -4,8 +4,8 @@ This is a token bucket for each worker and endpoint. A request costs one unit of
 `REQUESTS_PER_SECOND` up to `BURST`. The buckets are in the memory of each web process, so refusing a request needs no
 database write.
 
-A worker may briefly ask for recoveries more often after it has reported the result of one. `allow_for_upload` adds to
-the balance for that.
+After a worker has uploaded the result of a recovery, it briefly asks for further recoveries more often. That is
+intended, so `allow_for_upload` raises the balance.
 """
 
 import threading
@@ -20,7 +20,7 @@ BURST = 100
 REQUESTS_PER_UPLOAD = 25
 """The extra requests allowed after an upload of a recovery's result, while the client returns to its normal rate."""
 MAX_BUCKETS = 10_000
-"""Beyond this number, the least recently used bucket is dropped. A worker that sends too often keeps its bucket."""
+"""Beyond this number, the least recently used bucket is dropped, so the most active workers stay limited."""
 
 
 class TooFrequent(Exception):
@@ -32,7 +32,9 @@ class _Bucket(NamedTuple):
 
     Attributes:
         balance: The number of requests that the worker had left at `updated_at`.
-        upload_count: The source's value in `_upload_counts` at `updated_at`. Later uploads have yet to be credited.
+        updated_at: The `time.monotonic()` of the worker's last request.
+        upload_count: How many uploads with a recovery's result the source had sent at `updated_at`. Each later upload
+            adds `REQUESTS_PER_UPLOAD` to the balance.
     """
 
     balance: float

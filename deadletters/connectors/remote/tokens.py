@@ -30,14 +30,15 @@ def issue_token(source: RemoteSource) -> str:
 def authenticate(token: str) -> RemoteSource | None:
     """Return the source of a token, or None if the token is unknown, expired or revoked.
 
-    Workers poll every few seconds, so this normally makes one query. It updates `last_used_at` only once a minute, and
-    on the first use after the token has expired. Only the `name` field of the returned source is loaded.
+    Workers poll every few seconds, so this normally makes only one query. The token's `last_used_at` is updated about
+    once a minute, and only the `name` field of the returned source is loaded.
     """
     if not SOURCE_TOKEN_PATTERN.fullmatch(token):
         return None
     if not (rows := fetch_all(_FIND_SQL, [USE_PRECISION, _hash(token)])):
         return None
     (row,) = rows
+    # The first use after the token's expiry is always recorded, even if the previous use was recent.
     if not row.is_recent or (row.has_ended and not row.was_refused):
         SourceToken.objects.filter(digest=_hash(token)).update(last_used_at=Now())
     return None if row.has_ended else RemoteSource.from_db(DEFAULT_DB_ALIAS, ["name"], [row.source_id])

@@ -26,6 +26,7 @@ def get_upload_seconds(source: str) -> float:
 
 
 def count_upload(source: str) -> None:
+    """Add one upload to the source's moving average of uploads per second."""
     with _lock:
         rate = _get_rate(source) + 1 / WINDOW_SECONDS
         _rates[source] = (rate, time.monotonic())

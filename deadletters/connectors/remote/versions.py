@@ -34,7 +34,7 @@ class ClientTooOld(Exception):
 def report_refusal(source: str, worker_name: str) -> None:
     """Log that a worker's client is too old, and save the explanation as the source's last error.
 
-    Refused workers retry every few seconds, so nothing is reported if the last error is newer than `REPORT_INTERVAL`.
+    Refused workers retry every few seconds, so this reports at most once per `REPORT_INTERVAL`.
     """
     text = f"The worker “{escape_controls(mask_and_truncate(worker_name, 200))}” was refused. {ADVICE}"
     ConnectorState.objects.bulk_create([ConnectorState(name=source)], ignore_conflicts=True)

@@ -6,7 +6,8 @@ Terms:
     Redrive policy: The setting with which SQS moves a message to a dead-letter queue after too many receives.
     Source queue: A queue whose failed messages go to a given dead-letter queue.
     Message attributes: SQS's equivalent of headers. *System attributes* are the metadata that SQS itself keeps.
-    Parked message: A message for which nothing shows that a redrive policy or a known framework dead-lettered it.
+    Parked message: A message that may have been put in a dead-letter queue by hand or by custom code, rather than by a
+        redrive policy or a known framework.
 """
 
 from deadletters.connectors.sqs.connector import SQSConnector

@@ -1,7 +1,8 @@
 """Import Amazon SQS dead-letter queues, and redeliver their messages to the queues where they failed.
 
 `fetch` receives messages, and deletes them from SQS once they are stored. Normally a queue's *redrive policy* has moved
-them to the dead-letter queue, and SQS names that *source queue*. Otherwise, `_find_route` infers it.
+them to the dead-letter queue, and SQS names the *source queue* that they came from. Otherwise,
+`_find_route` infers the source queue.
 
 `redeliver` sends a message with a recovery token as an extra attribute. If the message fails again, the token links the
 new failure to the existing letter. SQS limits a message's size and attributes, so the token does not always fit.
@@ -146,7 +147,8 @@ class SQSConnector(BrokerConnector):
     def peek(self, cursor: Any, count: int) -> Generator[Batch, None, None]:  # noqa: ARG002
         """Yield a few messages from each queue for a dry run, without deleting them or hiding them from consumers.
 
-        SQS still increases their receive count, so a queue with a redrive policy of its own raises `ConnectorError`.
+        SQS still counts this as a receive, so a redrive policy could move the messages away. `ConnectorError` is
+        therefore raised for a dead-letter queue that has a redrive policy of its own.
         """
         self.custom_format.load_reader()
         for queue in self.queues:
@@ -204,7 +206,8 @@ class SQSConnector(BrokerConnector):
     ) -> ImportedMessage:
         """Convert a message that boto3 has received from the dead-letter queue `queue` to an `ImportedMessage`.
 
-        `list_sources` and `get_size_limit` are the methods of the same names, which the caller may have cached.
+        `list_sources` and `get_size_limit` are `self._list_sources` and `self._get_size_limit`. They are arguments so
+        that the caller can cache their results.
         """
         key = _get_group(message["Attributes"])
         attributes = _read_attributes(message)
@@ -227,8 +230,12 @@ class SQSConnector(BrokerConnector):
     ) -> tuple[Route, list[LetterWarning]]:
         """Work out in which queue a message failed. Return its `Route`, and warnings about recovering it.
 
-        The evidence is, in order: the source queue that SQS names, the queue that a framework recorded, the
-        `destinations` option, and the only queue whose redrive policy leads to the dead-letter queue `queue`.
+        `queue` is the dead-letter queue. The first available answer is used:
+
+        1. The source queue that SQS names.
+        2. The queue that a framework has recorded in the message.
+        3. The queue that the `destinations` option gives.
+        4. The queue whose redrive policy leads to `queue`, if there is exactly one.
         """
         reported_queue = _get_source_queue(message["Attributes"]) or _find_framework_queue(contents.report, queue)
         sources = [reported_queue] if reported_queue else list_sources(queue)
@@ -236,6 +243,7 @@ class SQSConnector(BrokerConnector):
         if celery_task := open_envelope(message["Body"]):
             _body, headers, _properties = celery_task
         route = _build_route(headers, reported_queue, sources)
+        # Any sender can write a framework's headers, so an unexpected queue in them counts only as a guess.
         if not _get_source_queue(message["Attributes"]) and not self._is_expected(reported_queue, queue, list_sources):
             doubt = f'Only the message itself says that it failed in "{reported_queue}", which is not in known_queues.'
             route = route._replace(failed_in="", guess=reported_queue, doubt=doubt)
@@ -269,13 +277,14 @@ class SQSConnector(BrokerConnector):
             return True
         # Only AWS names the source queue. On other SQS-compatible servers, an earlier receive is the best evidence.
         is_aws = ".amazonaws.com" in self._get_client().meta.endpoint_url
+        # A count of 1 is only this import's own receive.
         return not is_aws and system_attributes.get("ApproximateReceiveCount", "1") != "1"
 
     def _is_expected(self, name: str, queue: str, list_sources: Callable[[str], list[str]]) -> bool:
-        """Return True if messages from the queue `name` can be expected in the dead-letter queue `queue`.
+        """Return True if it is plausible that a message in the dead-letter queue `queue` failed in the queue `name`.
 
-        `name` comes from a message's attributes, which any sender can write. It must be confirmed by the naming
-        convention ("orders" and "orders_error"), the connector's options or a redrive policy. An empty name passes.
+        Any sender can write `name` into a message, so something else must confirm it: the naming convention ("orders"
+        and "orders_error"), the connector's options or a redrive policy. An empty name needs no confirmation.
         """
         has_matching_name = queue.removesuffix(".fifo").rpartition("_")[0] == name.removesuffix(".fifo")
         return not name or has_matching_name or name in self.list_queues() or name in list_sources(queue)
@@ -448,15 +457,16 @@ def _get_type(headers: Mapping[str, Any]) -> str:
 
 
 def _build_route(headers: Mapping[str, Any], failed_in: str, sources: Sequence[str]) -> Route:
-    """Return a `Route` that records `failed_in` as the queue where the message failed.
+    """Return a `Route` that records `failed_in` as the queue where the message failed, or "" for unknown.
 
-    If `failed_in` is "" (unknown) and only one queue in `sources` leads to the dead-letter queue, guess that queue.
+    `sources` lists the queues whose failures go to the dead-letter queue. If `failed_in` is unknown and there is
+    exactly one source, that source becomes the route's guess.
     """
     route = Route(failed_in=failed_in, type=_get_type(headers) or str(headers.get("task", "")))
     if route.failed_in or len(sources) != 1:
         return route
-    # This is only a guess, because SNS or Lambda may have sent the message straight to the dead-letter queue. The
-    # receive count cannot rule that out, because a failed import also increases it.
+    # This is only a guess, because SNS or Lambda may have sent the message straight to the dead-letter queue. A high
+    # receive count does not prove that a consumer had the message, because a failed import also raises the count.
     return route._replace(guess=sources[0], doubt=f'SQS did not say whether it failed in "{sources[0]}" or elsewhere.')
 
 
@@ -502,8 +512,8 @@ def _convert(
         imported_from=queue,
         warnings=warnings,
     )
-    # Unwrap a Celery task, unless the SQS attributes have a token. Such a message is a failed recovery of a letter that
-    # was stored with its envelope, so it must keep the envelope to match that letter.
+    # Unwrap a Celery task. The exception is a task with a token in its SQS attributes. Its letter was stored with the
+    # envelope, was then recovered, and has now failed again. The envelope must stay, to match that letter.
     if imported.token is None and (task := open_envelope(message["Body"])):
         return _convert_task(imported, *task)
     if contents.has_token_in_wrapper or _has_room_for_token(imported, attributes, size_limit):
@@ -516,7 +526,7 @@ def _describe_failure(
 ) -> tuple[Failure, SourceReason]:
     """Return the error that a framework or AWS has recorded, and the failure reason.
 
-    If none was recorded, return a generic error, whose `CUSTOM_KEY` groups the letters by queue.
+    If no error was recorded, return a generic error that groups the letters by queue.
     """
     if failure := contents.report.failure or aws.read_attributes(contents.headers):
         return failure, SourceReason.DEAD_LETTER_QUEUE

@@ -22,7 +22,7 @@ from deadletters.connectors.frameworks.reports import get_text
 from queues.core.outcomes import Terminal
 
 WRAPPER = "wrapper"
-"""The letter property that stores `Contents.wrapper`. Without it, as after a file import, the body may be wrapped."""
+"""The letter property that stores `Contents.wrapper`. A letter from a file may lack it, and still be wrapped."""
 NO_EVENT_REASON = "Lambda's record does not contain the event. For a stream, it gives only the position of the batch."
 
 _HEADERS_ATTRIBUTE = "NServiceBus.AmazonSQS.Headers"
@@ -37,7 +37,8 @@ class Contents:
         report: The failure details that the framework has recorded.
         wrapper: The framework's name under the key "format", and any values that `pack` needs to wrap the message
             again. Empty if the message had no wrapper.
-        identity: The framework's own message ID if its body changes with each failure, as in Dramatiq. Otherwise "".
+        identity: Dramatiq's own message ID, or "" for other frameworks. Dramatiq changes the body with each failure, so
+            only this ID links the failures.
         unrecoverable_reason: Why the message can never be sent again, or "".
     """
 
@@ -124,7 +125,8 @@ def pack(message: Redelivery) -> tuple[bytes, dict[str, Any]]:
     Headers that describe earlier failures are removed.
 
     Raises:
-        Terminal: The letter has no event to send, or the framework would mishandle its edit or its new destination.
+        Terminal: The letter is a Lambda record without the failed event. Also raised if the framework would mishandle
+            the letter's edited payload or new destination.
     """
     body, headers = message.body, message.headers
     wrapper = message.properties.get(WRAPPER)
@@ -144,8 +146,9 @@ def pack(message: Redelivery) -> tuple[bytes, dict[str, Any]]:
         return b64encode(actor_message.restart(message.token)), kept
     if wrapper.get("format") == "nservicebus":
         body, kept = _pack_nservicebus(message, body, kept, wrapper)
-    # An edit must not turn a payload into a Dramatiq message, which could run any actor. Check again here, because
-    # PostgreSQL can reorder the keys of a saved edit, and so change how it decodes as Base64.
+    # An edit must not turn a payload into a Base64 Dramatiq message, which could run any actor. The edit was checked
+    # before it was saved, but PostgreSQL may then have reordered its JSON keys. That changes how the text decodes as
+    # Base64, so check again.
     if message.is_edited and dramatiq.is_encoded_message(body):
         raise Terminal("The edited payload would be read as a Dramatiq message.")
     return body, kept
@@ -154,12 +157,16 @@ def pack(message: Redelivery) -> tuple[bytes, dict[str, Any]]:
 def _pack_nservicebus(
     message: Redelivery, body: bytes, headers: dict[str, Any], wrapper: Mapping[str, Any]
 ) -> tuple[bytes, dict[str, Any]]:
-    """Return the SQS body and attributes of an NServiceBus recovery, in the format that `wrapper` records."""
+    """Return the SQS body and attributes for an NServiceBus recovery.
+
+    `wrapper` says where the original message had its headers: in an SQS attribute, or in a JSON envelope around the
+    body. The recovery uses the same format.
+    """
     envelope = wrapper["envelope"]
     if message.is_edited:
         if get_text(envelope, _S3_KEY) or get_text(headers, _S3_KEY):
             raise Terminal("NServiceBus reads this message's body from S3, so it would ignore the edit.")
-        headers[nservicebus.ID_HEADER] = str(message.id)
+        headers[nservicebus.ID_HEADER] = str(message.id)  # With the old ID, the edit could be dropped as a duplicate.
     nservicebus_headers = {name: headers[name] for name in wrapper["headers"] if name in headers}
     nservicebus_headers[TOKEN_HEADER] = message.token
     attributes = {name: headers[name] for name in wrapper["attributes"] if name in headers}

@@ -31,7 +31,7 @@ class WebhookConnector(Connector):
     Args:
         url: The only URL that is ever requested. Nothing in a letter can change it.
         secret: The signing key in base64, optionally prefixed with "whsec_".
-        timeout: Seconds allowed for connecting, and again for the request and the response.
+        timeout: Seconds allowed for connecting. The request and its response then get the same time again.
     """
 
     label = "Webhook"
@@ -102,8 +102,9 @@ class WebhookConnector(Connector):
         raise Terminal(problem)
 
     def _post(self, content: bytes, headers: dict[str, str]) -> tuple[int, str]:
-        """Send the request. Return the HTTP status and, for a status of 400 or more, the masked start of the body.
+        """Send the request, and return (HTTP status, reason).
 
+        For a status of 400 or more, the reason is the masked start of the response's body. Otherwise it is "".
         Exception messages never include the URL, because it may contain a secret.
         """
         connection_class = HTTPSConnection if self.url.scheme == "https" else HTTPConnection

@@ -101,12 +101,12 @@ class WhizbangConnector(Connector):
                     break
                 position = {**position, "after": str(rows[-1]["dead_letter_id"])}
                 yield Batch(messages=[self._convert(row) for row in rows], cursor=position)
-        yield Batch(cursor={"xmin": position["next_xmin"]})
+        yield Batch(cursor={"xmin": position["next_xmin"]})  # The pass is complete.
 
     def _start_pass(self, connection: psycopg.Connection[Any], cursor: Any) -> dict[str, Any]:
-        """Return the position (`xmin`, `next_xmin` and `after`) from which to read the dead-letter table.
+        """Return the position from which to read Whizbang's dead-letter table. The module docstring lists its keys.
 
-        This continues an interrupted pass through the table if `cursor` has one, and otherwise starts a new pass.
+        If `cursor` was saved partway through the table, reading continues there. Otherwise a new pass starts.
 
         Raises:
             ConnectorError: The schema belongs to Deadletters, which also has a table called `wh_dead_letters`.
@@ -130,8 +130,8 @@ class WhizbangConnector(Connector):
         metadata: Any = row["metadata"]
         with suppress(ValueError, RecursionError):
             metadata = json.loads(metadata)
-        # If a message failed at a broker, Whizbang's recovery puts it in the table `wh_inbox`. Use that name from the
-        # start, so that a second failure has the same identity as the first.
+        # Whizbang recovers a message that failed at a broker into the table `wh_inbox`, so a second failure would name
+        # that table. Use "wh_inbox" for the first failure too, so that both failures have the same identity.
         table = "wh_inbox" if row["source_table"] == "broker" else row["source_table"]
         properties = ("dead_letter_id", "source_table", "source_id", "stream_id", "destination", "perspective_name")
         is_held = row["recovery_status"] in (_HELD, _PERMANENTLY_FAILED)
