@@ -124,7 +124,7 @@ class Copies:
             (group,) = json.loads(snapshot["group"])
             fields = group["fields"]
             redacted = {name: self.mentions.redact(fields[name]) for name in GROUP_FIELDS if name in fields}
-            has_mention = fields != fields | redacted
+            has_mention = any(text != fields[name] for name, text in redacted.items())
             if has_mention and not self.same_id_links.filter(dead_letter=fields["sample_letter_id"]):
                 snapshot["group"] = json.dumps([{**group, "fields": {**fields, **redacted, "search_text": None}}])
                 alias.save(update_fields=["snapshot"])

@@ -115,7 +115,10 @@ class Steps:
         self.erasure = erasure
         self.mentions = mentions
         self.links = _select_links(mentions.type, mentions.id)
-        self.copies = Copies(Mentions(mentions.type, mentions.id, _list_similar_ids(mentions)))
+        # When acme-corp is erased, texts about the customer acme-corp-eu must not change. `copies` therefore gets its
+        # own `Mentions`, which skips such similar IDs.
+        similar_ids = _list_similar_ids(mentions)
+        self.copies = Copies(Mentions(mentions.type, mentions.id, other_ids=similar_ids))
         self.purge_letters = partial(purge_letters, user=user, reason=reason, unblock_streams=unblock_streams)
 
     def __iter__(self) -> Iterator[Step]:
@@ -159,38 +162,46 @@ class Steps:
 
         Letters that cannot be deleted, for example because of a legal hold, are skipped.
         """
-        purged: set[UUID] = set()
+        all_purged: set[UUID] = set()
         locked = letters.order_by("pk").select_for_update()
-        all_ids = list(locked.values_list("pk", flat=True))
-        for start in range(0, len(all_ids), PURGE_BATCH_SIZE):
-            ids = all_ids[start : start + PURGE_BATCH_SIZE]
-            # Look up the related rows first, because they cannot be traced once the letters are gone.
-            messages = list_messages(ids)
-            sampled_groups = list(FailureGroup.objects.filter(sample_letter_id__in=ids))
-            key = get_subject_key(self.mentions.type, self.mentions.id)
-            notes = [*Note.objects.filter(dead_letter__in=ids), *Note.objects.filter(subject_key=key)]
+        letter_ids = list(locked.values_list("pk", flat=True))
+        for start in range(0, len(letter_ids), PURGE_BATCH_SIZE):
+            all_purged |= self._purge_batch(letter_ids[start : start + PURGE_BATCH_SIZE])
+        return all_purged
 
-            skipped = self.purge_letters(dead_letter_ids=ids).skipped
-            purged |= set(ids) - skipped.keys()
+    def _purge_batch(self, letter_ids: list[UUID]) -> set[UUID]:
+        """Delete one batch of locked letters, and then erase their copies. Return the ids of the deleted letters."""
+        # Look up the related rows first, because they cannot be traced once the letters are gone.
+        messages = list_messages(letter_ids)
+        sampled_groups = list(FailureGroup.objects.filter(sample_letter_id__in=letter_ids))
+        key = get_subject_key(self.mentions.type, self.mentions.id)
+        notes = [*Note.objects.filter(dead_letter__in=letter_ids), *Note.objects.filter(subject_key=key)]
 
-            kept_notes = set(Note.objects.filter(pk__in=[note.pk for note in notes]))
-            groups = [group for group in sampled_groups if group.sample_letter_id in purged]
-            attempts = [(message_id, source) for letter_id, message_id, source in messages if letter_id in purged]
-            # Clear the stream id in recovery runs too. It is an unkeyed hash of the stream's name, which often contains
-            # the subject's ID.
-            items = RecoveryItem.objects.filter(dead_letter_id__in=purged & set(ids), stream_id__isnull=False)
-            items.update(stream_id=None)
-            self.add_erased("runs", self.copies.erase_unused_patches(purged & set(ids)))
-            self.add_erased("groups", len(groups))
-            self.add_erased("delivery_log", self.copies.erase_attempts(attempts))
-            self.add_erased("queued_alerts", self.copies.erase_alerts_about(groups))
-            deleted_notes = [note for note in notes if note not in kept_notes]
-            self.add_erased("api_responses", self.copies.erase_responses_about(groups, deleted_notes))
-            # Dead-lettered alerts about these groups quote the deleted letters, so delete those alerts too.
-            if groups:
-                alerts = DeadLetter.objects.alias(prefix=Left("message_type", TYPE_PREFIX))  # The indexed expression.
-                quoting = filter_by_group(alerts.filter(prefix=ALERT_MESSAGE_TYPE), "envelope", groups)
-                self.add_erased("failed_alerts", len(self.purge(quoting)))
+        skipped = self.purge_letters(dead_letter_ids=letter_ids).skipped
+        purged = set(letter_ids) - skipped.keys()
+
+        # Some letters may have been skipped, so narrow the related rows down to the letters that were deleted.
+        kept_notes = set(Note.objects.filter(pk__in=[note.pk for note in notes]))
+        deleted_notes = [note for note in notes if note not in kept_notes]
+        groups = [group for group in sampled_groups if group.sample_letter_id in purged]
+        purged_messages = [(message_id, source) for letter_id, message_id, source in messages if letter_id in purged]
+
+        # Recovery runs record each letter's stream id, a plain hash of the stream's name. That name often contains the
+        # subject's ID, so the hash could be used to confirm a guess at the ID.
+        items = RecoveryItem.objects.filter(dead_letter_id__in=purged, stream_id__isnull=False)
+        items.update(stream_id=None)
+        self.add_erased("runs", self.copies.erase_unused_patches(purged))
+        self.add_erased("groups", len(groups))
+        self.add_erased("delivery_log", self.copies.erase_attempts(purged_messages))
+        self.add_erased("queued_alerts", self.copies.erase_alerts_about(groups))
+        self.add_erased("api_responses", self.copies.erase_responses_about(groups, deleted_notes))
+
+        # An alert about a group quotes the group's sample letter. If the alert could not be sent, it is now a dead
+        # letter itself, and must be deleted too.
+        if groups:
+            letters = DeadLetter.objects.alias(prefix=Left("message_type", TYPE_PREFIX))  # The indexed expression.
+            failed_alerts = filter_by_group(letters.filter(prefix=ALERT_MESSAGE_TYPE), "envelope", groups)
+            self.add_erased("failed_alerts", len(self.purge(failed_alerts)))
         return purged
 
     def erase_subject(self, _erasure: QuerySet[Erasure]) -> int:
@@ -220,12 +231,12 @@ class Steps:
         text = join_columns(rows.model)
         candidates = rows.filter(self.mentions.as_filter(text)).values_list(text, key).iterator(chunk_size=20)
         if keys := {row_key for row_text, row_key in candidates if self.mentions.are_in(row_text)}:
-            mentions = self.erasure.mentions.setdefault(table, {"count": 0, "letters": []})
-            mentions["count"] += len(keys)
+            totals = self.erasure.mentions.setdefault(table, {"count": 0, "letters": []})
+            totals["count"] += len(keys)
             if table in LETTER_TABLES:
                 # The report must not show a letter id that contains the subject's ID.
                 listed = [letter_id for letter_id in sorted(map(str, keys)) if not self.mentions.are_in(letter_id)]
-                mentions["letters"] = [*mentions["letters"], *listed][:MAX_LISTED_LETTERS]
+                totals["letters"] = [*totals["letters"], *listed][:MAX_LISTED_LETTERS]
         return 0
 
     def add_erased(self, name: str, count: int) -> None:

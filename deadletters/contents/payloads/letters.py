@@ -265,9 +265,10 @@ def read_batch(
             for letter_id in letter_ids:
                 yield from read_batch([letter_id], skip_large=skip_large)
         return
-    for letter in filter(None, map(letters.get, letter_ids)):
-        letter.error_text = letter.error_start
-        yield letter.pk, letter
+    for letter_id in letter_ids:
+        if letter := letters.get(letter_id):
+            letter.error_text = letter.error_start
+            yield letter.pk, letter
 
 
 def _filter_letters(letter_ids: Sequence[UUID], *, skip_large: bool) -> QuerySet[DeadLetter]:

@@ -38,8 +38,7 @@ def mask_payload(
     data = bytes(data)
     is_complete = len(data) <= MAX_PAYLOAD_BYTES
     with suppress(UnicodeDecodeError):
-        # An incremental decoder accepts a truncated payload that ends in the middle of a character.
-        text = codecs.getincrementaldecoder("utf-8")().decode(data, final=is_complete)
+        text = _read_utf8(data, is_complete=is_complete)
         document = mask_json(text, is_complete=is_complete, parameters=parameters, only=only)
         if not document.is_hidden:
             return document
@@ -54,3 +53,8 @@ def mask_payload(
     if not document.hidden_reason and LIMIT_NOTICE.search(document.text):
         return replace(document, hidden_reason="Values that exceed the worker's size limit are omitted.")
     return document
+
+
+def _read_utf8(data: bytes, *, is_complete: bool) -> str:
+    """Return UTF-8 bytes as text. Truncated bytes may end in the middle of a character, which is then dropped."""
+    return codecs.getincrementaldecoder("utf-8")().decode(data, final=is_complete)

@@ -125,8 +125,9 @@ def find_payloads(source: str, message_ids: Collection[UUID]) -> tuple[dict[UUID
     letter_ids = {pk: letter_id for pk, _body_id, letter_id in queued if letter_id}
     if gone := set(message_ids) - body_ids.keys() - letter_ids.keys():
         letters = DeadLetter.objects.filter(Q(source_id__in=gone) | Q(original_id__in=gone), source_table=source)
-        for letter_id, *ids in letters.values_list("pk", "source_id", "original_id"):
-            letter_ids |= dict.fromkeys(gone.intersection(ids), letter_id)
+        for letter_id, source_id, original_id in letters.values_list("pk", "source_id", "original_id"):
+            for message_id in gone.intersection([source_id, original_id]):
+                letter_ids[message_id] = letter_id
     return body_ids, letter_ids
 
 
