@@ -69,8 +69,8 @@ class Copies:
 
     def __init__(self, mentions: Mentions) -> None:
         self.mentions = mentions
-        # The remaining links between a letter and a subject with this ID. Either the erasure has kept the letter, or
-        # the subject has another type (order 42 rather than customer 42). Rows about those letters are not changed.
+        # The links of the letters that still have a subject with this ID. Rows about those letters are not changed.
+        # Such a letter was kept by the erasure, or has a subject of another type (order 42 rather than customer 42).
         self.same_id_links = DeadLetterSubject.objects.filter(id__iexact=mentions.id)
 
     def find(self, rows: QuerySet[Any], *fields: str) -> Iterator[Any]:
@@ -96,7 +96,7 @@ class Copies:
         return count
 
     def erase_subject(self) -> None:
-        """Delete the subject's notes and its letter counts, unless the subject still has letters."""
+        """Delete the subject's notes and its letter counts. Both are kept if the subject still has letters."""
         # Wait for any update of the subject counts, because `deadletters_forget_subjects` does nothing during one.
         fetch_all("SELECT pg_advisory_xact_lock(hashtext('deadletters_roll_up_subjects'))", [])
         key = get_subject_key(self.mentions.type, self.mentions.id)
@@ -107,7 +107,7 @@ class Copies:
             notes.delete()
 
     def erase_groups(self, groups: QuerySet[FailureGroup]) -> int:
-        """Erase the ID from groups, and replace the sample errors that they copied from letters that are now purged."""
+        """Erase the ID from failure groups. A group whose sample letter was purged also gets a new sample."""
         # The job that updates the groups may be creating one from a letter that has just been purged.
         regrouping.lock_grouping()
         ids = list(groups.select_for_update(no_key=True).values_list("pk", flat=True))
@@ -116,7 +116,10 @@ class Copies:
         return self.erase_text(groups.exclude(_is_group_held("pk")), *GROUP_FIELDS)
 
     def erase_merged_groups(self, aliases: QuerySet[GroupAlias]) -> int:
-        """Erase the ID from the snapshots of merged groups, which are stored so that a merge can be undone."""
+        """Erase the ID from groups that were merged into other groups.
+
+        A merge stores a snapshot of each merged group in its `GroupAlias`, so that the merge can be undone.
+        """
         count = 0
         for alias in aliases.filter(snapshot__isnull=False).select_for_update():
             snapshot: Any = alias.snapshot
@@ -132,7 +135,10 @@ class Copies:
         return count
 
     def erase_notes(self, notes: QuerySet[Note]) -> int:
-        """Erase the ID from notes, except those under a legal hold or about a letter or subject that is kept."""
+        """Erase the ID from the text of notes.
+
+        A note is left unchanged if a legal hold protects it, or if it is about a letter or subject that is kept.
+        """
         regrouping.lock_grouping()  # A user who is splitting a group may be copying its notes.
         held_links = DeadLetterSubject.objects.filter(IS_PROTECTED, subject_key=OuterRef("subject_key"))
         notes = (
@@ -145,16 +151,19 @@ class Copies:
         return self.erase_text(notes, "text")
 
     def erase_latest_notes(self, letters: QuerySet[DeadLetter]) -> int:
-        """Erase the ID from the latest note and its author, which are also stored in each letter's own row."""
+        """Erase the ID from the letters' own columns that repeat their latest note and its author."""
         letters = letters.exclude(operator_notes=None, operator_actor=None).exclude(IS_PROTECTED)
         letters = letters.exclude(Exists(self.same_id_links.filter(dead_letter=OuterRef("pk"))))
         return self.erase_text(letters.order_by("pk"), "operator_notes", "operator_actor")
 
     def erase_runs(self, runs: QuerySet[RecoveryRun]) -> int:
-        """Erase the ID from recovery runs, including their scope (the selection of letters) and their JSON Patch.
+        """Erase the ID from recovery runs, and return the number of runs that changed.
 
-        An unfinished run is stopped if its patch is erased, or if its scope is erased before it has selected its
-        letters. Any other run continues.
+        A run can mention the ID in its texts, in its scope (the selection of letters), and in the JSON Patch with which
+        it edits payloads. An unfinished run is stopped in two cases:
+
+        - Its patch is erased.
+        - Its scope is erased while it is still selecting its letters.
         """
         count = 0
         text_fields = ("reason", "stop_params", "warnings")
@@ -167,6 +176,7 @@ class Copies:
             elif not terms:
                 values["scope_label"] = self.mentions.redact(run.scope_label)
             is_preparing = run.state == RunState.PREPARING
+            # A patch for the subject's letters is erased even if the patch itself does not mention the ID.
             if (selects_by_id and (run.patch or is_preparing)) or self.mentions.are_in(run.patch):
                 values["patch"] = ""
                 if not run.has_ended:  # Seeing `stop_reason`, the dispatcher skips the rest and ends the run.
@@ -178,9 +188,10 @@ class Copies:
         return count
 
     def erase_unused_patches(self, letter_ids: Iterable[UUID]) -> int:
-        """Erase the JSON Patch of each recovery run that included these purged letters and has no letters left.
+        """Erase the payload edits (JSON Patches) of the recovery runs whose letters have all been purged.
 
-        A patch contains corrected payload data, so it must not outlive the letters that it was written for.
+        A patch contains corrected payload data, so it must not outlive the letters that it was written for. Only the
+        runs that included one of `letter_ids` are checked.
         """
         run_ids = RecoveryItem.objects.filter(dead_letter_id__in=letter_ids).values("run")
         remaining = RecoveryItem.objects.filter(run=OuterRef("pk"), dead_letter_id__in=DeadLetter.objects.values("pk"))
@@ -227,9 +238,11 @@ class Copies:
     def erase_delivery_log(self, entries: QuerySet[Any]) -> int:
         """Erase the subject from the delivery log entries of messages that have no letter.
 
-        Such a message has succeeded, or its letter was purged earlier. If an entry lists the subject in its
-        `failure_detail`, its whole error is removed. If it only mentions the ID, the ID is replaced in
-        `failure_message`, and a `failure_detail` that contains the ID is removed.
+        Such a message has succeeded, or its letter was purged earlier. There are two cases:
+
+        - The entry's `failure_detail` lists the subject. The entry's whole error is removed.
+        - The entry only mentions the ID. The ID is replaced in `failure_message`. If `failure_detail` contains the ID,
+          that field is cleared.
         """
         letters = DeadLetter.objects.filter(source_id=OuterRef("message_id"))
         versions = DeadLetterPayload.objects.filter(message_id=OuterRef("message_id"))
@@ -272,7 +285,10 @@ class Copies:
 
 
 def get_subject_types(subject_id: str) -> Func:
-    """Return an SQL expression for the types of the subjects in a row's `failure_detail` that have this ID."""
+    """Return an SQL expression for the subject types under which a row's `failure_detail` lists `subject_id`.
+
+    For the ID "42", its value could be ["customer", "order"].
+    """
     output_field = ArrayField(TextField())
     return Func(F("failure_detail"), Value(subject_id), function="deadletters_subject_types", output_field=output_field)
 
@@ -287,6 +303,7 @@ def list_messages(letter_ids: Sequence[UUID]) -> list[tuple[UUID, UUID, str]]:
     return [
         *letters.values_list("pk", "source_id", "source_table"),
         *versions.values_list("dead_letter", "message_id", "dead_letter__source_table"),
+        # For a letter from a broker, also look for the same message id in the inbox.
         *letters.filter(source_table=BROKER).values_list("pk", "source_id", Value(INBOX)),
     ]
 
@@ -321,8 +338,8 @@ def _is_group_held(field: str) -> Exists:
 def _erase_alerts(alerts: QuerySet[OutboxMessage]) -> int:
     """Replace the text of queued notifications with `ERASED_ALERT`, and return their number.
 
-    The notifications are still sent, because the problems that they report still exist. Their other JSON members, such
-    as the key that identifies the alert to a pager, are kept.
+    The notifications are still sent, because the problems that they report still exist. Only the title, body and link
+    change. Other fields, such as the key that identifies the alert to a pager, are kept.
     """
     # `event_data || ERASED_ALERT` merges the two jsonb objects.
     event_data = Func("event_data", Value(ERASED_ALERT, JSONField()), template="%(expressions)s", arg_joiner=" || ")

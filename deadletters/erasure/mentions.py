@@ -46,8 +46,8 @@ class Mentions:
     A distinctive ID, such as an email address, matches wherever it is a whole word. Any other ID, such as 42, matches
     only next to the subject's type, as in "order 42".
 
-    `other_ids` are the IDs of other subjects that contain this ID. They are never matched, so that acme-corp can be
-    erased without changing acme-corp-eu.
+    `other_ids` are similar IDs that belong to other subjects. They never count as mentions. For example, pass
+    acme-corp-eu to leave it unchanged when acme-corp is erased.
     """
 
     def __init__(self, subject_type: str, subject_id: str, other_ids: Iterable[str] = ()) -> None:
@@ -87,7 +87,7 @@ class Mentions:
         return [str(stream_uuid(name)) for name in names if not as_uuid(name)]
 
     def _split(self, text: str) -> list[str]:
-        """Split `text` around any `other_ids`. Odd positions hold those IDs, and even positions the text between."""
+        """Split `text` at the IDs of other subjects, as `[text, other ID, text, other ID, ..., text]`."""
         return self._others.split(text) if self._others else [text]
 
     def are_in(self, text: str) -> bool:
@@ -98,7 +98,7 @@ class Mentions:
     def are_in_filter(self, terms: Mapping[str, Any]) -> bool:
         """Return True if the values of a letter filter, such as `{"subject": "order:42"}`, mention the subject.
 
-        A "subject" term with the same ID but another type is ignored.
+        When customer 42 is erased, a filter for the subject "order:42" does not count as a mention.
         """
         subject_type, _colon, subject_id = str(terms.get("subject", "")).partition(":")
         if subject_id == self.id and subject_type != self.type:
@@ -132,7 +132,7 @@ class Mentions:
 
 
 def join_columns(model: type[Model], *names: str) -> Expression:
-    """Return an SQL expression that joins the named columns into one text. The default is all `list_text_fields`."""
+    """Return an SQL expression that joins the named columns into one text. Without `names`, join all text columns."""
     fields = list_text_fields(model)
     if names:
         fields = [field for field in fields if field.name in names]
@@ -151,7 +151,7 @@ def list_text_fields(model: type[Model]) -> "list[Field[Any, Any]]":
 
 
 def _is_distinctive(subject_id: str) -> bool:
-    """Return True if the ID is unlikely to be an ordinary word, a number or a date that stands for something else."""
+    """Return True if the ID is unusual enough not to appear in a text by chance, as a word, a number or a date."""
     if re.fullmatch(r"[^@\s]+@[^@\s]+", subject_id):  # An email address
         return True
     if subject_id.isalpha():

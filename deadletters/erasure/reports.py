@@ -139,7 +139,7 @@ class Kept:
 
 @dataclass(frozen=True, kw_only=True)
 class ErasureReport:
-    """The preview, progress or result of an erasure. `ERASURE` describes the attributes."""
+    """The preview, progress or result of an erasure. The API schema `ERASURE` above describes the attributes."""
 
     state: str
     letters: int
@@ -160,7 +160,7 @@ class ErasureReport:
 def classify(letters: QuerySet[DeadLetter], *, unblock_streams: bool) -> QuerySet[Any]:
     """Annotate each letter with a `code`: "purgeable" if it can be deleted, or else the reason why it is kept.
 
-    The codes are the keys of `KEPT_LETTERS`, and predict the decision of `purge_letters`.
+    The codes are the keys of `KEPT_LETTERS`. They predict what `purge_letters` would do with each letter.
     """
     rules = [When(recovery_status=RecoveryStatus.RECOVERING, then=Value("recovering"))]
     if LegalHold.objects.filter(lifted_at=None).exists():
@@ -174,7 +174,10 @@ def classify(letters: QuerySet[DeadLetter], *, unblock_streams: bool) -> QuerySe
 
 
 def list_kept_letters(letters: QuerySet[Any]) -> list[Kept]:
-    """Group letters by the `code` from `classify`, and return a `Kept` entry for each code, including "purgeable"."""
+    """Return one `Kept` entry for each reason why letters remain, such as "legal_hold".
+
+    `letters` must be annotated by `classify`. The letters that could be deleted get an entry too, coded "purgeable".
+    """
     first_ids = Func(ArrayAgg("pk"), template=f"(%(expressions)s)[1:{MAX_LISTED_LETTERS}]")
     _reason, count_tables = KEPT_ROWS["subjects"]
     tables = (*LETTER_TABLES, *count_tables)
@@ -201,9 +204,9 @@ def list_other_subjects(letters: QuerySet[Any], mentions: Mentions) -> list[dict
 
 
 def find_released(letters: QuerySet[DeadLetter], mentions: Mentions) -> ReleasedMessages | None:
-    """Return the queued messages that these letters block, and that would run if the erasure unblocked their streams.
+    """Return the queued messages that would run if the erasure deleted these letters and unblocked their streams.
 
-    A stream whose id equals the subject's ID is left out of the list of streams, because a report must not show the ID.
+    A report must not show the subject's ID, so a stream with that same id is not listed.
     """
     released = find_released_messages(classify(letters, unblock_streams=True).filter(code="purgeable"))
     if released is None:
@@ -226,7 +229,7 @@ def list_kept_rows(erasure: Erasure) -> Iterator[Kept]:
             # One letter can mention the ID in several tables, so a sum would count it more than once.
             count = max(*counts, len(letters)) if code == "other_letters" else sum(counts)
             yield Kept(code=code, reason=str(reason), count=count, tables=[*rows], letters=letters[:MAX_LISTED_LETTERS])
-    for table, row in mentions.items():
+    for table, row in mentions.items():  # The tables that `KEPT_ROWS` does not list.
         yield Kept(code="other_rows", reason=OTHER_ROWS % {"table": table}, count=row["count"], tables=[table])
 
 
@@ -237,6 +240,7 @@ def list_unreachable(*, is_distinctive: bool) -> Iterator[Kept]:
     """
     if not is_distinctive:
         yield Kept(code="short_id", reason=str(SHORT_ID))
+    # Count the archives that retention has recorded in the audit log. Only a prefix of `action` is indexed.
     entries: QuerySet[Any] = OperatorAction.objects.alias(prefix=Left("action", NAME_PREFIX))
     entries = entries.filter(prefix="retention")
     archive_count = entries.filter(after__has_key="archive").count()

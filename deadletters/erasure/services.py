@@ -4,8 +4,8 @@ An erasure can take longer than a web request. `erase_subject` therefore works t
 batches, and stores its progress in an `Erasure` row, from which the next call continues.
 
 `preview_erasure` and `erase_subject` both raise:
-    PermissionDenied: The user lacks the purge permission for some source, or the ID is a masked value and the user
-        lacks the reveal permission.
+    PermissionDenied: The user lacks the purge permission for some source. An ID that pages would mask as a secret also
+        needs the reveal permission.
     ValidationError: The subject is invalid, or is under a legal hold (code "legal_hold").
 """
 
@@ -95,9 +95,10 @@ def erase_subject(
         subject_type: The subject's type.
         subject_id: The subject's ID, exactly as it is stored.
         reason: A required comment. The ID is removed from it.
-        count: The number of letters that the preview showed, or None to skip the comparison with the current number.
+        count: The number of letters that the preview showed. The erasure is refused if there are more letters now.
+            None skips this check.
         unblock_streams: Also erase letters that block a stream, and unblock it.
-        restart: Start over instead of continuing an interrupted erasure, which may have skipped erasable letters.
+        restart: Start over instead of continuing an interrupted erasure. Letters that were skipped are tried again.
         seconds: No further batch starts after this time. The default is REQUEST_SECONDS.
 
     Returns:
@@ -129,6 +130,7 @@ def erase_subject(
                 return _build_result(erasure, mentions, unblock_streams=unblock_streams)
             execute("LOCK TABLE deadletters_legal_holds IN SHARE MODE")  # Block new holds during the batch.
             _refuse_if_held(subject_type, subject_id)
+            # A batch that exceeds this shorter limit is undone, and the next call retries it with fewer rows.
             with statement_timeout(conf().page_timeout_seconds / 2):
                 has_advanced = _advance(erasure, steps, deadline)
             erasure.advanced_at = Now()
@@ -181,7 +183,10 @@ def _refuse_if_held(subject_type: str, subject_id: str) -> None:
 
 
 def _identify(user: Any, actor: log.Actor, mentions: Mentions) -> dict[str, Any]:
-    """Return the `Erasure` fields that identify the subject and the user. A call continues only a matching erasure."""
+    """Return the `Erasure` field values that identify the subject and the user.
+
+    An interrupted erasure is continued only if all of these values are still the same.
+    """
     return {
         "digest": erased.get_digests(mentions.type, mentions.id)[0],
         "actor_id": actor.id,
@@ -221,7 +226,8 @@ def _start(user: Any, actor: log.Actor, mentions: Mentions, reason: str) -> Eras
 def _advance(erasure: Erasure, steps: Steps, deadline: float) -> bool:
     """Process the next batch, and update the progress in `erasure`. The caller locks and saves that row.
 
-    If a step ends without erasing anything, it holds few locks, so the next step runs in the same transaction.
+    One call can cover several steps. A step that ends without erasing anything has taken few locks, so the next step
+    starts at once, in the same transaction.
 
     Returns:
         False if the batch was rolled back and has to be tried again.
@@ -267,9 +273,9 @@ def _try_batch(erasure: Erasure, step: Step, steps: Steps) -> bool:
 
 
 def _process_batch(step: Step, steps: Steps, position: str | None, size: int) -> str | None:
-    """Run a step on the next `size` or so rows whose primary key is greater than `position`.
+    """Run a step on its next batch of about `size` rows. Return the new position, or None at the end of the table.
 
-    A `position` of None is the start of the table. Return the position for the next batch, or None at the end.
+    `position` is the primary key of the last row that was processed, or None for the first batch.
     """
     key = step.rows.model._meta.pk_fields[0].attname
     rows = step.rows if position is None else step.rows.filter(**{f"{key}__gt": position})
@@ -281,7 +287,10 @@ def _process_batch(step: Step, steps: Steps, position: str | None, size: int) ->
 
 
 def _build_result(erasure: Erasure, mentions: Mentions, *, unblock_streams: bool) -> ErasureReport:
-    """Return the report of a finished erasure. The kept letters are counted again, as some may have arrived since."""
+    """Return the report of a finished erasure.
+
+    The subject's remaining letters are counted now, because new letters may have arrived during the erasure.
+    """
     letters = select_letters(mentions.type, mentions.id)
     kept = reports.list_kept_letters(reports.classify(letters, unblock_streams=unblock_streams))
     copies = dict(erasure.erased)

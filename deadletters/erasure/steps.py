@@ -1,7 +1,7 @@
 """The steps of an erasure, in the order in which they run.
 
 The first step deletes the subject's letters. The following steps remove its data from other tables, with the methods in
-`erasure.copies`. The last steps search every table for remaining mentions of the ID, for the report.
+`erasure.copies`. The last steps count the mentions of the ID that remain in the tables of `SEARCHED_APPS`.
 
 Each step reads one table in batches, in primary key order, and is safe to repeat.
 """
@@ -68,7 +68,7 @@ FREE_TEXT = {
     "queues.PerspectiveCursor": ["error"],
     "queues.SourcePause": ["reason"],
 }
-"""Further fields in which the ID is replaced, by model. This is safe because no filter or rule depends on them."""
+"""The fields, by model, in which the ID is simply replaced with "[erased]". No filter or rule depends on them."""
 
 
 @dataclass(frozen=True)
@@ -98,8 +98,13 @@ def _select_links(subject_type: str, subject_id: str) -> QuerySet[DeadLetterSubj
 
 
 def _list_similar_ids(mentions: Mentions) -> list[str]:
-    """Return the IDs of other subjects of the same type that contain the ID as a word, or differ only in case."""
+    """Return the IDs of other subjects that could be mistaken for the ID that is being erased.
+
+    For the customer acme-corp, these could be the customers acme-corp-eu, which contains the ID as a word, and
+    ACME-Corp, which differs only in case.
+    """
     subjects = DeadLetterSubject.objects.filter(type=mentions.type, id__icontains=mentions.id).exclude(id=mentions.id)
+    # Keep only whole-word matches, so acme-corporation is left out.
     subjects = subjects.filter(id__iregex=f"(^|[^[:alnum:]]){re.escape(mentions.id)}($|[^[:alnum:]])")
     with statement_timeout(conf().page_timeout_seconds):
         return list(subjects.values_list("id", flat=True).distinct()[:MAX_SIMILAR_IDS])
@@ -142,13 +147,14 @@ class Steps:
         for model in (model for model in models if model._meta.label in FREE_TEXT):
             fields = FREE_TEXT[model._meta.label]
             yield Step(model._meta.db_table, model._base_manager.all(), partial(self.erase_text, fields))
-        # The search reads unmasked values. Its counts would let a user without the reveal permission confirm a guess at
-        # a secret.
+        # The last steps search unmasked values, so they need the reveal permission. Otherwise a user could enter a
+        # guessed secret as the ID, and learn from the counts whether the guess is right.
         if self.erasure.can_reveal:
             for model in models:
                 yield Step(f"search {model._meta.db_table}", model._base_manager.all(), self.count_mentions)
 
     def purge_linked(self, links: QuerySet[DeadLetterSubject]) -> int:
+        """Delete the letters that `links` point to, and return the number of deleted letters."""
         letter_ids = list(links.values_list("dead_letter", flat=True))
         return len(self.purge(DeadLetter.objects.filter(pk__in=letter_ids)))
 
@@ -210,18 +216,24 @@ class Steps:
         return 0
 
     def erase_text(self, fields: Sequence[str], rows: QuerySet[Any]) -> int:
-        """Replace the ID in the `FREE_TEXT` fields of `rows`. Return 0, because the count goes to "other_texts"."""
+        """Replace the ID with "[erased]" in the `fields` of `rows`.
+
+        Return 0, so that the step gets no count of its own. The changed rows are counted under "other_texts" instead.
+        """
         if rows.model._meta.app_label == "admin":  # The history of a host project's own models is not ours to change.
             rows = rows.filter(content_type__app_label__in=("deadletters", "queues"))
         self.add_erased("other_texts", self.copies.erase_text(rows, *fields))
         return 0
 
     def count_mentions(self, rows: QuerySet[Any]) -> int:
-        """Count the rows that still mention the ID, in `erasure.mentions`. Return 0, because nothing is erased.
+        """Count the rows that still mention the ID, and add the count to `self.erasure.mentions`.
+
+        Return 0, because this step erases nothing.
 
         Rows of the subject's own letters are not counted, because the report lists those letters separately.
         """
         table = rows.model._meta.db_table
+        # One letter can have several rows in a table. It is counted only once for each batch.
         key = "dead_letter_id" if table in LETTER_TABLES else "pk"
         if table in LETTER_TABLES:
             links = self.links.filter(dead_letter=OuterRef(key))

@@ -107,9 +107,11 @@ _IDENTIFIER = re.compile(r"[\w.-]{1,64}")
 def remove_identifier(exception: ParsedException) -> ParsedException:
     """Return the exception without its code, if that code only identifies an object such as a product.
 
-    In `UnknownProduct [A-17]: A-17`, "A-17" is data and must not select the group. The result has no code, and "<id>"
-    in its message. In a doubtful case the exception is returned unchanged, because a recovery policy may need the code
-    to tell a temporary failure from a permanent one.
+    In `UnknownProduct [A-17]: A-17`, "A-17" is data and must not select the group. The code is therefore removed, and
+    replaced with "<id>" in the message.
+
+    In a doubtful case the exception is returned unchanged, because a recovery policy may need the code to tell a
+    temporary failure from a permanent one.
     """
     name = exception.type.rpartition(".")[2]
     identifier = exception.code or exception.message
@@ -117,6 +119,7 @@ def remove_identifier(exception: ParsedException) -> ParsedException:
         return exception
     # The identifier can be data if the class or the message reports a failed lookup or a rejected object.
     if _LOOKUP_TYPE.fullmatch(name):
+        # A code that the message does not repeat is kept if it names a problem, or if the class name is ambiguous.
         is_data = identifier in exception.message or not (_names_problem(identifier) or _AMBIGUOUS_TYPE.match(name))
     elif phrase := _LOOKUP_MESSAGE.match(exception.message):
         is_data = identifier in (phrase["after"], phrase["before"])
@@ -149,7 +152,8 @@ def find_codes(exception: ParsedException, hide: Callable[[str], str]) -> list[s
 def find_phrase(exception: ParsedException, hide: Callable[[str], str]) -> str:
     """Return the first words of a database or certificate error, such as "no such table", or "" for other errors.
 
-    These words take the place of a code in the fingerprint. A database error that has a code also returns "".
+    These errors often have no code, so the words distinguish them in the fingerprint. A database error that does have
+    a code needs no such words, and gets "".
     """
     is_database = _DATABASE_TYPE.match(exception.type) and not exception.code
     if not is_database and exception.type != "ssl.SSLCertVerificationError":
@@ -162,7 +166,10 @@ def find_phrase(exception: ParsedException, hide: Callable[[str], str]) -> str:
 
 
 def _search(text: str) -> list[str]:
-    """Return the labelled codes in `text`, and the first symbol in its first line that names a problem."""
+    """Return the error codes in `text`.
+
+    These are the matches of `_RULES`, and at most one word from the first line that names a problem ("card_declined").
+    """
     text = _QUOTED_DATA.split(text, maxsplit=1)[0]
     symbols = _BARE_SYMBOL.findall(text.partition("\n")[0])
     return _find_labelled_codes(text) + [symbol for symbol in symbols if _names_problem(symbol)][:1]

@@ -49,6 +49,7 @@ def mask_other_error_lines(error: str, limit: int) -> list[str]:
     text = error.lstrip(" \t\r\n")
     if _starts_with_headline(text) and "\nCaused by:\n" not in text:
         return []
+    # Each of `starts` is a text whose first line is to be indexed. Its other lines are context for masking.
     chain = parse_error_text(clean_error_text(error))[:MAX_SEARCHED_EXCEPTIONS]
     starts = [_format(exception, text) for exception in chain if exception.type]
     if not python.HEADER.search(text.partition("\n")[0]):
@@ -59,8 +60,8 @@ def mask_other_error_lines(error: str, limit: int) -> list[str]:
 def _starts_with_headline(text: str) -> bool:
     """Return True if the first line of an error text is already the best line to show, so no parsing is needed.
 
-    This is true for a single line, and for the errors that the built-in queues write. It is false if the first line
-    only says that retries have ended, such as `MaxRetriesExceeded`, because the real error is then further down.
+    This is the case for a single line, and usually for the errors that the built-in queues write. It is false for a
+    first line such as `MaxRetriesExceeded`, which only says that retries have ended. The real error is further down.
     """
     if "\n" not in text.rstrip():
         return True
@@ -70,7 +71,10 @@ def _starts_with_headline(text: str) -> bool:
 
 
 def _format(exception: ParsedException, text: str) -> str:
-    """Return "Type [code]: message", and then the lines that follow the message in `text`, as context for masking."""
+    """Return the line "Type [code]: message" for `exception`, followed by the rest of the error `text`.
+
+    The rest is needed for masking, because a secret can continue on the next line.
+    """
     name = exception.type
     if exception.code and exception.code not in exception.message:
         name += f" [{exception.code}]"
@@ -80,9 +84,10 @@ def _format(exception: ParsedException, text: str) -> str:
 
 
 def _find_enclosing_secret(exception: ParsedException, text: str, limit: int) -> str:
-    """Return the masked line of `exception` if the preceding lines change how it is masked, or else "".
+    """Check whether the line of `exception` is part of a secret that starts on an earlier line of `text`.
 
-    A line inside a multi-line secret can look like an exception. Masking that line by itself would expose it.
+    A line inside a multi-line secret can look like an exception, and masking that line by itself would expose it. In
+    that case, return the line as it is masked together with the earlier lines. Otherwise return "".
     """
     part = exception.message or exception.type
     if (start := text.rfind(part)) < 0:

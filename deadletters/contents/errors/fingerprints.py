@@ -3,13 +3,14 @@
 Fingerprints are computed from the stored error text rather than from the exception, so the same rules apply to
 letters written by other languages. A letter's fingerprint has one of these versions:
 
-- 1: The SQL function `deadletters_error_fingerprint`. A periodic job later replaces it with `VERSION`.
+- 1: A provisional value from the SQL function `deadletters_error_fingerprint`. A periodic job later recomputes it.
 - 2: A hash of the cause and reason, which SQL computes for letters without an error text.
 - 4: The rules in this package.
 
 Changing these rules requires a new `VERSION`, after which `triage.groups.refingerprint` regroups every letter. Groups
 keep their old fingerprints, because earlier failures still refer to them. If a change affects only some errors, keep
-`VERSION`, and set `GroupFingerprint.is_revised` for their fingerprints in a migration.
+`VERSION` instead. Write a migration that sets `GroupFingerprint.is_revised` for the fingerprints of those errors, so
+that only their letters are regrouped.
 """
 
 import json
@@ -70,10 +71,12 @@ class Fingerprint:
 
     Attributes:
         value: 16 hexadecimal characters.
-        site: A coarser hash that ignores the failing line and the invalid field. Editing that line does not change it.
+        site: A coarser hash, which stays the same when the failing line is edited. Unlike `value`, it ignores that
+            line's source code and the field that a validation error names.
+        version: The version of the rules that computed `value`.
         title: The exception type and error code, or else the pattern. Never empty.
-        default_pattern: The text that `pattern` returns for a failure without an error text, or else "".
-        message: The first line of the message, not masked.
+        default_pattern: Stands in for the pattern if the failure has no error text, as in "no reason recorded".
+        message: The first line of the error message, not masked.
         location: The innermost application frame, or "" if there is none.
         error_class: The masked, qualified name of the exception that ended the task, or "". Policies match on it.
         error_code: The masked code of that exception, or "".
@@ -114,7 +117,8 @@ def compute_fingerprint(
         error_text: The stored message and stack trace. If it is blank, `cause` and `reason` are used instead.
         cause: Why the message was dead-lettered, a `Cause` value.
         reason: A `FailureReason` value.
-        message_type: The task name or message type, which counts for an interruption or an error without frames.
+        message_type: The task name or message type. It counts for errors without application frames, and for
+            interruptions.
         custom_key: The handler's `CUSTOM_KEY` detail, a string or a list. If given, it alone determines the value.
         hide: Hides the payload's secrets in a text. It is called only for a text on which the value depends.
     """
@@ -167,7 +171,7 @@ def compute_fingerprint(
 
 
 def _hash_custom_key(custom_key: object, text: str, message_type: str, hide: Callable[[str], str]) -> str | None:
-    """Return the fingerprint that a `CUSTOM_KEY` determines, or None if there is no key."""
+    """Return the fingerprint for the key with which a handler has chosen the group, or None if there is no key."""
     if custom_key is None:
         return None
     # This is the text that PostgreSQL's ->> operator returns.
@@ -180,9 +184,9 @@ def _hash_custom_key(custom_key: object, text: str, message_type: str, hide: Cal
 
 
 def _parse_chain(text: str, hide: Callable[[str], str]) -> tuple[str, Sequence[ParsedException]]:
-    """Parse an error text, and return the text and its exceptions, outermost first.
+    """Parse an error text, and return `(text, exceptions)`, with the outermost exception first.
 
-    If the error has no application frame, the text is masked first, and the masked text is returned.
+    For an error without application frames, both results are masked.
     """
     # Without application frames, the message becomes part of the fingerprint. Viewers can see the fingerprint, and
     # could use it to test guesses at a secret in the message. Other texts are not masked here, because that would slow
@@ -209,7 +213,10 @@ def _find_interruption(chain: Sequence[ParsedException]) -> ParsedException | No
 
 
 def _list_interruption_parts(interruption: ParsedException, message_type: str, hide: Callable[[str], str]) -> list[str]:
-    """Return the texts to hash for an interruption. Its frames are left out, because they differ each time."""
+    """Return the texts to hash for an interruption, such as a time limit.
+
+    Its frames are left out, because it is raised at whichever line happens to be running.
+    """
     parts = ["interruption", mask_source(interruption.type), mask_source(message_type)]
     if interruption.type == "SystemExit" and interruption.message[:1].isalpha():  # The task has given a reason.
         parts.append(normalize_message(mask_text(hide(interruption.message))).key)
@@ -228,7 +235,7 @@ def _list_site_parts(
 
 
 def _list_line_parts(chain: Sequence[ParsedException], invalid_fields: Sequence[str]) -> list[str]:
-    """Return the texts to hash for the failing lines and the invalid fields, which `Fingerprint.site` leaves out."""
+    """Return the texts to hash for the failing source lines, and for the fields that failed validation."""
     statements = {normalize_statement(exception.source) for exception in chain if exception.source}
     fields = {f"field {field}" for field in invalid_fields if field}
     return [*sorted(statements), *sorted(fields)]
@@ -242,7 +249,10 @@ def _choose_code(exception: ParsedException, codes: Sequence[str]) -> str:
 
 
 def _build_title(exception: ParsedException, code: str, codes: Sequence[str], invalid_field: str) -> str:
-    """Return "Type [code] (field)", or else the pattern of the message, which may be empty."""
+    """Return a title such as "HTTPError [HTTP 503]" or "ValidationError (age)".
+
+    If the exception has no type, return the pattern of its message, which may be empty.
+    """
     title = exception.type.rpartition(".")[2]
     if title and code and codes[0] != title:
         title += f" [{code}]"

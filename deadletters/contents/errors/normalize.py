@@ -115,8 +115,8 @@ class MessagePattern:
 
     Attributes:
         text: The masked pattern for display, such as "order <number> not found".
-        key: The pattern for comparison, with every placeholder reduced to "*". Placeholder types are ambiguous
-            (a hexadecimal ID may contain only digits), so they must not split a group.
+        key: The pattern for comparison, with every placeholder reduced to "*". A hexadecimal ID can become "<id>" in
+            one message and "<number>" in the next, and both messages belong in the same group.
     """
 
     text: str

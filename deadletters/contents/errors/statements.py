@@ -31,8 +31,9 @@ _OPTIONAL = re.compile(r"[\s(),]|:$")
 def normalize_statement(source: str) -> str:
     """Return a text that identifies a statement regardless of its formatting, comments and secrets.
 
-    The text consists of the masked statement, its identifiers, and the position of the failing argument or item. For
-    example, `charge(order, amount)` becomes "chargeorderamount charge order amount".
+    The text starts with the masked statement, without spaces, parentheses and commas. Its identifiers follow. For
+    example, `charge(order, amount)` becomes "chargeorderamount charge order amount". If the traceback underlines an
+    argument or item, its position is appended.
     """
     source = source[:MAX_SOURCE_LENGTH]
     tokens = _split_tokens(_CARETS.sub("", source))
@@ -94,8 +95,8 @@ def _remove_wrapping(tokens: list[str]) -> list[str]:
 def _find_failing_item(source: str) -> list[int]:
     """Return the position of the argument or item that the traceback's carets (^^^) point to.
 
-    This distinguishes failures in different items of one long call or dictionary. The position is the number of
-    preceding commas in each enclosing bracket, without zeros. For `d` in `f(a, b, g(c, d))`, it is [2, 1].
+    This distinguishes failures in different items of one long call or dictionary. For `d` in `f(a, b, g(c, d))`, the
+    result is [2, 1]: two commas precede it in the call of `f`, and one in the call of `g`. Counts of zero are left out.
     """
     if not (carets := _CARETS.search(source)):
         return []
@@ -108,7 +109,7 @@ def _find_failing_item(source: str) -> list[int]:
             commas.append(0)
         elif len(commas) > 1 and symbol in ")]}":
             commas.pop()
-        elif len(commas) == 1 and symbol in ("=", "in"):
+        elif len(commas) == 1 and symbol in ("=", "in"):  # Ignore the commas of the targets, as in `a, b = f()`.
             commas = [0]
         elif symbol == ",":
             commas[-1] += 1

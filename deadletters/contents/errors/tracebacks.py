@@ -1,7 +1,12 @@
 """Split an error text for display: outermost exception first, with library frames marked for collapsing.
 
-Three formats are understood: Python's own, which prints the outermost exception last; that of the drainer (the worker
-loop of the built-in queues), which stores it first; and Java's. Any other text is returned as a plain message.
+Three formats are understood:
+
+- Python's own, which prints the outermost exception last.
+- The format of the built-in queues, whose worker loop (the drainer) stores the outermost exception first.
+- Java's.
+
+Any other text is returned as a plain message.
 This module is only for display. Fingerprints use the parsers in `common.stack_traces`.
 """
 
@@ -85,7 +90,7 @@ class ChainedException:
     def is_repeated(self) -> bool:
         """True if this exception has no frames, and only repeats the message at the top of the error text.
 
-        This happens to an exception that a handler has wrapped in `Terminal`.
+        This happens when a handler wraps an exception in `Terminal`, which dead-letters a message without retries.
         """
         return all(part.kind in (*_HEADING_KINDS, PartKind.REPEATED) for part in self.parts)
 
@@ -121,13 +126,15 @@ def split_traceback(text: str, in_app_paths: Sequence[str] = ()) -> list[Chained
     if application_path := find_application_path(frames):
         in_app_paths = [*in_app_paths, application_path]
 
-    # A section is a list of exceptions, each as (relation, lines). Python's two chaining sentences introduce an outer
-    # exception, so they start a new section, and the sections are reversed afterwards. The other separators introduce
-    # an inner exception, which is appended to the current section.
+    # Collect the exceptions, each as (relation, lines), in sections. The sections are later reversed, to put the
+    # outermost exception first. There are two kinds of separator line:
+    # - Python's "The above exception was…" and "During handling…" precede an outer exception, and start a new section.
+    # - The other separators precede an inner exception, which is appended to the current section.
     sections: list[list[tuple[Relation, list[str]]]] = [[(Relation.NONE, [])]]
     for line in lines[start:]:
         relation = _parse_separator(line)
         if relation is Relation.CAUSE or relation is Relation.CONTEXT:
+            # The separator says how the previous section's first exception relates to the outer one that follows.
             _, inner_lines = sections[-1][0]
             sections[-1][0] = (relation, inner_lines)
             sections.append([(Relation.NONE, [])])
@@ -167,7 +174,7 @@ def _parse_separator(line: str) -> Relation | None:
 def _split_exception(lines: Sequence[str], summary: str, in_app_paths: Sequence[str]) -> list[TracebackPart]:
     """Split the lines of one exception into its headings, frames and message.
 
-    If the message repeats `summary`, the text above the traceback, it is marked as `PartKind.REPEATED`.
+    `summary` is the text above the traceback. A message that repeats it is marked as `PartKind.REPEATED`.
     """
     blocks = _classify_lines(lines, in_app_paths)
     frames = [block for block in blocks if block.kind in _FRAME_KINDS]

@@ -49,12 +49,13 @@ def find_invalid_field(exception: ParsedException, hide: Callable[[str], str]) -
     if not _VALIDATION_TYPE.search(exception.type):
         return ""
     text = "\n".join([exception.message, *exception.details])[:MAX_SEARCHED_LENGTH]
+    # Use the first rule that matches.
     match = next(filter(None, (rule.search(text) for rule in _RULES)), None)
     if not match or _UNDECLARED.search(match["problem"]):
         return ""
     path = [segment for segment in _SEGMENT.findall(match["path"]) if not segment.isdigit()]
-    # Keep the outermost name of the path, and the name of a missing field, which must come from the schema. Any other
-    # name could be a dictionary key from the payload.
+    # A name in the path could be a dictionary key from the payload. Keep only the two names that come from the schema:
+    # the first name, and the last name if the error says that this field is missing.
     is_missing = path and _MISSING.search(match["problem"]) and _REQUIRED_NAME.fullmatch(path[-1])
     missing = [path.pop()] if is_missing else []
     field = ".".join([*filter(_FIELD_NAME.fullmatch, path[:1]), *missing])

@@ -25,13 +25,13 @@ MISSING = "!"
 def extract_attributes(payload: MaskedJSON, metadata: MaskedJSON, parameters: str = "") -> set[str]:
     """Return the attributes of a message: `field=value` for each value, and the bare name of each field.
 
-    The payload or the headers are skipped if they are too long, or if masking could not examine all of them. The result
-    contains "payload" and "header" only if that part was examined, so that a skipped part can be told from an absent
-    field.
+    The payload is skipped if it is too long, or if masking could not examine all of it. The same applies to the
+    headers. The bare names "payload" and "header" show which parts were examined. Without them, a field in a skipped
+    part would look like a missing field.
     """
     attributes: set[str] = set()
     headers = metadata.get("headers") or MaskedJSON({})
-    # `whole` is the masked column that contains `document`. Only that object has a `hidden_reason`.
+    # The headers are only a part of the metadata, so `hidden_reason` is read from the `whole` metadata.
     for root, document, whole in (("payload", payload, payload), ("header", headers, metadata)):
         if not whole.hidden_reason and len(document.text) <= MAX_JSON_LENGTH:
             attributes.update(_flatten(root, document.value))

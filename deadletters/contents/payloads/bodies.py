@@ -63,14 +63,15 @@ class MaskedBody:
 
 
 def get_body_column(source: str) -> str:
-    """Return the field of a queued message that has the ID of its body."""
+    """Return the field of a queued message that identifies the row with its payload."""
     return "event_id" if source == PERSPECTIVES else "pk"
 
 
 def find_large_bodies(source: str, body_ids: Collection[UUID]) -> set[UUID]:
     """Return the ids of the bodies that are too large to read for one page.
 
-    Bodies up to `SMALL_BYTES` are always read. Larger bodies are read, smallest first, up to `LARGE_BYTES_PER_PAGE`.
+    Bodies up to `SMALL_BYTES` are always read. Larger bodies share a budget of `LARGE_BYTES_PER_PAGE`, smallest first.
+    The result is the bodies that do not fit in that budget.
     """
     bodies = BODY_MODELS[source].objects.filter(pk__in=body_ids).annotate(size=select_size("event_data", "metadata"))
     sizes = dict(bodies.filter(size__gt=SMALL_BYTES).order_by("size", "pk").values_list("pk", "size"))
@@ -78,7 +79,10 @@ def find_large_bodies(source: str, body_ids: Collection[UUID]) -> set[UUID]:
 
 
 def read_bodies(source: str, body_ids: Collection[UUID]) -> Iterator[MaskedBody]:
-    """Yield the bodies that exist, smallest first. The small ones take one query, and each large one another."""
+    """Yield a `MaskedBody` for each of `body_ids` that exists, smallest first.
+
+    One query reads all the small bodies. Each large body needs a query of its own.
+    """
     model = BODY_MODELS[source]
     type_field = "event_type" if source == PERSPECTIVES else "message_type"
 

@@ -89,8 +89,8 @@ def _is_envelope(body: Any) -> bool:
 def _is_harmless_body(old: Any, new: Any, headers: Mapping[str, Any]) -> bool:
     """Return True if an edit is safe although the body has the keys "task" and "id", like a Celery task.
 
-    The edit must keep "task" the same, and neither version may have arguments, callbacks, a chain or a chord. Such a
-    body is probably not a Celery task. Even if it is, its other keys cannot make a worker run different code.
+    A body without arguments, callbacks, a chain or a chord is probably not a Celery task. Its edit is safe if it adds
+    none of these and leaves "task" unchanged, because the other keys cannot make a worker run different code.
     """
     if "task" in headers or not isinstance(old, dict) or not isinstance(new, dict):
         return False
@@ -101,11 +101,12 @@ def _is_harmless_body(old: Any, new: Any, headers: Mapping[str, Any]) -> bool:
 def _get_fixed_parts(body: Any) -> str | None:
     """Return the parts of a task's body that an edit must not change, as JSON text for comparison.
 
-    These parts are everything but the arguments, and any arguments that select code to run. Return None if the body is
-    not valid in either of Celery's protocols.
+    Everything outside the arguments is fixed. So is an argument that selects code to run, such as the signature of
+    another task. Return None if the body is not valid in either of Celery's protocols.
     """
     match body:
         case [list(args), dict(kwargs), dict() | None as canvas]:  # Protocol 2
+            # A canvas key that is null means the same as a missing key.
             rest = {key: value for key, value in (canvas or {}).items() if value is not None or key not in _CANVAS_KEYS}
         case dict():  # Protocol 1
             args, kwargs = body.get("args", []), body.get("kwargs", {})

@@ -101,7 +101,7 @@ def decode_body(
     parameters = {name.lower(): value.strip('" ') for name, value in _PARAMETER.findall(declared_type)}
     source = SHORT_NAMES.get(source, source)
     path = _find_decoder(content_type, source, message_type)
-    # Use the worker's view unless a built-in or configured decoder can read the body.
+    # Prefer a built-in or configured decoder. If there is none for this body, use the worker's view.
     can_run_decoder = path and body
     if worker_view and content_type not in READABLE_TYPES and not can_run_decoder:
         return worker_view
@@ -219,6 +219,7 @@ def _check_json_size(text: str) -> None:
     if not text.lstrip().startswith(("[", "{")):
         return
     # Estimate the size without parsing: count the quotes, and then the commas and opening brackets outside strings.
+    # A key and its value need four quotes. This check allows twice as many, including escaped quotes.
     if text.count('"') > 8 * LIMITS.values:
         raise PayloadUnreadable(_TOO_LARGE)
     structure = _JSON_STRING.sub("", text)
@@ -240,7 +241,10 @@ def _read_json(data: bytes) -> str | None:
 
 
 def _read_loose_json(data: bytes, charset: str) -> object:
-    """Parse a JSON object or array that has NaN (which Celery allows), a byte order mark or a non-UTF-8 encoding."""
+    """Parse a JSON object or array that a strict parser rejects.
+
+    It may contain NaN (which Celery allows), start with a byte order mark, or use an encoding other than UTF-8.
+    """
     with suppress(ValueError, LookupError):
         encoding = charset if _SINGLE_BYTE_CHARSET.fullmatch(charset) else json.detect_encoding(data)
         text = data.decode(encoding)

@@ -54,10 +54,10 @@ class Secret:
     Attributes:
         placeholder: The string in the editor, which contains the numbered mask.
         value: The original key or value.
-        shown: The masked form without a number. It is a plain `str`, not `Masked`, if the original itself contained the
-            mask's characters.
-        stand_in: The value that replaces the secret in the first check of an edit. For a value that is masked by
-            position, this is the first of `_STAND_INS` that is masked there too. Otherwise it is the original.
+        shown: The masked form, without a number. It is normally a `Masked` string. It is a plain `str` if the original
+            already contained the mask's characters.
+        stand_in: A dummy value that is masked at the same position, so that an edit can be checked without the secret.
+            If no dummy would be masked there, this is the original value.
         owner: For a masked key, the `id()` of the object that contains it. None for a value.
     """
 
@@ -133,7 +133,8 @@ def mask_secrets(document: Any, parameters: str = "") -> tuple[Any, dict[int, Se
     draft = _replace_masked(document, mask(document, parameters), number_mask)
     if not secrets:
         return draft, secrets
-    # Give each secret the next stand-in until masking hides it. The final None falls back to the real value.
+    # Find a stand-in for each secret: mask the draft with the current stand-ins, and give the next one to every secret
+    # that was left visible. The final None falls back to the real value.
     for stand_in in (*_STAND_INS[1:], None):
         shown = mask(_fill(draft, secrets, "stand_in"), parameters)
         exposed = list(_find_exposed(draft, shown, secrets))
@@ -147,12 +148,15 @@ def mask_secrets(document: Any, parameters: str = "") -> tuple[Any, dict[int, Se
 def restore_secrets(document: Any, secrets: Mapping[int, Secret], parameters: str = "") -> Any:
     """Replace the numbered masks in an edited document with their original values.
 
-    If there are secrets, store the result as exact bytes, not as jsonb. jsonb sorts keys, so the position of a masked
-    key among the keys that the user has added would give away information about it.
+    If there are secrets, store the result as exact bytes, not as jsonb. jsonb sorts keys, so a user could add keys of
+    their own, see where a masked key sorts among them, and so work out that key.
 
     Raises:
-        ValidationError: A mask has no known number ("unknown_mask"), the text around it was edited ("edited_mask"),
-            it is used too often ("copied_mask"), or it is where its value could become known ("moved_mask").
+        ValidationError: A mask is misused. The code is one of these:
+            - "unknown_mask": The mask has no known number.
+            - "edited_mask": The text around the mask was edited.
+            - "copied_mask": The mask is used too often.
+            - "moved_mask": The mask was moved to a place where its value could become known.
     """
     restored = _fill(document, secrets, "value")
     if secrets:
@@ -243,8 +247,8 @@ def _find_mask_error(text: str, secret: Secret | None, *, uses: int, is_key: boo
 def _check_masked_keys(keys: Sequence[tuple[str, Secret | None]], path: tuple[str, ...]) -> None:
     """Raise `ValidationError` if the keys of one edited object could be used to guess a masked key.
 
-    That is the case if the masked keys come from different objects, or if the user has added a key that looks like a
-    secret. A correct guess would produce a duplicate key, which the user could notice.
+    A user could put a guess next to a masked key, and see whether the two become duplicates. Two edits are therefore
+    refused: adding a key that looks like a secret, and combining masked keys from different objects.
     """
     owners = {secret.owner for _key, secret in keys if secret}
     if len(owners) > 1 or (owners and any(not secret and MASK in mask(key) for key, secret in keys)):
@@ -276,7 +280,7 @@ def _find_exposed(
 
 
 def _get_children(shown: Any) -> Iterable[Any]:
-    """Return the members of a masked object or array, or an endless iterator of None for any other value."""
+    """Return the values in a masked object or array. Anything else has no children, and yields None endlessly."""
     if isinstance(shown, dict):
         return shown.values()
     if isinstance(shown, list):
@@ -313,9 +317,9 @@ def strip_mask_numbers(text: str) -> str:
 
 
 class _BoundedMatcher(difflib.SequenceMatcher[str]):
-    """A matcher that reports the remaining ranges as replaced once it has scanned a fixed number of lines.
+    """A `SequenceMatcher` with a limit on its work, because difflib takes cubic time in the worst case.
 
-    difflib rescans a range after every match, which takes cubic time in the worst case.
+    After scanning a fixed number of lines, it stops looking for matches. The diff then shows the rest as replaced.
     """
 
     remaining_lines = 20 * MAX_COMPARED_LINES

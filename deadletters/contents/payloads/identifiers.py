@@ -96,7 +96,10 @@ def get_trace_id(headers: list[tuple[str, str]]) -> str:
 
 
 def find_identifiers(metadata: MaskedJSON) -> list[str]:
-    """Return up to `MAX_IDENTIFIERS` normalized identifiers: the trace ID, whole values, and then their parts."""
+    """Return up to `MAX_IDENTIFIERS` normalized IDs from a message's headers.
+
+    The trace ID comes first, then whole header values, and then the parts of values such as "Root=1-abc;Parent=def".
+    """
     identifiers: dict[str, None] = {}
     for candidate in _iter_candidates(list_headers(metadata)):
         if identifier := normalize_identifier(candidate):
@@ -119,7 +122,8 @@ def _iter_candidates(headers: list[tuple[str, str]]) -> Iterator[str]:
 def parse_search_term(term: str) -> list[str]:
     """Return the normalized identifiers that a search term can stand for.
 
-    Datadog shows a trace ID as 32 hexadecimal digits, but its header has only the random lower half, in decimal.
+    A term of 32 hexadecimal digits may be a trace ID that was copied from Datadog. Datadog's header contains only the
+    lower half of that ID, in decimal, so that form is returned too.
     """
     forms = [term, str(int(term[16:], 16))] if re.fullmatch(r"[0-9a-fA-F]{32}", term) else [term]
     return [identifier for form in forms if (identifier := normalize_identifier(form))]

@@ -75,8 +75,8 @@ LETTER_PAYLOAD = Coalesce(KeyTransform("event_data", "envelope"), "envelope", ou
 """Selects the jsonb payload: `envelope["event_data"]`, or the whole `envelope` if another client stored it so."""
 PARAMETERS = Coalesce(Left(KT("metadata__parameters"), MAX_PARAMETERS_LENGTH), Value(""), output_field=TextField())
 """The names of a task's positional arguments, with which its payload must be masked. See `common.calls`."""
-# A worker that refuses a recovery reports its own parameter names, which can differ after a deploy. The lookup is made
-# only for the letters that match `_MAY_HAVE_LATER`.
+# A deploy can rename a task's parameters. A worker that refuses a recovery therefore reports the names that it knows,
+# and masking uses these later names too. They are looked up only for the letters that match `_MAY_HAVE_LATER`.
 _LATER_PARAMETERS = Func("pk", function="deadletters_get_later_parameters", output_field=TextField())
 _MAY_HAVE_LATER = (
     Q(recoveries_total__gt=0) | Q(occurrence_count__gt=1) | Q(source_reason=SourceReason.UNREGISTERED_TASK.value)
@@ -91,7 +91,8 @@ LETTER_PARAMETERS = Concat(
 )
 """All that masking needs to know about a letter's arguments, as one text in the format of `common.calls`.
 
-It joins `PARAMETERS`, the hidden arguments, the names from later workers and the `UNREGISTERED` marker.
+It joins `PARAMETERS`, the hidden arguments and the later names. It ends with the `UNREGISTERED` marker if a worker has
+reported that it does not know the task.
 """
 
 
@@ -110,14 +111,15 @@ class MaskedLetter:
     def secrets(self) -> Secrets:
         """The values that are masked in the payload and metadata, for hiding them in errors that quote them.
 
-        For an edited letter, the original payload is used. Otherwise a user could test guesses at a secret by editing.
+        For an edited letter, the original payload is used. Otherwise a user could put a guessed secret into the
+        payload, and see whether it disappears from the error.
         """
         letter = self._letter
         original = None
         if letter.edited_version:
             versions = DeadLetterPayload.objects.filter(dead_letter=letter.pk, version=1)
             original = versions.values_list(select_payload(LETTER_PAYLOAD), flat=True).first()
-        if original is None and self._only is None:
+        if original is None and self._only is None:  # The cached parts are complete, so they can be reused.
             return Secrets(self.payload, self._metadata)
         payload = self._mask_payload(letter.payload_start if original is None else original)
         return Secrets(payload, mask_column(letter.metadata_start))
@@ -143,7 +145,7 @@ class MaskedLetter:
     def was_unregistered(self) -> bool:
         """True if a worker has reported that it does not know the task.
 
-        Positional string arguments are then masked unless their parameter names are known.
+        Masking then covers every positional string argument whose parameter name is unknown.
         """
         return str(self._letter.parameters).endswith(UNREGISTERED)
 
@@ -195,9 +197,11 @@ def _hash_versions(rules: str, decoders: str) -> str:
 def with_contents(letters: QuerySet[DeadLetter], max_length: int = MAX_PAYLOAD_BYTES) -> QuerySet[DeadLetter]:
     """Annotate `letters` with the contents that `mask_letter` needs, and defer the columns of unlimited size.
 
-    The contents are cut off just after their limit, so that truncation can be detected. A row can still take
-    several MB. `source_table` and `message_type` must not be deferred. A caller that lowers `max_length` must skip the
-    letters whose `payload_start` or `worker_view` is longer than `max_length`.
+    Each annotation is cut off one character after its limit, so that truncation can be detected. A row can still take
+    several MB. `source_table` and `message_type` must not be deferred.
+
+    Masking detects truncation only at the default `max_length`. If you pass a lower limit, skip the letters whose
+    `payload_start` or `worker_view` is longer than that limit.
     """
     json_length = min(max_length, MAX_JSON_LENGTH) + 1
     worker_view = Case(When(envelope_raw__isnull=False, then=Left(KT("envelope__decoded"), max_length + 1)))
@@ -232,6 +236,7 @@ def read_letters(
     existing = [pk for pk in letter_ids if pk in sizes]
     if smallest_first:
         existing.sort(key=lambda pk: sizes[pk] // SIZE_CLASS_BYTES)
+    # Start a new batch whenever the current one would have too many letters or too many bytes.
     for letter_id in existing:
         stored_bytes = sizes[letter_id]
         batch_bytes += stored_bytes
@@ -293,8 +298,8 @@ def mask_letter(letter: DeadLetter, only: Set[str] | None = None) -> MaskedLette
 def select_size(payload_column: str, *other_columns: str) -> Any:
     """Return an SQL expression for the size in bytes of a row's payload and `other_columns`, without reading them.
 
-    PostgreSQL reports the compressed size, so the result can be too low. For the payload, `envelope_bytes` corrects
-    this if it was set when the row was written.
+    The result can be too low, because PostgreSQL reports sizes after compression. For the payload, the real size in
+    `envelope_bytes` is used if the row has one.
     """
     payload_size = Greatest("envelope_bytes", select_stored_size(payload_column), select_stored_size("envelope_raw"))
     sizes: list[Any] = [payload_size, *map(select_stored_size, other_columns)]
@@ -329,7 +334,7 @@ def mask_column(text: str | None, only: Set[str] | None = None) -> MaskedJSON:
 
 
 def mask_detail(text: str | None, secrets: Secrets) -> MaskedJSON:
-    """Mask a failure's detail, selected by `select_json`."""
+    """Mask the JSON text of a `failure_detail` column, and hide any of the payload's `secrets` that it quotes."""
     detail = mask_column(text)
     return replace(detail, value=secrets.hide_in_json(detail.value))
 

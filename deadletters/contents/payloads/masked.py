@@ -1,4 +1,8 @@
-"""Decode and mask a payload. For a stored letter, use `payloads.letters`."""
+"""Turn the bytes of a payload into masked JSON. For a stored letter, use `payloads.letters`.
+
+Most payloads are JSON, and are masked directly. Any other payload, such as MessagePack or a compressed body, is first
+*decoded*: `payloads.decoders` converts it to JSON.
+"""
 
 import codecs
 from collections.abc import Set
@@ -24,7 +28,9 @@ def mask_payload(
     parameters: str = "",
     only: Set[str] | None = None,
 ) -> MaskedJSON:
-    """Return a payload as masked JSON. A payload that is not JSON is decoded first, or is hidden if that fails.
+    """Return a payload as masked JSON.
+
+    A payload in another format is converted to JSON first. If that fails, the result has only a `hidden_reason`.
 
     Args:
         data: The stored bytes. More than `MAX_PAYLOAD_BYTES` means that the payload was truncated.
@@ -37,12 +43,14 @@ def mask_payload(
     """
     data = bytes(data)
     is_complete = len(data) <= MAX_PAYLOAD_BYTES
+    # First try to read the payload as JSON.
     with suppress(UnicodeDecodeError):
         text = _read_utf8(data, is_complete=is_complete)
         document = mask_json(text, is_complete=is_complete, parameters=parameters, only=only)
         if not document.is_hidden:
             return document
-    # Truncated bytes cannot be decoded. With an empty body, `decode_body` can fall back to the worker's view.
+    # The payload needs a decoder, but a decoder cannot read truncated bytes. Passing no bytes lets `decode_body` fall
+    # back to `worker_view`.
     if worker_view and not is_complete:
         data = b""
     try:
@@ -50,6 +58,7 @@ def mask_payload(
     except PayloadUnreadable as error:
         return MaskedJSON(None, error.reason, has_decoder_error=isinstance(error, DecoderError))
     document = replace(mask_json(text, parameters=parameters), is_decoded=True)
+    # A worker writes a notice in place of the values that it has left out of its view.
     if not document.hidden_reason and LIMIT_NOTICE.search(document.text):
         return replace(document, hidden_reason="Values that exceed the worker's size limit are omitted.")
     return document

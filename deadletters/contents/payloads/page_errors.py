@@ -37,6 +37,7 @@ def index_errors(letter: DeadLetter, letter_secrets: Secrets) -> dict[str, str |
     Each key is the hash of an original error. The value is None if that error quotes no secret. `letter` must come from
     `read_letters`.
     """
+    # Without secrets, there is nothing to hide. After a decoder error, the secrets are not known.
     if letter_secrets.is_empty or letter_secrets.has_decoder_error:
         return {}
     errors = {(letter.error_text or "")[:MAX_ERROR_LENGTH], letter.error_class, letter.error_code}
@@ -85,7 +86,10 @@ def hide_in_message_errors(source: str, errors: Collection[Error]) -> dict[Error
 
 
 def _find_indexed(errors: Collection[Error]) -> dict[Error, str]:
-    """Look up errors in the search index, and return them with their secrets hidden. Misses are left out."""
+    """Map each `(letter id, error)` to the error's copy in the search index, in which secrets are already hidden.
+
+    An error that has no up-to-date copy is left out.
+    """
     letter_ids = {letter_id for letter_id, text in errors if text}
     current = LetterSearchEntry.objects.filter(rules_version=get_view_version())
     entries = current.only("has_secrets", "errors").in_bulk(letter_ids)

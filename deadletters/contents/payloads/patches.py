@@ -211,8 +211,8 @@ def _validate_operation(number: int, operation: Any) -> None:
 def _locate_arguments(document: Any, number: int, operation: dict[str, Any], parameters: str) -> dict[str, Any]:
     """Return `operation` with each /arguments/NAME path translated to the argument's real path in the payload.
 
-    A name that the task was not called with is treated as a keyword argument. `number` is the operation's position in
-    the patch, for error messages.
+    If the task has no argument called NAME, the path points into its keyword arguments. `number` is the operation's
+    position in the patch, for error messages.
     """
     arguments = read_arguments(document, parameters)
     if arguments is None or (isinstance(document, dict) and "arguments" in document):
@@ -231,10 +231,10 @@ def _locate_arguments(document: Any, number: int, operation: dict[str, Any], par
 
 
 def _adapt_to_positional(name: str, member: str, number: int) -> str:
-    """Return the name of the operation to apply to a positional argument: "add" becomes "replace".
+    """Return the operation to use on a positional argument in place of the operation `name`.
 
-    `name` is the requested operation, and `member` ("from" or "path") says which of its pointers selects the argument.
-    Raises `PatchMismatch` for an operation that would shift the other arguments.
+    "add" becomes "replace", because adding would shift the later arguments. Other operations that could shift them
+    raise `PatchMismatch`. `member` is the operation's key that points to the argument: "from" or "path".
     """
     # Inserting or removing a positional argument would give the later ones other names.
     if name in ("remove", "move") or (name == "copy" and member == "path"):
@@ -248,7 +248,7 @@ def _apply_operation(document: Any, number: int, operation: dict[str, Any]) -> A
     try:
         if name in ("copy", "test"):
             source = resolve_pointer(document, operation["from" if name == "copy" else "path"])
-            if MASK in dump_json(source):
+            if MASK in dump_json(source):  # Secrets may be neither copied nor tested.
                 raise PatchMismatch(ItemReason.PATCH_EXPOSES_SECRET)
             if name == "copy":  # Older versions of the library cannot copy the whole document.
                 operation = {"op": "add", "path": operation["path"], "value": source}

@@ -32,8 +32,8 @@ def load_letter_secrets(
 ) -> dict[UUID, Secrets]:
     """Return the `Secrets` of each letter, by letter id.
 
-    A letter gets `UNKNOWN_SECRETS`, which hides its whole error, if it cannot be read, is not reached within `seconds`,
-    or is over `letters.SMALL_BYTES` while `skip_large` is true.
+    A letter that was not read gets `UNKNOWN_SECRETS`, which hides its whole error. This happens if reading fails, or if
+    `seconds` run out. With `skip_large`, it also happens to letters over `letters.SMALL_BYTES`.
     """
     deadline = time.monotonic() + seconds
     secrets = dict.fromkeys(letter_ids, UNKNOWN_SECRETS)
@@ -123,6 +123,7 @@ def find_payloads(source: str, message_ids: Collection[UUID]) -> tuple[dict[UUID
     body_ids = {pk: body_id for pk, body_id, letter_id in queued if not letter_id}
     # A message that a recovery has queued may have an edited payload, so the original is read from its letter.
     letter_ids = {pk: letter_id for pk, _body_id, letter_id in queued if letter_id}
+    # A message that has left the queue may have become a dead letter.
     if gone := set(message_ids) - body_ids.keys() - letter_ids.keys():
         letters = DeadLetter.objects.filter(Q(source_id__in=gone) | Q(original_id__in=gone), source_table=source)
         for letter_id, source_id, original_id in letters.values_list("pk", "source_id", "original_id"):
@@ -134,7 +135,7 @@ def find_payloads(source: str, message_ids: Collection[UUID]) -> tuple[dict[UUID
 def load_body_secrets(
     source: str, body_ids: Collection[UUID], seconds: float, *, skip_large: bool = False
 ) -> dict[UUID, Secrets]:
-    """Return the `Secrets` of queued messages, by the body ids that `find_payloads` returns.
+    """Return the `Secrets` of queued messages, by body id: the id of the message or event that holds the payload.
 
     A body that is skipped as too large, or is not reached within `seconds`, gets `UNKNOWN_SECRETS`.
     """

@@ -41,16 +41,21 @@ def get_digests(subject_type: str, subject_id: str) -> list[str]:
 def lock_erasures(*, is_shared: bool) -> None:
     """Take the advisory lock that serializes the start of an erasure with the linking of letters to subjects.
 
-    An erasure takes the lock exclusively. Code that links earlier failures to subjects passes `is_shared=True`. Without
-    the lock, the erasure could miss the new links while that code misses the new erasure. The lock is held until the
-    transaction ends.
+    An erasure takes the lock exclusively. Code that links earlier failures to subjects passes `is_shared=True`. The
+    lock is held until the transaction ends.
+
+    The lock prevents this race: a scan checks for erasures and finds none. Then an erasure starts, and deletes the
+    subject's letters. Finally the scan links another letter to the subject, and the erasure has missed that letter.
     """
     function = "pg_advisory_xact_lock_shared" if is_shared else "pg_advisory_xact_lock"
     fetch_all(f"SELECT {function}(hashtext('deadletters_erasures'))", [])
 
 
 def select_unverifiable() -> QuerySet[Erasure]:
-    """Return the erasures whose key is no longer in the settings, so that their subject cannot be recognized."""
+    """Return the erasures whose subject can no longer be recognized.
+
+    An erasure stores only a keyed hash of its subject. That hash is useless once the key is removed from the settings.
+    """
     return Erasure.objects.exclude(key_id__in=map(get_key_id, get_keys()))
 
 
@@ -92,8 +97,8 @@ def find_erased_letters(
 
     Args:
         letter_ids: Letters that were stored late, for example by an import, so that an erasure could have missed them.
-        sent_at: When the message was sent, by letter id, for letters whose failure time may only be the time of their
-            import. The earlier of the two times is used.
+        sent_at: When each message was sent, by letter id. Pass this if the real failure time is unknown, and a letter
+            has the time of its import instead. The letter then counts as having failed when it was sent.
     """
     latest = Erasure.objects.order_by("pk").values_list("started_at", flat=True).last()
     if latest is None:
@@ -101,12 +106,13 @@ def find_erased_letters(
     sent_before = {pk: time for pk, time in (sent_at or {}).items() if time <= latest}
     is_earlier = Q(dead_lettered_at__lte=latest) | Q(pk__in=sent_before)
     earlier = DeadLetter.objects.filter(is_earlier, pk__in=letter_ids).values_list("pk", flat=True)
+    # Collect each letter's subjects, both from the rules and from its stored links.
     findings = {finding.letter_id: finding for finding in find_subjects(list(earlier), load_rules().rules)}
     for pk in sent_before.keys() & findings.keys():
         findings[pk].failed_at = min(sent_before[pk], findings[pk].failed_at)
         findings[pk].precedes_erasure = True
     for link in DeadLetterSubject.objects.filter(dead_letter__in=findings):
         findings[link.dead_letter_id].subjects.append(Subject(link.type, link.id))
-    # Verifiable erasures sort last, so they overwrite the unverifiable erasures of the same letter.
+    # If a letter matches several erasures, prefer one whose key is still known. Those sort last, and so win below.
     erasures = sorted(find_erasures(list(findings.values())).items(), key=lambda item: is_verifiable(item[1]))
     return {letter_id: erasure for (letter_id, _subject), erasure in erasures}

@@ -49,7 +49,8 @@ _OPTIONS = jmespath.Options(custom_functions=_Functions())
 def list_keys(*expressions: str) -> Set[str] | None:
     """Return the JSON keys that the expressions can read, so that the rest of a letter need not be masked.
 
-    Return None, meaning all keys, unless every expression is a plain path such as `body.lines[].sku`.
+    The keys are known only if every expression is a plain path such as `body.lines[].sku`. Otherwise return None, which
+    means all keys.
     """
     if not all(map(_PATH.fullmatch, expressions)):
         return None

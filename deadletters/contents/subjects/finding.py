@@ -39,7 +39,7 @@ class Finding:
     """A letter, and the subjects that were found in it.
 
     Attributes:
-        precedes_erasure: Some subject has been erased since the letter last failed.
+        precedes_erasure: An erasure, of any subject, has started since the letter last failed.
         reset_at: When the letter's contents last changed. The finding is not saved if they have changed again since.
         rules: The rules that match the letter's source and type.
         was_unregistered: A worker did not know the task, so its positional string arguments may be masked.
@@ -65,8 +65,8 @@ def find_subjects(
 ) -> list[Finding]:
     """Run `rules` on the letters, and return a `Finding` for each letter that was processed.
 
-    Letters that do not exist are left out, and so are letters that were not reached within `seconds`. The time limit is
-    checked after each letter, so every call makes progress. For `max_cost`, see `MAX_COST`.
+    Letters that do not exist are left out, and so are letters that were not reached within `seconds`. At least one
+    letter is always processed. A rule is skipped for a letter if its estimated work exceeds `max_cost`.
     """
 
     @cache
@@ -107,6 +107,7 @@ def find_subjects(
                 worker_view=row.worker_view,
             )
 
+    # Examine the small letters first. Any letter that is still in `unread` at the deadline is left out of the result.
     unread = {finding.letter_id: finding for finding in findings if finding.rules}
     large = [letter_id for letter_id in unread if letter_id not in small]
     large_letters = read_letters(large, smallest_first=True) if large else ()
@@ -118,7 +119,10 @@ def find_subjects(
 
 
 def _examine_letter(finding: Finding, letter: Any, max_cost: int) -> None:
-    """Fill in a finding's subjects and problem. `letter` is an exception if the letter could not be read."""
+    """Run the rules on a letter, and record its subjects and any problem in `finding`.
+
+    If the letter could not be read, `letter` is the exception that was raised.
+    """
     if isinstance(letter, Exception):
         finding.problem = type(letter).__name__
     else:
@@ -156,6 +160,7 @@ def _run_rules(finding: Finding, letter: Any, max_cost: int) -> None:
         try:
             if document is None:
                 document = expressions.read_document(view, keys)
+            # Ask for one extra subject, to detect that there are too many.
             subjects = expressions.evaluate(rule, document, limit=DEFAULT_LIMITS.subjects + 1)
             finding.subjects += subjects[: DEFAULT_LIMITS.subjects]
             if len(subjects) > DEFAULT_LIMITS.subjects:

@@ -51,10 +51,13 @@ def purge_unless_held(letter_ids: Sequence[UUID], *, unblock_streams: bool = Fal
 
 
 def purge_erased(letter_ids: Sequence[UUID], sent_at: Mapping[UUID, datetime] | None = None) -> None:
-    """Delete the newly imported letters that failed, or were sent, before one of their subjects was erased.
+    """Delete the newly imported letters that would bring back an erased subject.
 
-    A letter is kept if it is under a legal hold, or if the erasure's hash key is no longer in the settings. The caller
-    must have called `erased.lock_erasures`. For `sent_at`, see `erased.find_erased_letters`.
+    These are the letters that failed before one of their subjects was erased. Such a letter is still kept if it is
+    under a legal hold, or if the key that hashed the erased subject is no longer in the settings.
+
+    The caller must have called `erased.lock_erasures`. `sent_at` gives an earlier time, by letter id, to use in place
+    of the failure time. See `erased.find_erased_letters`.
     """
     matches = erased.find_erased_letters(letter_ids, sent_at)
     erasures = {pk: erasure for pk, erasure in matches.items() if erased.is_verifiable(erasure)}

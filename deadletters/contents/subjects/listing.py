@@ -40,9 +40,9 @@ _PREFIX_MATCHES = f"""
 SELECT * FROM ({_SUBJECTS} ORDER BY sort_value DESC LIMIT %(scan_limit)s) scanned
  WHERE rules_version = %(version)s AND starts_with(masked_id, %(term)s) AND masked_id <> %(term)s
 """  # noqa: S608 - built from constants
-# One page after the cursor (`after`, `after_key`). Ties are ordered by a salted hash, because the cursor is visible,
-# and the plain subject key would confirm a guess at a masked ID. The inner limit avoids hashing the rows of later
-# pages.
+# One page after the cursor (`after`, `after_key`). Ties are ordered by a salted hash of the subject key. The user can
+# see the cursor, and could use an unsalted key to confirm a guess at a masked ID. The inner limit avoids hashing the
+# rows of later pages.
 _PAGE_SQL = """
 SELECT *, md5(%(salt)s || subject_key)::uuid AS sort_key
   FROM (SELECT subject_key, type, id, sort_value FROM ({subjects}) subjects
@@ -101,6 +101,7 @@ def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
         return CursorPage(rows=[])
     exact = find_exact(filters)
     filters = _split_search(filters)
+    # `subjects` only serves to check whether there are more subjects than a prefix search reads.
     subjects = SubjectCount.objects.filter(recovery_status=STATUSES[filters.status], n__gt=0)
     if filters.type:
         subjects = subjects.alias(type_prefix=Left("type", TYPE_PREFIX))
@@ -118,7 +119,7 @@ def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
 
 
 def _fetch_page(filters: SubjectFilter) -> tuple[Sequence[Row], CountCursor | Cursor | None]:
-    """Return the rows of `_PAGE_SQL` for one page, and the cursor of the next."""
+    """Return one page of the matching subjects, and the cursor of the next page. The last page has the cursor None."""
     is_by_time = filters.sort == "last_seen"
     params: dict[str, object] = {
         "status": STATUSES[filters.status],
@@ -158,7 +159,7 @@ def _list_types() -> list[str]:
 
 
 def _has_outdated_masked_ids() -> bool:
-    """Return True if some `masked_id` was not built with the current masking rules, so that a search skips it."""
+    """Return True if some subject's ID was masked with outdated masking rules. A prefix search skips such subjects."""
     versions = SubjectCount.objects.aggregate(Min("rules_version"), Max("rules_version"))
     return any(version not in (None, get_view_version()) for version in versions.values())
 
@@ -189,7 +190,8 @@ def find_exact(filters: SubjectFilter) -> list[SubjectRow]:
     # A new subject type appears only in `SubjectDelta`, until the periodic job has updated `SubjectCount`.
     deltas = SubjectDelta.objects.filter(subject_id__in=[subject_id for _word, subject_id in interpretations])
     known_types.update(deltas.values_list("subject_type", flat=True).distinct()[:MAX_TYPES])
-    # Maps each possible (type, ID) to whether a queued message is about that subject.
+    # `word` is the type that the user has typed, or "". `name` is a type to try with the ID.
+    # `candidates` maps each possible (type, ID) to whether a queued message is about that subject.
     candidates: dict[tuple[str, str], bool] = {}
     for word, subject_id in interpretations:
         queued_types = list_queued_types(subject_id)

@@ -51,7 +51,10 @@ def list_configured_rules() -> list[SubjectRule]:
 
 
 def describe_settings() -> dict[str, Any]:
-    """Return the field values for `SubjectSettings`: a hash of the relevant settings, and the configured types."""
+    """Summarize the settings that affect subject rules, as field values for the `SubjectSettings` row.
+
+    "digest" is a hash of those settings. "subject_types" lists the types in the SUBJECT_RULES setting.
+    """
     rules = conf().subject_rules
     text = json.dumps([get_view_version(), [sorted(rule.items()) for rule in rules]])
     return {"digest": sha256(text.encode()).hexdigest(), "subject_types": [rule["subject"] for rule in rules]}

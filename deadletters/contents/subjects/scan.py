@@ -75,7 +75,8 @@ def continue_scan(seconds: float = 60) -> bool:
         rules, version = load_rules()
         letter_ids = list_unseen(version, BATCH_SIZE)
         findings = find_subjects(letter_ids, rules, seconds=deadline - time.monotonic())
-        # The scan is done. Any remaining search entries have no letter, because the letters' table was truncated.
+        # Without findings, the scan is done. `letter_ids` can still list search entries whose letters are gone, if the
+        # letters' table was truncated. Delete those entries, or they would stay unseen forever.
         if not findings:
             existing = DeadLetter.objects.filter(pk__in=letter_ids).values("pk")
             LetterSearchEntry.objects.filter(pk__in=letter_ids).exclude(pk__in=existing).delete()
@@ -127,14 +128,14 @@ def save_findings(findings: Sequence[Finding], version: str, *, is_arrival: bool
 
 
 def _list_kept_types(finding: Finding, *, is_arrival: bool) -> list[str]:
-    """Return the subject types whose existing links to a letter are kept, even if the rules did not find them again.
+    """Return the subject types for which a letter keeps its earlier subjects, even if the rules no longer find them.
 
-    A rule's type is kept when the rule may have missed a subject that it found earlier:
+    A rule can miss a subject that it found earlier. Its type is therefore listed in these cases:
 
     - The rules had a problem with the letter.
-    - A worker reported the task as unregistered, after which its positional arguments may be masked.
-    - The letter has failed more than once, and either the new failure is just being stored, or the rule reads the
-      headers or properties, which a new failure can replace.
+    - A worker reported that it does not know the task. The positional arguments may be masked from then on.
+    - The letter has failed again, and the new failure is just being stored (`is_arrival`).
+    - The letter has failed again, and the rule reads headers or properties, which a new failure can replace.
     """
     return [
         rule.subject_type
