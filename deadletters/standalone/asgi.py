@@ -1,6 +1,6 @@
 """The ASGI application of `deadletters web`, which passes each request to a pool of threads that run Django.
 
-Browsers use the pool `_pages`. Programs, such as workers that report failures and other API clients, use `_workers`.
+Browsers use the pool `_pages`. Programs, such as workers that report failures and other API clients, use `_programs`.
 The pools are separate so that neither kind of client can block the other. `gateway` explains how a pool works.
 """
 
@@ -14,16 +14,16 @@ from deadletters.standalone.gateway import Message, Pool, Receive, Send, is_from
 from queues.conf import conf as queues_conf
 
 PAGE_THREADS = max(conf().web_threads // 3, 1)
-WORKER_THREADS = max(conf().web_threads - PAGE_THREADS, 1)
+PROGRAM_THREADS = max(conf().web_threads - PAGE_THREADS, 1)
 
 # A pool reads the whole body before the request is authenticated, so it needs a size limit. These limits are generous,
 # because the views enforce stricter limits with better error messages.
 MAX_PAGE_BODY_BYTES = 4 * settings.DATA_UPLOAD_MAX_MEMORY_SIZE
-MAX_WORKER_BODY_BYTES = 2 * queues_conf().max_payload_bytes + RECORD_OVERHEAD_BYTES
+MAX_PROGRAM_BODY_BYTES = 2 * queues_conf().max_payload_bytes + RECORD_OVERHEAD_BYTES
 
 _pages = Pool(wsgi_application, threads=PAGE_THREADS, max_body_bytes=MAX_PAGE_BODY_BYTES)
-_workers = Pool(
-    wsgi_application, threads=WORKER_THREADS, max_body_bytes=MAX_WORKER_BODY_BYTES, needs_token=True, yields_to=_pages
+_programs = Pool(
+    wsgi_application, threads=PROGRAM_THREADS, max_body_bytes=MAX_PROGRAM_BODY_BYTES, needs_token=True, yields_to=_pages
 )
 # Each health check has its own thread, because a late answer gets a busy server restarted or taken out of its load
 # balancer. The two checks do not share a thread, because /readyz waits for the database and /healthz must not.
@@ -32,6 +32,6 @@ _probes = {path: Pool(wsgi_application, threads=1, max_body_bytes=0) for path in
 
 async def application(scope: Message, receive: Receive, send: Send) -> None:
     """Pass an HTTP request to the thread pool for health checks, programs or browsers."""
-    default_pool = _workers if is_from_program(scope) else _pages
+    default_pool = _programs if is_from_program(scope) else _pages
     pool = _probes.get(scope["path"], default_pool)
     await pool(scope, receive, send)

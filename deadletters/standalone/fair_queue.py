@@ -76,7 +76,8 @@ class FairQueue:
             if not free:
                 return
             key = min(self.waiting, key=lambda key: self.running[key])
-            if self.running[key] >= MAX_THREAD_FRACTION * (self.running[key] + free):
+            unused_by_others = self.running[key] + free
+            if self.running[key] >= MAX_THREAD_FRACTION * unused_by_others:
                 return  # The other waiting queues have at least as many threads, so they are at the limit too.
             self.running[key] += 1
             # `min` picks the first key in a tie. Moving this key to the end makes tied queues take turns.

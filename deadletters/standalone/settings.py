@@ -282,8 +282,7 @@ if env.flag("DEADLETTERS_CAPTURE_CELERY", default=DEMO):
     # The connector warns if its spool (the directory of unsent reports) is on a temporary disk. With an embedded
     # database, `deadletters run` already gives that warning for the whole data directory.
     _is_database_embedded = DATABASES["default"]["HOST"] == str(DataPaths(data=DATA_DIR).sockets)
-    _options = {"warn_if_temporary": not _is_database_embedded}
-    _options |= _capture_options
+    _options = {"warn_if_temporary": not _is_database_embedded} | _capture_options
     if "celery" not in DEADLETTERS.get("CONNECTORS", {}):
         # With this setting, the dashboard's advice refers to DEADLETTERS_CAPTURE_OPTIONS instead of a settings file.
         OPTIONS_FROM_ENVIRONMENT = {"celery": _capture_options}
@@ -312,7 +311,7 @@ structlog.configure(
 logging.captureWarnings(True)
 
 
-def is_worth_logging(record: logging.LogRecord) -> bool:
+def filter_out_ticks(record: logging.LogRecord) -> bool:
     """Return False for the line that beat logs whenever it sends the frequent `queues.tick` task.
 
     At the DEBUG log level, every record is kept.
@@ -320,13 +319,13 @@ def is_worth_logging(record: logging.LogRecord) -> bool:
     return LOG_LEVEL == "DEBUG" or not record.getMessage().endswith(" (queues.tick)")
 
 
-def is_unexpected_response(record: logging.LogRecord) -> bool:
+def filter_out_worker_429s(record: logging.LogRecord) -> bool:
     """Return False for the log record of a 429 response to a worker, which can occur hundreds of times a second.
 
     At the DEBUG log level, every record is kept.
     """
-    is_wait = getattr(record, "status_code", None) == 429 and "/api/v1/worker/" in record.getMessage()
-    return LOG_LEVEL == "DEBUG" or not is_wait
+    is_worker_429 = getattr(record, "status_code", None) == 429 and "/api/v1/worker/" in record.getMessage()
+    return LOG_LEVEL == "DEBUG" or not is_worker_429
 
 
 # LOGGING must not contain a lambda. Granian pickles it for worker processes that are not forked, as on Python 3.14.
@@ -343,8 +342,8 @@ LOGGING = {
         },
     },
     "filters": {
-        "no_ticks": {"()": "django.utils.log.CallbackFilter", "callback": is_worth_logging},
-        "no_waits": {"()": "django.utils.log.CallbackFilter", "callback": is_unexpected_response},
+        "no_ticks": {"()": "django.utils.log.CallbackFilter", "callback": filter_out_ticks},
+        "no_waits": {"()": "django.utils.log.CallbackFilter", "callback": filter_out_worker_429s},
     },
     "handlers": {
         # Write to the original stderr, because Celery replaces `sys.stderr` with an object that logs.

@@ -285,7 +285,8 @@ def _generate_failures(incident: Incident, random: Random, now: datetime) -> Ite
     orders_during_incident = incident.duration // ORDER_INTERVAL
     for index in sorted(random.sample(range(orders_during_incident), incident.count)):
         failed_at = now - incident.age + index * ORDER_INTERVAL
-        number = FIRST_ORDER_NUMBER + (failed_at - (now - WEEK)) // ORDER_INTERVAL
+        history_start = now - WEEK
+        number = FIRST_ORDER_NUMBER + (failed_at - history_start) // ORDER_INTERVAL
         order = build_order(random, number, incident.scenario, incident.country)
         order["cents"] = sum(line["quantity"] * line["cents"] for line in order["lines"])
         if incident.message_type == "shop.ShipOrder":
@@ -297,7 +298,8 @@ def _get_build(age: timedelta) -> str:
     """Return the build that was running `age` ago."""
     if age <= CURRENT_BUILD_AGE:
         return conf().generation
-    return [name for name, build_age in EARLIER_BUILDS.items() if build_age >= age][-1]
+    already_deployed = [name for name, build_age in EARLIER_BUILDS.items() if build_age >= age]
+    return already_deployed[-1]
 
 
 def _generate_task_failures(random: Random, now: datetime) -> Iterator[ImportedMessage]:
