@@ -13,6 +13,7 @@ from deadletters.conf import conf
 from deadletters.standalone.gateway import Message, Pool, Receive, Send, is_from_program
 from queues.conf import conf as queues_conf
 
+# Browsers get a third of the threads, and programs get the rest.
 PAGE_THREADS = max(conf().web_threads // 3, 1)
 PROGRAM_THREADS = max(conf().web_threads - PAGE_THREADS, 1)
 
@@ -25,8 +26,8 @@ _pages = Pool(wsgi_application, threads=PAGE_THREADS, max_body_bytes=MAX_PAGE_BO
 _programs = Pool(
     wsgi_application, threads=PROGRAM_THREADS, max_body_bytes=MAX_PROGRAM_BODY_BYTES, needs_token=True, yields_to=_pages
 )
-# Each health check has its own thread, because a late answer gets a busy server restarted or taken out of its load
-# balancer. The two checks do not share a thread, because /readyz waits for the database and /healthz must not.
+# Health checks must not wait behind other requests. After a late answer, the server could be restarted or taken out of
+# its load balancer. Each check has its own thread, because /readyz waits for the database and /healthz must not.
 _probes = {path: Pool(wsgi_application, threads=1, max_body_bytes=0) for path in ("/healthz", "/readyz")}
 
 

@@ -102,8 +102,8 @@ class UserAdmin(AuditMixin, auth_admin.UserAdmin):  # type: ignore[type-arg]
 class GroupAdmin(AuditMixin, auth_admin.GroupAdmin):
     """Django's admin for user groups, with auditing.
 
-    It also shows the sources (services, connectors and queues) to which the group's permissions are limited, with a
-    link to edit that `SourceLimit`.
+    A `SourceLimit` can restrict a group's permissions to certain sources (services, connectors and queues). The
+    group's page shows those sources, with a link to change them.
     """
 
     readonly_fields = ("sources",)
@@ -146,7 +146,8 @@ class PeriodicTaskAdmin(AuditMixin, beat_admin.PeriodicTaskAdmin):  # type: igno
     def run_tasks(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         for task in queryset:  # Audit before sending, because a task that has been sent cannot be rolled back.
             _record(request, "run", task, after={"task": task.task})
-            # The Celery task of a periodic job runs the job only if it is due, so make the job due.
+            # The task may belong to one of the periodic jobs in `queues.maintenance`. It would then skip a job that is
+            # not due yet, so make the job due.
             for job in periodic.get_periodic_jobs():
                 if job.entry and job.entry.task == task.task:
                     periodic.make_due(job.name)
@@ -168,7 +169,7 @@ def register() -> None:
 
 @contextmanager
 def _audit_changes(request: HttpRequest, queryset: QuerySet[Any]) -> Iterator[None]:
-    """Lock the rows, run the block, and record the fields that it changed."""
+    """Lock the rows of `queryset` during the `with` block, and then write an audit entry for each changed row."""
     with transaction.atomic():
         rows = [(row, _get_values(row)) for row in queryset.select_for_update(of=["self"])]
         yield
@@ -199,8 +200,11 @@ def _get_values(obj: Model) -> dict[str, str]:
 def _record(request: HttpRequest, event: str, obj: Model, **snapshots: dict[str, str]) -> None:
     """Write an audit entry about `obj`, with its field values masked and truncated.
 
-    `event` ends the name of the audit action, as in "user_deleted". `snapshots` are the keyword arguments `before`
-    and `after`, each a dict of field values. The object's name is added to each, to show which row has changed.
+    Args:
+        request: The request of the user who made the change.
+        event: What happened. For example, "deleted" for a `User` gives the audit action "user_deleted".
+        obj: The row that was changed. Its name is included in the entry.
+        **snapshots: `before=`, `after=` or both, each a dict of field values.
     """
     label = {"name": getattr(obj, "name", None) or str(obj)}
     limits = {field.name: MAX_LIST_LENGTH for field in obj._meta.many_to_many}

@@ -55,11 +55,11 @@ def restore(file: Path) -> None:
 def _use_database(paths: DataPaths) -> Iterator[tuple[Path, str]]:
     """Yield the directory that contains `pg_dump` and `pg_restore`, and the URL of the database.
 
-    If the database is embedded and its server is not running, the server runs for the duration of the block.
+    An embedded server that is not running is started before the `with` block, and stopped afterwards.
     """
     if external_url := get_external_database_url():
-        # Prefer DEADLETTERS_POSTGRES_VERSION. `Postgres` would choose the version of any data that is left in the
-        # data directory, which may be older than the external server.
+        # DEADLETTERS_POSTGRES_VERSION chooses the programs' version. Without it, use the embedded server's programs.
+        # Those match any data that is left in the data directory, so they may be too old for the external server.
         if version := get_requested_version():
             yield find_program([POSTGRES], version, None).path.parent, external_url
         else:

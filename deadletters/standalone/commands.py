@@ -37,7 +37,7 @@ def web(*, bind: str | None, port: int | None, workers: int) -> None:
 
 
 def worker(arguments: Sequence[str]) -> None:
-    """Run a Celery worker. It consumes every queue unless `arguments` contains `--queues`."""
+    """Run a Celery worker, by default for all the dashboard's queues. `arguments` are passed to `celery worker`."""
     _require("DATABASE_URL", "CELERY_BROKER_URL")
     prepare.load_settings()
     demo_queues = [DEMO_QUEUE] if is_demo_enabled() else []

@@ -44,9 +44,10 @@ class Environment(environ.FileAwareEnv):  # type: ignore[misc]
     known_variables: ClassVar[set[str]] = {
         PREFIX + name for name in ("BIND", "PORT", "CACHE_DIR", "POSTGRES_VERSION", "THIRD_PARTY_SERVERS")
     }
-    """The names that `find_misspelt` accepts as valid.
+    """The correctly spelt variable names, for `find_misspelt`.
 
-    `get_value` adds each variable that it reads. The initial names are those that the Django settings may never read.
+    A name is added whenever its variable is read. The names above are listed in advance, because this process might
+    not read them through this class.
     """
 
     def get_value(self, var: str, *args: Any, **kwargs: Any) -> Any:
@@ -151,7 +152,7 @@ def get_secret_key() -> str:
 
 
 def get_bind_address(option: str | None = None) -> str:
-    """Return the IP address to listen on: `option`, DEADLETTERS_BIND or the loopback address."""
+    """Return the IP address to listen on. The `--bind` value (`option`) overrides DEADLETTERS_BIND and 127.0.0.1."""
     address = option or env.text("DEADLETTERS_BIND") or "127.0.0.1"
     try:
         return str(ipaddress.ip_address(address))
@@ -189,7 +190,7 @@ def get_apps() -> list[str]:
 
 
 def is_demo_enabled() -> bool:
-    """Return DEADLETTERS_DEMO, which `make run` turns on."""
+    """Return True if DEADLETTERS_DEMO turns on the demo shop, as it does in `make run`."""
     return env.flag("DEADLETTERS_DEMO", default=False)
 
 
@@ -214,8 +215,8 @@ def get_alert_channels() -> dict[str, str]:
 def get_base_url(allowed_hosts: list[str], *, is_https: bool) -> str:
     """Return the dashboard's public URL for links in notifications, or "" if there is none.
 
-    The URL is DEADLETTERS_BASE_URL. If that is unset but DEADLETTERS_ALERT_URL is set, notifications still need a URL,
-    so it is built from the first of `allowed_hosts` that is not local, or else from 127.0.0.1.
+    DEADLETTERS_BASE_URL is used if it is set. Otherwise a URL is guessed when DEADLETTERS_ALERT_URL turns on
+    notifications. The guess uses the first public name in `allowed_hosts`, and falls back to 127.0.0.1.
     """
     if url := env.text("DEADLETTERS_BASE_URL"):
         return url

@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 MAX_WAITING = 500
 """The most requests that may wait. Each holds a connection, and a server process may be limited to 768 connections."""
 MAX_WAIT_SECONDS = 8
-"""The longest wait for a thread. A worker times out after 20 seconds and retries, so a late response is wasted."""
+"""The longest wait for a thread. A worker's request times out after 20 seconds, so a late response is wasted."""
 MAX_THREAD_FRACTION = 0.6
 """Limits a queue to this fraction of the threads that other queues are not using, rounded up.
 
@@ -21,11 +21,7 @@ For example, a single busy queue gets 6 of 10 threads, which leaves 4 free for o
 
 
 class Overloaded(Exception):
-    """A request was refused a thread.
-
-    Either it waited for `MAX_WAIT_SECONDS`, or more than `MAX_WAITING` requests were waiting and it was the newest
-    request in the longest queue.
-    """
+    """A request was refused a thread, because it waited too long or too many requests were waiting."""
 
 
 class FairQueue:

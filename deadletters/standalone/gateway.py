@@ -46,8 +46,9 @@ Send = Callable[[Message], Awaitable[None]]
 
 API_PATH = "/api/v1/"
 BODY_SECONDS = 5
-"""The initial time limit for receiving a body. It grows by one second for every `MIN_BYTES_PER_SECOND` received."""
+"""The initial time limit for receiving a body."""
 MIN_BYTES_PER_SECOND = 10_000
+"""Each time that this many bytes of a body arrive, the time limit grows by one second."""
 MAX_SILENCE_SECONDS = 20
 """The longest pause between two chunks of a body."""
 MAX_BUFFERED_BYTES = 32 * 1024 * 1024
@@ -56,6 +57,7 @@ SMALL_BODY_BYTES = 64 * 1024
 """Bodies up to this size are exempt from the memory limit, so that large uploads cannot block heartbeats and forms."""
 RESPONSE_PART_BYTES = 64 * 1024
 STALLED_DOWNLOAD_SECONDS = 300
+"""How long a client may take to accept one part of a response."""
 YIELD_SECONDS = 0.5
 """The longest that a low-priority request waits for page requests to finish, to avoid competing for the GIL."""
 MAX_CREDENTIALS = 10_000
@@ -85,9 +87,10 @@ class Threads:
     async def wait_until_free(self, queued_at: float) -> None:
         """Wait briefly for all threads of this pool to be free. Another pool calls this to give this pool priority.
 
-        The deadline is `YIELD_SECONDS` after the earlier of two times: when this pool became busy, and when the waiting
-        request was queued (`queued_at`). A request that has already spent that long in its queue therefore does not
-        wait again.
+        The wait also ends in either of these cases:
+
+        - This pool has been busy for `YIELD_SECONDS`.
+        - `YIELD_SECONDS` have passed since `queued_at`, the time when the caller's request was queued.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout_at(min(self.busy_since, queued_at) + YIELD_SECONDS):
@@ -127,8 +130,10 @@ class Threads:
 class Allowance:
     """Tracks the bytes of request bodies that each sender has in memory, against a shared limit.
 
-    A sender is refused more memory once it uses half of the limit. No more than that half is counted against the other
-    senders, so one sender cannot lock them out. The class is not thread-safe, so use it only from the event loop.
+    A sender that uses half of the limit gets no more memory. One large body can still take a sender past that half.
+    The excess is ignored when other senders ask for memory, so that one sender cannot lock them out.
+
+    The class is not thread-safe, so use it only from the event loop.
     """
 
     def __init__(self, limit: int) -> None:
@@ -136,7 +141,7 @@ class Allowance:
         self.used: Counter[str] = Counter()
 
     def has_room(self, sender: str, *, excluding: int = 0) -> bool:
-        """Return True if `sender` may use more memory. `excluding` is a number of bytes to deduct from its usage."""
+        """Return True if `sender` may use more memory, not counting `excluding` bytes of its current usage."""
         half = self.limit // 2
         own_usage = self.used[sender] - excluding
         other_usage = sum(min(amount, half) for name, amount in self.used.items() if name != sender)
@@ -166,8 +171,7 @@ class Senders:
     def set(self, credential: str, name: str) -> None:
         """Record that `name` owns the credential, or forget the credential if `name` is "".
 
-        An owner at `MAX_CREDENTIALS_PER_SENDER` loses its own oldest credential, so one owner cannot fill the cache.
-        If the whole cache is full, its oldest credential is dropped.
+        The cache has a size limit for each owner, and another in total. The oldest credential is dropped to make room.
         """
         if not credential or name == self.get(credential):
             return
@@ -190,11 +194,9 @@ class Pool:
         application: The WSGI application.
         threads: The number of threads. Each can keep a database connection.
         max_body_bytes: A longer body is refused with status 413.
-        needs_token: If True, a request's sender is identified by its bearer token, and all unknown tokens together
-            are limited like one sender. If False, the sender is identified by the session cookie, and unknown sessions
-            are limited like one sender per IP address.
-        yields_to: Another pool that has priority. Low-priority requests wait up to `YIELD_SECONDS` for that pool to
-            be idle. They are the workers' uploads of failures, and all requests that are made as a user.
+        needs_token: True to identify a request's sender by its bearer token, and False to use its session cookie.
+        yields_to: Another pool that has priority. A user's API requests and a worker's non-urgent uploads wait up to
+            `YIELD_SECONDS` for that pool to be idle.
     """
 
     def __init__(
@@ -240,8 +242,8 @@ class Pool:
                 message = _("The body did not arrive in time. Send the request again.")
                 await _send_error(send, error_response(HTTPStatus.REQUEST_TIMEOUT, "request_timeout", message))
             else:
-                # `WAS_REFUSED` makes the view record that the server was overloaded or down for this sender. An unknown
-                # token counts too, because every token is unknown when this process has just started.
+                # Tell the view if this sender's earlier requests may have been refused, so that it records an overload.
+                # Assume so for an unknown token too: the server may have been down, and forgets all tokens on restart.
                 has_unknown_token = self.needs_token and not sender
                 if sender in self.refused_senders or has_unknown_token:
                     self.refused_senders.discard(sender)
@@ -257,7 +259,11 @@ class Pool:
         return _read_token(environ) if self.needs_token else _read_session_key(environ)
 
     def _get_quota_key(self, sender: str, environ: WSGIEnvironment) -> str:
-        """Return the key under which a request's use of threads and memory is counted. `sender` is "" if unknown."""
+        """Return the key under which a request's use of threads and memory is counted.
+
+        The key is normally the sender's name. All unknown tokens share one key, and unknown sessions share one key for
+        each IP address. A client therefore gains nothing by inventing credentials.
+        """
         if sender:
             return sender
         if self.needs_token:
@@ -266,11 +272,11 @@ class Pool:
         return f"unknown at {read_client_address(environ)}"
 
     def _record_response(self, status: int, environ: WSGIEnvironment) -> None:
-        """Cache the sender's name that Django has put in `environ[SENDER]`. After a 503, mark the sender as refused."""
+        """Remember who sent a request, now that Django has authenticated it, and whether Django answered with 503."""
         credential = self._read_credential(environ)
         if SENDER in environ:
             self.senders.set(credential, environ[SENDER])
-        if status == HTTPStatus.SERVICE_UNAVAILABLE:  # The view had no database in which to record the refusal.
+        if status == HTTPStatus.SERVICE_UNAVAILABLE:  # Without a database, the view could not record this itself.
             self._record_refusal(self.senders.get(credential))
 
     def _record_refusal(self, sender: str) -> None:
@@ -288,8 +294,8 @@ class Pool:
 
         A thread is taken only while a part of the response is produced, so a slow download does not occupy a thread.
         """
-        start: Message = {"type": "http.response.start"}
-        parts = _run(self.application, environ, start)
+        start: Message = {"type": "http.response.start"}  # `_run` adds the status and the headers.
+        parts = _run(self.application, environ, start)  # A generator: Django is not called until `next(parts)`.
         is_user = sender.startswith("user ")
         # `can_wait` is True for a worker's upload that reports failures or successes, and nothing urgent.
         is_low_priority = is_user or can_wait(environ["wsgi.input"].getvalue()[:SMALL_BODY_BYTES])
@@ -318,7 +324,7 @@ class Pool:
 
 
 class _Body:
-    """Buffers a request's body in memory. If the memory limit is exceeded, the body is discarded and `file` closed."""
+    """Buffers a request's body in `file`, a `BytesIO`. A body over the memory limit is discarded by closing `file`."""
 
     def __init__(self, memory: Allowance, quota_key: str) -> None:
         self.memory = memory
@@ -368,8 +374,8 @@ class _Body:
 def is_from_program(scope: Message) -> bool:
     """Return True if a request comes from a program rather than a browser.
 
-    That is a request for the API, or a request with a bearer token and no session cookie. A token alone does not decide
-    it, because a proxy may add a token to a browser's requests.
+    Every request for the API counts as a program's. So does a request with a bearer token and no session cookie. The
+    cookie is checked because a proxy may add a token to a browser's requests.
     """
     environ = _build_environ(scope)
     return scope["path"].startswith(API_PATH) or bool(_read_token(environ) and not _read_session_key(environ))
@@ -427,8 +433,8 @@ def _build_environ(scope: Message) -> WSGIEnvironment:
 def _run(application: WSGIApplication, environ: WSGIEnvironment, start: Message) -> Generator[Message, None, None]:
     """Call the WSGI application, and yield the response body as ASGI messages of about `RESPONSE_PART_BYTES` each.
 
-    The status and headers are written into `start` before the first message is yielded. Each step of the generator
-    may run in a different thread.
+    `start` is the ASGI message that begins the response. The status and headers are written into it before the first
+    part of the body is yielded. Each step of the generator may run in a different thread.
     """
 
     def start_response(status: str, headers: list[tuple[str, str]], _exc_info: object = None) -> Any:
@@ -441,7 +447,7 @@ def _run(application: WSGIApplication, environ: WSGIEnvironment, start: Message)
             if len(content) >= RESPONSE_PART_BYTES:
                 yield {"type": "http.response.body", "body": content, "more_body": True}
                 content = b""
-                close_old_connections()  # As Django does at the start of a request.
+                close_old_connections()  # This may now be another thread, whose database connection is stale.
             content += chunk
     yield {"type": "http.response.body", "body": content, "more_body": False}
 

@@ -30,10 +30,10 @@ class WorkerMiddleware:
 
 
 class AuthenticatedSenderMiddleware:
-    """Stores the authenticated user's ID in `request.META[SENDER]`, unless the view has already set that key.
+    """Tells the gateway which user sent a request, by storing a name such as "user 7" in `request.META[SENDER]`.
 
-    The web server's `gateway` reads the value to learn who owns the request's session or API token. It then puts all
-    later requests of that user in one queue, so that no user can take all the threads.
+    The gateway then recognises that user's later requests by their session or API token, and keeps the user from
+    taking all the threads. A name that the view has already stored is kept.
 
     This middleware must come after `SessionPolicyMiddleware`, which loads the user with a statement timeout.
     """

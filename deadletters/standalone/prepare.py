@@ -58,7 +58,8 @@ def main() -> int:
             call_command("demo_history")
     except ModuleNotFoundError as exc:
         raise StartupError(f"{exc}. Install it, or check DEADLETTERS_APPS.") from exc
-    for name, similar in env.find_misspelt():  # Only a warning, because a configuration file can use any variable.
+    # An unknown variable is not an error, because the configuration file can refer to any variable as `${NAME}`.
+    for name, similar in env.find_misspelt():
         sys.stderr.write(f"Warning: {name} is not a setting. Did you mean {similar}?\n")
     sys.stdout.write(json.dumps({"password": password, "time_limit": get_longest_time_limit()}) + "\n")
     return 0
@@ -125,10 +126,12 @@ def _limit_all_lock_waits(plan: Any, **_: Any) -> None:
 
 
 def ensure_admin_user(login_file: Path) -> str | None:
-    """Create the user "admin" if neither that user nor a superuser exists, and save the password in `login_file`.
+    """Create the superuser "admin" on a new installation, and save its password in `login_file`.
+
+    Nothing is created if the database already has a superuser or a user named "admin".
 
     Returns:
-        The password of "admin". None if there is no such user, or `login_file` does not have the current password.
+        The current password of "admin" if `login_file` has it, and otherwise None.
     """
     from django.contrib.auth.models import User
 
@@ -176,14 +179,14 @@ def _check_broker() -> None:
 def _migration_lock() -> Iterator[None]:
     """Hold an advisory lock so that two hosts do not migrate at the same time.
 
-    It is a transaction-level lock on a second connection, because a session-level lock does not work through
-    PgBouncer. The lock is polled instead of awaited: a waiting query would hold a snapshot, and deadlock with a
-    CREATE INDEX CONCURRENTLY in the other host's migration.
+    Session-level locks do not work through PgBouncer, so an open transaction on a second connection holds the lock.
     """
     deadline = time.monotonic() + LOCK_TIMEOUT_SECONDS
     with closing(connection.copy()) as holder:
         holder.set_autocommit(False)
         with holder.cursor() as cursor:
+            # Poll, because a query that waits for the lock could deadlock. The other host may hold the lock while it
+            # runs CREATE INDEX CONCURRENTLY, which waits for all older queries to finish, including the waiting query.
             while True:
                 cursor.execute("SET LOCAL idle_in_transaction_session_timeout = 0")
                 cursor.execute("SELECT pg_try_advisory_xact_lock(%s)", [ADVISORY_LOCK])

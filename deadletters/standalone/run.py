@@ -1,8 +1,11 @@
 """`deadletters run`: start and supervise every process of the stand-alone product on one machine.
 
-This process is called the *launcher*. It starts its own (embedded) PostgreSQL and Valkey, unless DATABASE_URL and
-CELERY_BROKER_URL name external servers. It then runs the set-up steps in `prepare`, starts the web server, a Celery
-worker and beat, and restarts any process that exits.
+This process is called the *launcher*. It does the following:
+
+1. Start its own (embedded) PostgreSQL and Valkey. DATABASE_URL and CELERY_BROKER_URL select external servers instead.
+2. Run the set-up steps in `prepare`.
+3. Start the web server, a Celery worker and beat.
+4. Restart any process that exits.
 """
 
 import http.client
@@ -113,11 +116,13 @@ def _prepare(environment: dict[str, str]) -> tuple[str | None, float]:
     """Run the set-up steps in a subprocess, so that the launcher never loads the Django apps.
 
     Returns:
-        The password of the admin user, or None if it is unknown, and the longest time limit of a task in seconds.
+        `(password, time_limit)`. `password` is the admin user's password, or None if it is unknown. `time_limit` is
+        the most seconds that any task may run.
     """
     command = [sys.executable, "-m", "deadletters.standalone.prepare"]
     result = subprocess.run(command, env=environment, capture_output=True, text=True, errors="replace", check=False)
     lines = [line for line in result.stderr.splitlines() if line.strip()]
+    # Show a crash in full. An expected error is on the last line, after any warnings.
     if result.returncode and "Traceback" in result.stderr:
         raise StartupError("\n".join(lines))
     if result.returncode:

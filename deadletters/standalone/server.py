@@ -51,7 +51,7 @@ def serve(address: str, port: int, workers: int = 1) -> None:
 
 
 def _raise_file_limit() -> int:
-    """Raise the limit on open files to `MAX_OPEN_FILES`, or to the hard limit if lower. Return that number."""
+    """Let this process open `MAX_OPEN_FILES` files, or as many as the system allows. Return the number of files."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     limit = MAX_OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, MAX_OPEN_FILES)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, limit), hard))

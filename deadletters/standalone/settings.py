@@ -114,8 +114,8 @@ TEMPLATES = [
 DATABASES = {"default": database_settings(DATABASE_URL)}
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 
-# A *drain* is a Celery task that runs the handlers of queued messages. It starts handlers for up to DRAIN_SECONDS, and
-# the last one may run for HANDLER_SECONDS, so Celery's time limit must exceed the sum.
+# A *drain* is a Celery task that runs the handlers of queued messages. It keeps starting handlers for DRAIN_SECONDS.
+# The last handler may then run for HANDLER_SECONDS, so Celery's time limit must exceed the sum.
 DRAIN_SECONDS = 10
 HANDLER_SECONDS = 300
 CELERY_TASK_ACKS_LATE = True
@@ -134,8 +134,9 @@ CELERY_BROKER_HEARTBEAT = connections.HEARTBEAT_SECONDS
 _redis_options = {
     **connections.get_broker_timeouts()["redis"],
     "socket_keepalive": True,
-    "socket_keepalive_options": connections.get_socket_keepalives(),  # No timeout applies to a worker's wait for tasks.
+    "socket_keepalive_options": connections.get_socket_keepalives(),  # Detects a lost broker while a worker is idle.
     "health_check_interval": connections.BROKER_TIMEOUT_SECONDS,
+    # Redeliver a crashed worker's task soon after its time limit has passed. Look for such tasks every 10 seconds.
     "visibility_timeout": CELERY_TASK_TIME_LIMIT + 10,
     "unacked_restore_interval": 10,
     "unacked_restore_throttle": 1,
@@ -240,7 +241,7 @@ if ARCHIVE_DIR:
         "OPTIONS": {"location": ARCHIVE_DIR, "file_permissions_mode": 0o600},
     }
 
-_deploy_retry_days = None
+_deploy_retry_days = None  # None lets a deploy retry letters of any age.
 if env.text("DEADLETTERS_DEPLOY_RETRY_DAYS").lower() != "none":
     _deploy_retry_days = env.number("DEADLETTERS_DEPLOY_RETRY_DAYS", default=7, minimum=1, maximum=36_500)
 
@@ -261,6 +262,7 @@ DEADLETTERS: dict[str, Any] = {
     "SECTION_TIMEOUT_SECONDS": env.number("DEADLETTERS_SECTION_TIMEOUT_SECONDS", default=2, minimum=1, maximum=60),
     "PAGE_TIMEOUT_SECONDS": env.number("DEADLETTERS_PAGE_TIMEOUT_SECONDS", default=10, minimum=1, maximum=600),
     "WEB_THREADS": env.number("DEADLETTERS_WEB_THREADS", default=24, minimum=1, maximum=1000),
+    # HTTPS implies one proxy in front, because the web server itself speaks only plain HTTP.
     "PROXY_COUNT": env.number("DEADLETTERS_PROXY_COUNT", default=int(HTTPS), minimum=0, maximum=10),
     **_config_file,
 }
@@ -277,6 +279,8 @@ if DEMO:
     }
     DEADLETTERS.setdefault("LINKS", [_links])
     DEADLETTERS.setdefault("SUBJECT_LINKS", {"order": "https://shop.example.com/orders/{id}/"})
+
+# The Celery connector captures the failures of this project's own Celery tasks, such as the demo's.
 _capture_options = env.json_object("DEADLETTERS_CAPTURE_OPTIONS")
 if env.flag("DEADLETTERS_CAPTURE_CELERY", default=DEMO):
     # The connector warns if its spool (the directory of unsent reports) is on a temporary disk. With an embedded
@@ -284,7 +288,8 @@ if env.flag("DEADLETTERS_CAPTURE_CELERY", default=DEMO):
     _is_database_embedded = DATABASES["default"]["HOST"] == str(DataPaths(data=DATA_DIR).sockets)
     _options = {"warn_if_temporary": not _is_database_embedded} | _capture_options
     if "celery" not in DEADLETTERS.get("CONNECTORS", {}):
-        # With this setting, the dashboard's advice refers to DEADLETTERS_CAPTURE_OPTIONS instead of a settings file.
+        # The dashboard sometimes advises changing a connector's options. This setting makes the advice name
+        # DEADLETTERS_CAPTURE_OPTIONS instead of a settings file.
         OPTIONS_FROM_ENVIRONMENT = {"celery": _capture_options}
     DEADLETTERS["CONNECTORS"] = {
         "celery": {"BACKEND": "deadletters.connectors.celery.CeleryConnector", "OPTIONS": _options},
@@ -354,7 +359,7 @@ LOGGING = {
         "django.request": {"filters": ["no_waits"]},
         # At DEBUG, these log the secret parts of an alert channel's URL.
         **{name: {"level": "INFO" if LOG_LEVEL == "DEBUG" else LOG_LEVEL} for name in ("apprise", "urllib3")},
-        # At INFO, each of these loggers writes a line for every `queues.tick` task: 50,000 lines on an idle day.
+        # At INFO, each of the next three loggers writes a line per `queues.tick` task: 50,000 lines on an idle day.
         "celery.beat": {"filters": ["no_ticks"]},
         **{
             name: {"level": "WARNING" if LOG_LEVEL == "INFO" else LOG_LEVEL}

@@ -20,8 +20,8 @@ SETTINGS = "deadletters.standalone.settings"
 def run_with_services(argv: Sequence[str], *, is_durable: bool = False) -> int:
     """Run a command with DATABASE_URL and CELERY_BROKER_URL set, and return its exit code.
 
-    PostgreSQL and Valkey are started for the duration of the command, unless their variable is already set. Their
-    data is temporary, unless DEADLETTERS_DATA_DIR is set.
+    A variable that is already set is kept. For each missing variable, an embedded PostgreSQL or Valkey server runs
+    until the command ends. The servers' data goes in DEADLETTERS_DATA_DIR, or by default in a temporary directory.
 
     Args:
         argv: The command and its arguments.
@@ -65,7 +65,7 @@ def _run(argv: Sequence[str], environment: dict[str, str], bin_dir: Path | None)
 
 @contextmanager
 def _forward_signals(process: subprocess.Popen[bytes]) -> Iterator[None]:
-    """Forward SIGTERM and ignore SIGINT, which the terminal already sends to the child."""
+    """Forward SIGTERM to `process` during the block. SIGINT is ignored, as the terminal sends it to `process` too."""
 
     def forward(signum: int, _frame: FrameType | None) -> None:
         process.send_signal(signum)

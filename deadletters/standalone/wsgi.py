@@ -10,7 +10,8 @@ from django.core.wsgi import get_wsgi_application
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "deadletters.standalone.settings")
 application = get_wsgi_application()
 
-# Imported modules are never freed. Freezing them shortens garbage collection pauses during requests.
+# Import all views now, and then exclude the existing objects from garbage collection. Modules are never freed anyway,
+# and skipping them shortens the collector's pauses during requests.
 import_module(settings.ROOT_URLCONF)
 gc.collect()
 gc.freeze()

@@ -72,9 +72,10 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]  # allauth is
         return user
 
     def pre_login(self, request: HttpRequest, user: Any, **kwargs: Any) -> Any:
-        """Store the user's `FactorVersion` number in the session, before allauth decides whether to ask for a code.
+        """Store the user's factor version (a count of second-factor changes) in the session as a sign-in begins.
 
-        `login` compares the number, to detect a second factor that was added or removed during the sign-in.
+        allauth may then ask for an authenticator code. Finally, `login` compares the stored version with the current
+        version, to detect a second factor that was added or removed in the meantime.
         """
         request.session[sessions.FACTOR_VERSION] = sessions.get_factor_version(user.pk)
         return super().pre_login(request, user, **kwargs)
@@ -84,8 +85,8 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]  # allauth is
         if request.session.get(sessions.FACTOR_VERSION) != sessions.get_factor_version(user.pk):
             logout(request)
             raise ImmediateHttpResponse(redirect("login"))
-        # The dashboard keeps the time of the user's previous visit in the session. A session usually expires before
-        # the next day, so a new session starts with the time of the previous sign-in.
+        # The dashboard keeps the time of the user's previous visit in the session, so a new session lacks that time.
+        # Use the time of the previous sign-in instead. Read it first, because `super().login` overwrites it.
         last_login = user.last_login
         super().login(request, user)
         if last_login:
@@ -101,9 +102,9 @@ class MFAAdapter(DefaultMFAAdapter):  # type: ignore[misc]  # allauth is untyped
     """Decides whether a user has a second factor, and keeps users from removing a required second factor."""
 
     def is_mfa_enabled(self, user: Any, types: Any = None) -> bool:
-        """Return True if the user has an authenticator app and, if `types` is given, an authenticator of those types.
+        """Return True if the user has set up an authenticator app. Recovery codes alone do not count.
 
-        Recovery codes alone do not count, because sign-in asks for a code only if the user has an app.
+        If `types` is given, the user must also have an authenticator of one of those types.
         """
         has_app = super().is_mfa_enabled(user, [Authenticator.Type.TOTP])
         return bool(has_app and (types is None or super().is_mfa_enabled(user, types)))

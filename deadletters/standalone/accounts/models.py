@@ -10,8 +10,8 @@ class FactorVersion(models.Model):
     A session stores `number` at sign-in, and is valid only while that copy matches. A user without a row has the
     number 0.
 
-    `user` has no foreign key constraint. Deleting a user deletes the user's authenticators, which counts as a change
-    and writes this row during the deletion.
+    `user` has no foreign key constraint, so that users can be deleted. Deleting a user also deletes the user's
+    authenticators. That counts as a change and writes this row, which a constraint would then reject.
     """
 
     user = models.OneToOneField(

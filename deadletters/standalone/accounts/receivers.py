@@ -46,7 +46,7 @@ def handle_factor_change(instance: Authenticator, created: bool = True, raw: boo
     """
     if not created or raw:  # An update is not a change of factors: allauth saves the row whenever a code is used.
         return
-    if instance.type == Authenticator.Type.TOTP:  # Old recovery codes must not outlast the app that they came with.
+    if instance.type == Authenticator.Type.TOTP:  # Any existing recovery codes belong to the previous app.
         Authenticator.objects.filter(user_id=instance.user_id, type=Authenticator.Type.RECOVERY_CODES).delete()
     sessions.end_other_sessions(instance.user_id, context.request)
 

@@ -82,7 +82,10 @@ def is_second_factor_required(user: Any) -> bool:
 
 
 def set_session_deadline(request: HttpRequest) -> None:
-    """End the session at a fixed time. With Django's default, every write to the session would extend it."""
+    """Make the session expire at a fixed time, `SESSION_COOKIE_AGE` seconds from now.
+
+    By default, Django would postpone the expiry whenever the session is saved.
+    """
     request.session.set_expiry(timedelta(seconds=settings.SESSION_COOKIE_AGE))
 
 
@@ -139,7 +142,7 @@ def _explain_expiry(request: Any) -> str:
 def _is_activity(request: HttpRequest) -> bool:
     """Return True if the user caused the request, as opposed to a page that refreshes itself.
 
-    Open pages poll with htmx GET requests. Such a request counts only if it has the `X-User-Activity` header, which
-    `polling.js` adds when the user caused the request.
+    Pages refresh themselves with htmx GET requests. When the user causes an htmx GET request, `polling.js` marks it
+    with the `X-User-Activity` header. All other kinds of request count as activity.
     """
     return request.method == "POST" or not wants_fragment(request) or "X-User-Activity" in request.headers

@@ -93,12 +93,15 @@ class Incident:
     """Describes a series of failures with one cause, to be created in the demo's history.
 
     Attributes:
+        message_type: The type of the messages that fail.
         scenario: The order scenario that makes the handler fail.
         count: The number of failures.
         age: How long ago the incident began.
         duration: The period over which the failures are spread.
         country: The only affected country, if any.
-        owner: The operator who owns the failures' group, and who wrote `note`.
+        owner: The operator who is assigned to the failures' group.
+        ticket: The group's ID in an issue tracker.
+        note: A note that the owner wrote about the group.
         recovered_after: The time from the last failure to the recovery run, if there was one.
         failed_again: The number of letters that failed in that run.
     """
@@ -221,7 +224,7 @@ HOURLY_RUNS = {refresh_exchange_rate.name: 1, build_sales_report.name: len(KILLE
 
 @transaction.atomic
 def create_history() -> int:
-    """Create the history and return the number of letters. Does nothing if the database already has letters."""
+    """Create a week of demo failures and return the number of letters. If letters already exist, just return 0."""
     if DeadLetter.objects.exists():
         return 0
     now = database_now()
@@ -265,12 +268,14 @@ def create_history() -> int:
             subject_type="order", expression="arguments.order_id", message_type=book_revenue.name
         )
         store_records(connector, Batch(messages=list(_generate_task_failures(random, now))))
-    # Read the clock again. A crash is dated when it is reported, which may be in a later hour than `now`.
+    # The worker crashes above were stored with the current time, which may be in a later hour than `now`. Read the
+    # clock again, so that the counts include that hour.
     _add_task_counts(database_now())
 
     for order, _ in _generate_failures(RETRYING, random, now):
         send(RETRYING.message_type, order, stream=get_stream(order), max_attempts=RETRYING_ATTEMPTS)
 
+    # Postpone the automatic recoveries, so that a visitor can see them waiting.
     scheduled = DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING, next_recovery_at__isnull=False)
     scheduled.update(next_recovery_at=Now() + RECOVERY_DELAY)
     # Postpone the automatic retry of letters after a deploy. It would recover most of the history as the demo starts.
@@ -332,7 +337,8 @@ def _capture_failure(task: Task, *args: Any, **kwargs: Any) -> Failure:
 def _add_task_counts(now: datetime) -> None:
     """Store each task's hourly counts of failed and successful runs for the past week, as workers would report them.
 
-    The failures are counted from the history. The rest of the task's simulated runs in that hour count as successes.
+    A task is assumed to run once for each order, or as often as `HOURLY_RUNS` says. Its failures are counted from the
+    stored letters, and its remaining runs count as successes.
     """
     occurrences = Occurrence.objects.values_list("dead_letter__source_table", "dead_letter__message_type")
     # The keys are `(source, task, hour)`.
@@ -497,7 +503,7 @@ def _recover(
             run=run,
             dead_letter_id=letter_id,
             position=position,
-            is_canary=position < plan.canary,
+            is_canary=position < plan.canary,  # A run sends its first few letters, the canaries, as a test.
             cycle=letters[letter_id].cycle,
             row_version=letters[letter_id].row_version,
             fingerprint=letters[letter_id].error_fingerprint,

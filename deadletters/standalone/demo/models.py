@@ -1,4 +1,4 @@
-"""Read models of the demo shop."""
+"""The demo shop's tables. Two are maintained by *perspectives*: handlers that update a table from stored events."""
 
 from django.db import models
 

@@ -28,7 +28,8 @@ def award_loyalty_points(order_id: str, *, customer: str, points: int) -> None:
 def book_revenue(order_id: str, customer_id: str, country: str, cents: int) -> str:
     """Pretend to book an order's revenue. The task fails for orders from Japan, which has no revenue account.
 
-    The task does not call `attributed`, to show how a `SubjectRule` finds the affected order in a task's arguments.
+    The task deliberately does not name the affected order with `attributed()`. It demonstrates the alternative: a
+    `SubjectRule` in the dashboard, which reads the order's ID from the task's arguments.
     """
     return f"Account {REVENUE_ACCOUNTS[country]}: {cents} cents from {customer_id} for order {order_id}"
 
@@ -45,5 +46,5 @@ def refresh_exchange_rate(currency: str, *, response: str = '{"NOK": 0.085}') ->
 
 @shared_task(name="shop.build_sales_report")  # type: ignore[untyped-decorator]
 def build_sales_report(country: str) -> str:
-    """Pretend to build a sales report. The task never raises, but the demo's history has calls whose worker crashed."""
+    """Pretend to build a sales report. The demo's history uses this task to show calls lost in a worker crash."""
     return f"sales-{country}.csv"

@@ -99,7 +99,8 @@ class DataPaths:
     def sockets(self) -> Path:
         """The directory for Unix sockets.
 
-        Falls back to /tmp if the path is too long for a socket or contains a comma, which libpq treats as a separator.
+        It is normally inside the data directory. A directory in /tmp is used if that path is too long for a socket.
+        The same applies to a path with a comma, which PostgreSQL clients would read as a list of hosts.
         """
         default = self.data / "sockets"
         if len(os.fsencode(default / LONGEST_SOCKET_NAME)) <= MAX_SOCKET_PATH_BYTES and "," not in str(default):
@@ -138,7 +139,7 @@ def ensure_private_dir(path: Path, *, mode: int = 0o700, owner: tuple[int, int] 
 def make_data_dir(data: Path) -> Path:
     """Create the data directory, which is normally private to the current user.
 
-    When run as root, other users are allowed to traverse the directory, because the servers run as another user.
+    If this process is root, the servers run as another user. All users are then allowed to traverse the directory.
     """
     if os.geteuid() != 0:
         return ensure_private_dir(data)
@@ -167,7 +168,7 @@ def get_or_create_secret(path: Path, generate: Callable[[], str] = secrets.token
     try:
         write_private(path, generate(), replace=False)
     except FileExistsError:
-        pass
+        pass  # Another process has just created the secret.
     except OSError as exc:
         raise path_error(path, exc) from exc
     return _read(path)

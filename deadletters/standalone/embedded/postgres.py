@@ -91,7 +91,8 @@ class Postgres:
     def _clean_up_previous_server(self) -> None:
         """Stop an orphaned server and remove its pid file and sockets.
 
-        PostgreSQL would refuse to start if the recorded pid is a zombie or has been reused.
+        An old pid file can name a zombie, or an unrelated process that has reused the pid. PostgreSQL would take that
+        process for a running server, and refuse to start.
         """
         pid_file = self.paths.postgres / "postmaster.pid"
         with suppress(FileNotFoundError, ValueError, IndexError):
@@ -144,8 +145,11 @@ class Postgres:
     def _try_start(self, deadline: float) -> bool:
         """Start the server once, and return True when it accepts connections.
 
-        Return False if the caller should try again, because the processes of a killed server still hold its shared
-        memory. Raises StartupError for any other failure, or after `deadline` (a `time.monotonic()` value).
+        After a server is killed, its remaining processes can hold its shared memory for a while. A new server cannot
+        start until they exit. In that case, return False so that the caller tries again.
+
+        Raises:
+            StartupError: The start failed for another reason, or `deadline` (a `time.monotonic()` value) has passed.
         """
         log_offset = self.log.stat().st_size if self.log.exists() else 0
         self.process = processes.start(self.command())
@@ -224,7 +228,8 @@ def _quote_path(directory: Path) -> str:
 def get_requested_version() -> int | None:
     """Return the major version in DEADLETTERS_POSTGRES_VERSION, or None if that variable is unset.
 
-    It selects the server for a new data directory, and the `pg_dump` and `pg_restore` for an external server.
+    A new embedded database is created with this version. Backups of an external database use this version of
+    `pg_dump` and `pg_restore`.
     """
     value = os.environ.get("DEADLETTERS_POSTGRES_VERSION", "").strip()
     if value and not (value.isdecimal() and int(value) >= POSTGRES.min_version):

@@ -26,7 +26,7 @@ CHILD_MARKER_ENV = "_DEADLETTERS_CHILD_OF"
 """An environment variable that marks a child with the path of its data directory, so that `find_orphans` finds it."""
 
 StopSignals = Sequence[tuple[signal.Signals, float]]
-"""Escalating signals, each with the number of seconds to wait before sending the next."""
+"""`(signal, seconds)` pairs for stopping a process. If it is still running after `seconds`, the next signal is sent."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -96,7 +96,7 @@ def stop_pid(pid: int, signals: StopSignals) -> None:
 
 
 def is_running(pid: int) -> bool:
-    """Return True if the process exists and has not finished exiting. A zombie normally counts as finished."""
+    """Return True if the process is running. A zombie counts as stopped once all its threads have exited."""
     if Path("/proc/self/stat").exists():
         with suppress(OSError):
             # The fields after the program's name, which is in parentheses. See `man 5 proc`.
@@ -105,6 +105,7 @@ def is_running(pid: int) -> bool:
             # Index 17 is the number of threads. A zombie keeps its sockets open until its last thread has exited.
             return not is_zombie_or_dead or int(fields[17]) > 1
         return False
+    # Without /proc, ask `ps`. It reports "" for a missing process, and "Z" or "Z+" for a zombie.
     return bool(_ps(pid, "stat").lstrip("Z+"))
 
 
@@ -124,7 +125,7 @@ def runs_in_directory(pid: int, directory: Path) -> bool:
 
 
 def find_orphans(data: Path) -> Iterator[int]:
-    """Yield the pids of running children that were started for this data directory (Linux only)."""
+    """Yield the pids of processes that an earlier launcher started for the data directory `data` (Linux only)."""
     marker = f"{CHILD_MARKER_ENV}={data}".encode()
     for entry in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
@@ -152,9 +153,9 @@ _watchdog_stdin: IO[bytes] | None = None
 
 
 def watch(pid: int, signum: signal.Signals | None) -> None:
-    """Ask the watchdog to signal `pid` when this process exits. Used on systems without PR_SET_PDEATHSIG.
+    """Ask a helper process, the watchdog, to send `signum` to the child `pid` when this process exits.
 
-    Pass None to cancel the request once the child has stopped, because its pid may be reused.
+    A `signum` of None cancels the request. Do that once the child has stopped, because its pid may be reused.
     """
     global _watchdog_stdin
     if _watchdog_stdin is None:

@@ -86,7 +86,10 @@ class Supervisor:
                 rotate(log)
 
     def stop(self) -> None:
-        """Stop the children gracefully, then the servers. SIGINT or SIGTERM during the wait ends the grace period."""
+        """Stop the children, giving them time to finish their work, and then stop the servers.
+
+        If this process receives SIGINT or SIGTERM meanwhile, it stops waiting and forces the children to exit.
+        """
         for signum in (signal.SIGINT, signal.SIGTERM):
             signal.signal(signum, self._request_force_stop)
         running = [child for child in self.children if child.process is not None]

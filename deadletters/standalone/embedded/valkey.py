@@ -42,8 +42,8 @@ class Valkey:
     def __post_init__(self) -> None:
         """Find the server program, Valkey or Redis.
 
-        Existing data needs the program and major version that wrote it, because their file formats differ. The file
-        `broker-version` records both, for example "Valkey 9".
+        File formats differ between the programs and their major versions, so existing data needs the same program
+        that wrote it. The file `broker-version` names that program, for example "Valkey 9".
         """
         version_file = self.paths.data / "broker-version"
         if not any(self.paths.valkey.iterdir()):

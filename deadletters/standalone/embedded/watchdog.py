@@ -1,8 +1,10 @@
 """A helper process that stops the child processes of the `deadletters` command if that command is killed.
 
-On Linux the kernel does this, so the watchdog only runs on other systems. The command writes a `PID SIGNAL` line to the
-watchdog's standard input for each child. When the command exits, the input closes, and the watchdog sends each signal.
-A later line with signal 0 cancels the request for that pid.
+On Linux the kernel does this, so the watchdog only runs on other systems.
+
+The command writes a `PID SIGNAL` line to the watchdog's standard input for each child. To cancel a request, it writes
+the same pid with signal 0, which has no effect. When the command exits, the input closes, and the watchdog sends each
+pid its latest signal.
 """
 
 import os

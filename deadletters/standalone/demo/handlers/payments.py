@@ -71,12 +71,12 @@ def _await_bank(payment: dict[str, Any], delays: int) -> None:
 
 
 def _call_gateway(payment: dict[str, Any], message: Message) -> None:
-    """Simulate a payment gateway with two transient errors.
+    """Simulate a call to a payment gateway, which fails temporarily in two scenarios.
 
-    "gateway timeout" fails until the letter is recovered, which increases `cycle`. "flaky gateway" fails only on the
-    first attempt.
+    - "gateway timeout" fails on every attempt until the message becomes a dead letter. It succeeds after a recovery.
+    - "flaky gateway" fails only on the first attempt.
     """
-    if payment.get("scenario") == "gateway timeout" and message.meta.cycle == 1:
+    if payment.get("scenario") == "gateway timeout" and message.meta.cycle == 1:  # Each recovery increases `cycle`.
         raise TimeoutError("POST https://shop:s3cret@pay.example/charges timed out after 10 s")
     if payment.get("scenario") == "flaky gateway" and message.meta.attempts == 1:
         raise ConnectionResetError(104, "Connection reset by peer")
@@ -92,9 +92,9 @@ def _get_decimal_places(payment: dict[str, Any]) -> int:
 
 
 def _build_event(paid: dict[str, Any], payment: dict[str, Any]) -> dict[str, Any]:
-    """Return the payload of the `shop.PaymentReceived` event, which is normally `paid`.
+    """Return `paid`, the payload for a `shop.PaymentReceived` event, with a wrong amount if the scenario asks for it.
 
-    Two scenarios corrupt the amount, so that the `customer_balances` perspective fails on the event.
+    The wrong amount later causes a failure in `customer_balances`, which handles the event.
     """
     if payment.get("scenario") == "paid in text":
         return {**paid, "cents": f"{payment['cents'] / 100:.2f} CHF"}

@@ -28,7 +28,7 @@ def _decode(picture: dict[str, Any]) -> None:
 
 @handles("shop.WriteReport", max_attempts=2)
 def write_report(message: Message) -> None:
-    """Pretend to write a slow report, and fail with a full disk. The handler succeeds when the letter is recovered."""
+    """Pretend to write a slow report. The handler fails with a "disk full" error, and succeeds after a recovery."""
     with attributed(*get_subjects(message.payload)):
         time.sleep(SLOW_SECONDS)
         if message.meta.cycle == 1:  # Each recovery increases `cycle`.

@@ -1,4 +1,4 @@
-"""The demo shop's perspectives: handlers that keep the tables of order totals and customer balances up to date."""
+"""The demo shop's *perspectives*: handlers, declared with `@projects`, that update a table from stored events."""
 
 from django.db.models import F
 
