@@ -141,7 +141,7 @@ def export_subjects(*, filters: AffectedFilter, user: Any, now: datetime) -> tup
         started_at=now,
         total=total,
         limit=MAX_EXPORTED,
-        skipped={"letters": " ".join(caveats)} if caveats else {},
+        caveats=caveats,
     )
     is_complete = total == len(matches) and not caveats
     return export, is_complete

@@ -160,12 +160,12 @@ def get_report(filters: LetterFilter, *, now: datetime) -> AttributeComparison:
         querysets = listing.get_querysets(replace(filters, status=""), now)
     same_type = _get_newest(listing.get_querysets(LetterFilter(type=message_type), now))
     candidates = [pk for pk, letter_type in same_type if letter_type == message_type]
-    baseline = _load_attributes(_exclude(candidates, querysets))
+    baseline = _load_attributes(_take_non_matching(candidates, querysets))
     is_same_type = len(baseline) >= MIN_BASELINE_SIZE
     if not is_same_type:
         newest = _get_newest([DeadLetter.objects.newest_first()])
         candidates = [pk for pk, letter_type in newest if letter_type != message_type]
-        baseline = _load_attributes(_exclude(candidates, querysets))
+        baseline = _load_attributes(_take_non_matching(candidates, querysets))
         if len(baseline) < MIN_BASELINE_SIZE:
             baseline = []
 
@@ -175,9 +175,14 @@ def get_report(filters: LetterFilter, *, now: datetime) -> AttributeComparison:
         protocol = {f"header.{name}" for name in PROTOCOL_HEADERS}
         shared = [row for row in shared if row.field.removesuffix("[]") not in protocol and row.value != "null"]
     # Drop the attributes that the filter itself asks for, because every matching letter has them.
-    findings = [row for row in findings if not row.terms.items() <= filters.terms.items()][:MAX_FINDINGS]
-    shared = [row for row in shared if not row.terms.items() <= filters.terms.items()][:MAX_FINDINGS]
+    findings = [row for row in findings if not _is_in_filter(row, filters)][:MAX_FINDINGS]
+    shared = [row for row in shared if not _is_in_filter(row, filters)][:MAX_FINDINGS]
     return replace(report, baseline_size=len(baseline), is_same_type=is_same_type, findings=findings, shared=shared)
+
+
+def _is_in_filter(attribute: CommonAttribute, filters: LetterFilter) -> bool:
+    """Return True if the filter contains the parameter that selects this attribute."""
+    return attribute.terms.items() <= filters.terms.items()
 
 
 def compare(
@@ -260,7 +265,7 @@ def _get_newest(querysets: Sequence[QuerySet[DeadLetter]]) -> list[tuple[UUID, s
     return [(pk, message_type) for pk, message_type, _failed_at in rows]
 
 
-def _exclude(letter_ids: Sequence[UUID], querysets: Iterable[QuerySet[DeadLetter]]) -> list[UUID]:
+def _take_non_matching(letter_ids: Sequence[UUID], querysets: Iterable[QuerySet[DeadLetter]]) -> list[UUID]:
     """Return the first `SAMPLE_SIZE` IDs that are in none of the querysets."""
     first, *others = (letters.filter(pk__in=letter_ids).values_list("pk", flat=True) for letters in querysets)
     matching_ids = first.union(*others, all=True) if others else first

@@ -348,9 +348,10 @@ def _get_error_lines(occurrences: Sequence[Any]) -> dict[Any, str]:
 
     The occurrences must be annotated with `error_prefix`, the start of their error text.
     """
-    keys = {occurrence.pk: (occurrence.dead_letter_id, occurrence.error_prefix or "") for occurrence in occurrences}
-    errors = hide_in_letter_errors(set(keys.values()))
-    return {pk: mask_error_line(errors[key])[:SHOWN_ERROR_LENGTH] for pk, key in keys.items()}
+    raw_errors = {row.pk: (row.dead_letter_id, row.error_prefix or "") for row in occurrences}
+    # An error can quote a secret from its letter's payload. This maps each (letter ID, error) to the error without it.
+    safe_errors = hide_in_letter_errors(set(raw_errors.values()))
+    return {pk: mask_error_line(safe_errors[raw])[:SHOWN_ERROR_LENGTH] for pk, raw in raw_errors.items()}
 
 
 def _get_letter_labels(rows: Sequence[LetterRow]) -> dict[UUID, str]:

@@ -104,7 +104,7 @@ def _recover_letter(context: Context, letter_id: UUID) -> int:
     if context.options.edited_file:
         _edit_before_recovery(context, letter_id)
     # Note how often the letter has failed so far, so that `--wait` can recognize a new failure.
-    occurrence = DeadLetter.objects.filter(pk=letter_id).values_list("occurrence_count", flat=True).first() or 0
+    prior_failures = DeadLetter.objects.filter(pk=letter_id).values_list("occurrence_count", flat=True).first() or 0
     recovery = recover(
         dead_letter_id=letter_id,
         user=context.user,
@@ -118,7 +118,7 @@ def _recover_letter(context: Context, letter_id: UUID) -> int:
     if recovery.is_sent:
         _write_notices(context, letter_id)
     if recovery.is_sent and context.options.wait:
-        return wait_for_letter(context, letter_id, occurrence)
+        return wait_for_letter(context, letter_id, prior_failures)
 
     outcome = str(recovery.result)
     actor = recovery.by or None

@@ -70,17 +70,17 @@ def wait_for_run(context: Context, run_id: UUID) -> int:
     return SUCCESS if total > 0 and settled == total else FAILURE
 
 
-def wait_for_letter(context: Context, letter_id: UUID, occurrence: int) -> int:
+def wait_for_letter(context: Context, letter_id: UUID, prior_failures: int) -> int:
     """Wait until a letter's recovery ends, and print the outcome. Return `SUCCESS` only if the letter is recovered.
 
-    `occurrence` is the letter's `occurrence_count` (its number of failures) from before the recovery was sent.
+    `prior_failures` is how often the letter had failed before the recovery was sent.
     """
     outcome = "timed_out"
     for _ in _poll(context, context.options.timeout):
         letter = get_letter(letter_id)
         status = letter.recovery_status
         if status != RecoveryStatus.RECOVERING:
-            outcome = _OUTCOMES.get(status) or _get_unsuccessful_outcome(letter, occurrence)
+            outcome = _OUTCOMES.get(status) or _get_unsuccessful_outcome(letter, prior_failures)
             break
     result = {"dead_letter_id": str(letter_id), "outcome": outcome}
     line = f"{letter_id}  {outcome.replace('_', ' ')}"
@@ -96,14 +96,14 @@ def wait_for_letter(context: Context, letter_id: UUID, occurrence: int) -> int:
     return SUCCESS if outcome == "recovered" else FAILURE
 
 
-def _get_unsuccessful_outcome(letter: DeadLetter, occurrence: int) -> str:
+def _get_unsuccessful_outcome(letter: DeadLetter, prior_failures: int) -> str:
     """Return "failed", "withdrawn" (cancelled) or "timed_out" for a recovery that has ended without success.
 
-    `occurrence` is the letter's number of failures before the recovery, so a higher count means that it failed again.
+    `prior_failures` is how often the letter had failed before the recovery was sent.
     """
-    if letter.occurrence_count > occurrence or letter.refusal:
+    if letter.occurrence_count > prior_failures or letter.refusal:
         return "failed"
-    outcomes = letter.occurrences.filter(number=occurrence).values_list("outcome", flat=True)
+    outcomes = letter.occurrences.filter(number=prior_failures).values_list("outcome", flat=True)
     # A recovery that was cancelled before its first attempt has no recorded outcome.
     outcome = outcomes.first() or RecoveryOutcome.WITHDRAWN
     return str(outcome) if outcome in (RecoveryOutcome.WITHDRAWN, RecoveryOutcome.TIMED_OUT) else "failed"

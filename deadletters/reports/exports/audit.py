@@ -65,7 +65,7 @@ def export_actions(*, filters: AuditFilter, file_format: ExportFormat, user: Any
     action = "account_audit_export" if user.has_perm(permissions.AUDIT_ACCOUNTS) else "export"
     log.record(actor=actor, action=action, after={"format": str(file_format), "filter": description, "actions": total})
     chunks = queries.iter_chunks(filters, MAX_ACTIONS, user=user, now=now)
-    skipped = {"scan": f"Only the newest {queries.SCAN_LIMIT:,} were searched."}
+    caveat = f"Only the newest {queries.SCAN_LIMIT:,} were searched."
     return stream_export(
         ([AUDIT_ENTRY.serialize(entry) for entry in chunk] for chunk in chunks),
         file_format,
@@ -74,7 +74,7 @@ def export_actions(*, filters: AuditFilter, file_format: ExportFormat, user: Any
         started_at=now,
         total=total,
         limit=MAX_ACTIONS,
-        skipped=skipped if queries.is_truncated(filters, user=user, now=now) else {},
+        caveats=[caveat] if queries.is_truncated(filters, user=user, now=now) else [],
     )
 
 

@@ -36,7 +36,7 @@ def stream_export(
     started_at: datetime,
     total: int,
     limit: int,
-    skipped: Mapping[str, str],
+    caveats: Iterable[str],
 ) -> Iterator[str]:
     """Yield an export piece by piece. The last line is a summary, so a file without one is incomplete.
 
@@ -48,8 +48,8 @@ def stream_export(
         started_at: When the export was requested.
         total: The number of matching records, up to `limit` + 1.
         limit: The most records that an export contains.
-        skipped: Its values are sentences that say what the search did not cover, and are added to the summary. They
-            are read after the last chunk, so the caller can add to the mapping while it produces `chunks`.
+        caveats: Sentences for the summary that say why records may be missing. They are read only after the last
+            chunk, so the caller can collect them while it produces `chunks`.
     """
     is_csv = file_format is ExportFormat.CSV
     if not is_csv:
@@ -68,7 +68,7 @@ def stream_export(
     is_undercounted = count == limit and total < count
     if total > limit or is_undercounted:
         summary += f" Truncated to the first {limit:,}. Narrow the filter to export the rest."
-    summary = " ".join([summary, *skipped.values()])
+    summary = " ".join([summary, *caveats])
     if is_csv:
         yield format_csv([[f"# {summary}"]])
     else:

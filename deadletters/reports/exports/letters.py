@@ -207,12 +207,12 @@ def export_letters(*, filters: LetterFilter, file_format: ExportFormat, user: An
         actor=actor, action="export", after={"format": str(file_format), "filter": description, "letters": total}
     )
     with_payload = file_format is ExportFormat.JSON_LINES
-    skipped: dict[str, str] = {}
+    caveats: dict[str, str] = {}  # Filled as the pages are read. Keyed by cause, so that each appears once.
 
     def iter_records() -> Iterator[list[dict[str, Any]]]:
         for page in listing.iter_pages(filters, MAX_LETTERS, size=queries.PAGE_SIZE, now=now):
             with translation.override(None):
-                skipped.update(page.skipped_messages)
+                caveats.update(page.skipped_messages)
             for chunk in queries.iter_chunks(page.rows, with_payload=with_payload):
                 yield [serialize_row(letter, with_payload=with_payload) for letter in chunk]
 
@@ -224,7 +224,7 @@ def export_letters(*, filters: LetterFilter, file_format: ExportFormat, user: An
         started_at=now,
         total=total,
         limit=MAX_LETTERS,
-        skipped=skipped,
+        caveats=caveats.values(),  # A live view, which includes the entries that are added later.
     )
 
 
