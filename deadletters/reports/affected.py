@@ -37,10 +37,10 @@ MAX_EXPORTED = 100_000
 SAMPLE_SIZE = listing.COUNT_CAP
 """How many of the newest letters are read if reading all matching letters takes too long."""
 RECENT_LETTERS = 50
-"""How many of a subject's letters `add_latest_letters` compares. It takes the letters with the highest IDs."""
+"""`add_latest_letters` looks for a subject's latest failure among this many letters, those with the highest IDs."""
 
 # The prefix of `_COUNT_BY_TYPE` and `_LIST`. It defines `letters` as the letters that match the filter. The column
-# `affects_subjects` is the result of `_affects_subjects`.
+# `affects_subjects` says whether the letter's subjects should be listed (see `_affects_subjects`).
 _WITH_LETTERS = "WITH letters (id, status, failed_at, affects_subjects) AS ({})"
 _COUNT_BY_TYPE = """
 SELECT type, count(*)
@@ -50,7 +50,8 @@ SELECT type, count(*)
 """
 # One row for each subject, with the most open letters first. The columns are:
 # - n: The number of open letters.
-# - sort_key: A hash that breaks ties. It is salted, because it appears in cursors and a subject's ID may be secret.
+# - sort_key: A hash that breaks ties. It appears in cursors, so it is salted. Otherwise a user could find a secret
+#   subject ID by hashing guesses and comparing them with the cursor.
 # - statuses: The status of each matching letter.
 # - latest_id: The letter that failed last. Letters with `affects_subjects` take precedence.
 # - total: The number of subjects on all pages.
@@ -84,19 +85,20 @@ def count_by_type(
     Args:
         filters: Selects the letters.
         now: The time to which relative times in the filter refer.
-        is_page_section: The counts are only one section of a page, so the query has a shorter timeout. Unless the
-            filter names a group, a fingerprint or a run, only the newest `SAMPLE_SIZE` letters are read.
+        is_page_section: True if the counts are only one section of a page, and so must be quick. A filter for a group,
+            a fingerprint or a run then gets a shorter timeout. Any other filter reads only the newest `SAMPLE_SIZE`
+            letters.
 
     Returns:
-        Up to `MAX_TYPES` pairs of (unmasked type, number of subjects), largest first, and sentences that say why
-        subjects may be missing.
+        The counts and the caveats. The counts are up to `MAX_TYPES` pairs of (unmasked type, number of subjects),
+        largest first. The caveats are sentences that say why subjects may be missing.
     """
     if not is_page_section:
-        seconds = conf().page_timeout_seconds / 2
+        seconds = conf().page_timeout_seconds / 2  # Leaves time to repeat the query with a sample.
     elif filters.group or filters.fingerprint or filters.run:
         seconds = conf().section_timeout_seconds
     else:
-        seconds = 0
+        seconds = 0  # Read only the sample.
     counts, caveats = _query_letters(filters, _COUNT_BY_TYPE, [MAX_TYPES + 1], now=now, seconds=seconds)
     if len(counts) > MAX_TYPES:
         caveats.append(_("Only %(limit)s types of subject are shown.") % {"limit": MAX_TYPES})
@@ -150,7 +152,7 @@ def export_subjects(*, filters: AffectedFilter, user: Any, now: datetime) -> tup
 def add_latest_letters(rows: Sequence[SubjectRow]) -> list[SubjectRow]:
     """Return copies of the subject rows in which `latest` is the subject's most recently failed letter.
 
-    No letter filter applies here, so this is for the rows of the general subject list (`subjects.listing`).
+    This ignores letter filters. It is meant for the unfiltered list of all subjects (`subjects.listing`).
     """
     letter_ids = dict(fetch_all(_LATEST_LETTERS, [[row.key for row in rows], RECENT_LETTERS]))
     letters = listing.get_summaries(letter_ids.values())
@@ -158,10 +160,11 @@ def add_latest_letters(rows: Sequence[SubjectRow]) -> list[SubjectRow]:
 
 
 def _list_subjects(filters: AffectedFilter, limit: int, now: datetime) -> tuple[list[Row], list[str]]:
-    """Run the `_LIST` query. Return up to `limit` subjects after the filter's cursor, and why some may be missing."""
+    """Return up to `limit` subjects after the filter's cursor, as rows of the `_LIST` query, and the caveats."""
     after_count = filters.after.count if filters.after else None
     after_key = filters.after.id if filters.after else None
     params = [get_sort_salt(), filters.subject_type, filters.subject_type, after_key, after_count, after_key, limit]
+    # Half the page's timeout leaves time to repeat the query with a sample.
     return _query_letters(filters, _LIST, params, now=now, seconds=conf().page_timeout_seconds / 2)
 
 
@@ -210,7 +213,8 @@ def _select_run_items(filters: AffectedFilter) -> QuerySet[RecoveryItem]:
 def _affects_subjects(filters: AffectedFilter) -> Expression:
     """Return an SQL expression that is true for the letters whose subjects should be listed.
 
-    It is true for every letter, unless the filter has `unrecovered`, which asks for subjects that are still affected.
+    By default, it is true for every letter. If the filter has the option `unrecovered`, it is true only for the letters
+    that have not been recovered.
     """
     # A letter that was given up as a duplicate counts as recovered, because an identical letter did its work.
     is_unrecovered = ~Q(recovery_status=RecoveryStatus.RECOVERED) & Q(duplicate_of=None)

@@ -59,7 +59,10 @@ def suggest_values(key: str, term: str) -> Sequence[str]:
 
 
 def rank_matches(values: Iterable[str | None], term: str) -> Sequence[str]:
-    """Return up to `MAX_VALUES` distinct values that contain `term` and no secret, prefix matches first."""
+    """Return up to `MAX_VALUES` distinct values that contain `term`. Values that start with `term` come first.
+
+    A value that contains a secret is never returned.
+    """
     term = term.casefold()
     # Drop the values with secrets before matching. Otherwise the response time would reveal whether a secret contains
     # `term`.

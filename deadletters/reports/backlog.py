@@ -31,9 +31,10 @@ TOP_RECOVERIES = 1_000
 MAX_RECOVERIES = 10_000
 """Replaces `TOP_RECOVERIES` if the user asks to count more."""
 
-# One row for each share, up to `limit` for each `kind`. `group_count` is the number of groups of that kind before the
-# limit. Groups that have failed since `since` come first, because false sorts before true. 'set_aside' is the stored
-# value of `DecisionKind.SUSPENDED` (held, muted or paused), which is in neither list.
+# One row for each share, up to `limit` for each `kind` (a `DecisionKind`).
+# - `group_count` is the number of groups of that kind before the limit is applied.
+# - Ordering by `last_seen_at < since` puts the groups that failed recently first, because false sorts before true.
+# - 'set_aside' is the stored value of `DecisionKind.SUSPENDED` (held, muted or paused), which is in neither list.
 _UNFINISHED_SQL = """
 SELECT *
   FROM (SELECT *, count(*) OVER (PARTITION BY kind) AS group_count, row_number() OVER (
@@ -43,11 +44,12 @@ SELECT *
  WHERE number <= %(limit)s ORDER BY number
 """
 
-# One row for each of the groups with the most recovered letters. Every row also has the totals of all groups, so if
-# nothing was recovered, there is still one row, whose `group_id` is NULL.
+# One row for each of the groups with the most recovered letters. Every row also carries the totals of all groups. If
+# nothing was recovered, a single row with a NULL `group_id` carries the totals. The steps are:
 # - ended: The latest recoveries that have ended, with any outcome.
-# - by_group: The letters of the successful recoveries, if they are still recovered or unconfirmed ("redelivered").
-# - given_up: The counts of the letters that were recently given up.
+# - by_group: Counts the letters of the successful recoveries by group. A letter that has been reopened does not count.
+#   "Redelivered" is the stored name for unconfirmed: sent again, without a confirmation of success.
+# - given_up: Counts the letters that were recently given up.
 # `scanned` and `given_up_scanned` count the rows that were read, which shows whether `limit` was reached.
 _RECOVERED_SQL = f"""
 WITH ended AS MATERIALIZED (
@@ -85,9 +87,9 @@ class BacklogRow:
     """One group in the overview's list of groups that need attention, or in its list of automatic recoveries.
 
     Attributes:
-        share: The part of the group's unfinished letters that has this list's `DecisionKind`, which is either
-            NEEDS_ATTENTION or AUTOMATIC.
-        types: The group's message types in the sources of those letters, most recently seen first.
+        share: The group's letters that this list is about: those that need attention, or those that are recovered
+            automatically.
+        types: The group's message types, most recently seen first. Only the sources in `share` are considered.
         source: The source to which the overview is limited, or None for all sources.
         all_sources: The counts of all the group's letters, regardless of `source`.
         is_unread: The group appeared or regressed after the user's previous visit.
@@ -139,8 +141,9 @@ def get_backlog(
 ) -> Backlog:
     """Return the groups that need attention and the groups that are being recovered, up to `limit` of each.
 
-    Groups that have failed within `RECENT_PERIOD` come first. Apart from that, groups are ordered by their number
-    of letters. `source` limits the lists to one source, and `previous_visit` decides which rows are unread.
+    Groups that have failed within `RECENT_PERIOD` come first. Apart from that, groups with more letters come first.
+    `source` limits the lists to one source. A group is marked as unread if it has appeared or regressed since the
+    user's `previous_visit`.
     """
     params = {"source": source or "", "now": now, "since": now - RECENT_PERIOD, "limit": limit}
     shares = fetch_all(_UNFINISHED_SQL, params | {"is_enabled": is_recovery_enabled()})
@@ -220,9 +223,9 @@ class Recoveries(NamedTuple):
 
 
 def get_recoveries(*, now: datetime, source: str | None = None, check_all: bool = False) -> Recoveries:
-    """Count the letters recovered or given up within `RECENT_PERIOD`, unless they have been reopened since.
+    """Count the letters that were recovered or given up within `RECENT_PERIOD`. Reopened letters do not count.
 
-    `check_all` raises the number of recoveries that are read from `TOP_RECOVERIES` to `MAX_RECOVERIES`.
+    To stay fast, this reads only the latest `TOP_RECOVERIES` of each kind. With `check_all`, it reads `MAX_RECOVERIES`.
     """
     limit = MAX_RECOVERIES if check_all else TOP_RECOVERIES
     params = {"source": source or "", "since": now - RECENT_PERIOD, "limit": limit, "groups": TOP_GROUPS}

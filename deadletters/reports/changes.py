@@ -1,6 +1,6 @@
 """Detect cheaply whether the data on a page has changed, so that a polling request can skip rendering the page.
 
-Each function returns an opaque value, which is only compared with the value from an earlier request. It makes one
+Each function returns an opaque value, which is only compared with the value from an earlier request. Each makes one
 query, whose cost does not depend on the number of letters.
 """
 
@@ -31,6 +31,7 @@ SELECT {_LATEST_ACTION},
                SELECT fingerprint FROM deadletters_group_fingerprints WHERE group_id = ANY (%(ids)s::uuid[]))))
 """  # noqa: S608 - built from constants
 
+# The limit keeps the query cheap. A change to an older run goes unnoticed.
 _RUNS = """
 SELECT run_id, state FROM deadletters_recovery_runs WHERE state IN ('preparing', 'ready', 'running', 'paused')
  ORDER BY created_at DESC, run_id DESC LIMIT 100
@@ -43,12 +44,18 @@ def get_actions_state() -> object:
 
 
 def get_letters_state() -> object:
-    """Return a value that changes when a letter fails, changes status or is grouped, and with each action or note."""
+    """Return a value that changes whenever a letter fails, changes status or is grouped.
+
+    The value also changes with each audited action and each note.
+    """
     return fetch_all(_LETTERS, [])
 
 
 def get_groups_state(group_ids: Sequence[UUID]) -> object:
-    """Return a value that changes when these groups or their letter counts change, and with each action or note."""
+    """Return a value that changes whenever these groups or their letter counts change.
+
+    The value also changes with each audited action and each note, even on other groups.
+    """
     return fetch_all(_GROUPS, {"ids": uuid_array(group_ids)})
 
 

@@ -42,7 +42,7 @@ SIGNIFICANCE = 0.001
 MIN_EFFECT = 0.2
 """The smallest `CommonAttribute.effect` that is reported."""
 MIN_SHARED = 0.9
-"""If a value cannot be compared with a baseline, it is listed only if this fraction of the sample has it."""
+"""The fraction of the sample that must have a value for it to be listed in `AttributeComparison.shared`."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -50,7 +50,7 @@ class CommonAttribute:
     """An attribute, such as `payload.country=CH`, and how frequent it is in the sample and in the baseline.
 
     `count` of the `total` sampled letters have the attribute, and so do `baseline_count` of the `baseline_total`
-    letters that they were compared with.
+    letters in the baseline, which is the set of other letters that the sample is compared with.
     """
 
     attribute: str
@@ -85,7 +85,8 @@ class CommonAttribute:
     def effect(self) -> float:
         """The fraction of the sample that has the attribute, minus the fraction of the baseline that has it.
 
-        The result is halved for builds, because letters from different periods have different builds anyway.
+        A build is weaker evidence, because letters from different periods have different builds anyway. So the result
+        is halved if the attribute is a build.
         """
         difference = self.share - self.baseline_share
         return difference / 2 if self.field == "build" else difference
@@ -153,11 +154,12 @@ def get_report(filters: LetterFilter, *, now: datetime) -> AttributeComparison:
     if report.is_too_small:
         return report
 
-    # Choose the baseline. Keep out the letters that match everything but the filter's status, such as a group's
-    # recovered letters, because they failed for the same reason. Prefer letters of the sample's type, and fall back to
-    # other types if there are too few.
+    # The baseline must leave out the letters in `querysets`. Widen those to every status first. For example, if the
+    # filter selects a group's open letters, the group's recovered letters failed for the same reason and are no
+    # contrast. A filter that has only a status is not widened, because it would then match every letter.
     if filters.status and len(filters.terms) > 1:
         querysets = listing.get_querysets(replace(filters, status=""), now)
+    # Draw the baseline from letters of the sample's type. If there are too few, use letters of other types.
     same_type = _get_newest(listing.get_querysets(LetterFilter(type=message_type), now))
     candidates = [pk for pk, letter_type in same_type if letter_type == message_type]
     baseline = _load_attributes(_take_non_matching(candidates, querysets))
@@ -193,11 +195,13 @@ def compare(
     Args:
         sample: The attributes of each letter under investigation.
         baseline: The attributes of each letter to compare with.
-        is_same_type: If False, the letters are not expected to have the same fields. A value is then compared only
-            with the baseline letters that have its field.
+        is_same_type: Whether both sets have the same message type. Different types have different fields, so if this
+            is False, `country=CH` is compared only with the baseline letters that have a `country`.
 
     Returns:
-        The `findings` and the `shared` values of an `AttributeComparison`, each with the strongest first.
+        Two lists, each with the strongest attribute first. The first has the attributes that are significantly more
+        frequent in the sample. The second has those that nearly the whole sample shares, but for which the baseline
+        is too small to test them.
     """
     counts, baseline_counts = _count_attributes(sample, baseline, is_same_type=is_same_type)
 
@@ -231,7 +235,8 @@ def _count_attributes(
 ) -> tuple[Counter[str], Counter[str]]:
     """Return how many letters have each attribute, for the sample and for the baseline.
 
-    If `is_same_type`, the letters that lack one of the baseline's fields are counted too, as the attribute `!field`.
+    If `is_same_type` is True, missing fields are counted too. For example, if a baseline letter has `payload.country`,
+    every letter without that field counts towards the attribute `!payload.country`.
     """
     counts = Counter(attribute for attributes in sample for attribute in attributes)
     baseline_counts = Counter(attribute for attributes in baseline for attribute in attributes)
@@ -266,7 +271,7 @@ def _get_newest(querysets: Sequence[QuerySet[DeadLetter]]) -> list[tuple[UUID, s
 
 
 def _take_non_matching(letter_ids: Sequence[UUID], querysets: Iterable[QuerySet[DeadLetter]]) -> list[UUID]:
-    """Return the first `SAMPLE_SIZE` IDs that are in none of the querysets."""
+    """Remove the letters that are in any of `querysets` from `letter_ids`, and return up to `SAMPLE_SIZE` IDs."""
     first, *others = (letters.filter(pk__in=letter_ids).values_list("pk", flat=True) for letters in querysets)
     matching_ids = first.union(*others, all=True) if others else first
     excluded = set(matching_ids)
@@ -274,9 +279,10 @@ def _take_non_matching(letter_ids: Sequence[UUID], querysets: Iterable[QuerySet[
 
 
 def _load_attributes(letter_ids: Sequence[UUID]) -> list[set[str]]:
-    """Return one set of attributes for each letter, including its build and subjects unless those are masked.
+    """Return a set of attributes for each letter, such as `{"payload.country", "payload.country=CH"}`.
 
-    The attributes come from the search index. Letters that are not indexed yet, or only in part, are left out.
+    The attributes of the payload and headers come from the search index, so a letter that is not fully indexed is left
+    out. The letter's build and subjects are added as attributes, except for values that contain a secret.
     """
     letters = DeadLetter.objects.filter(pk__in=letter_ids)
     # A letter whose payload is hidden altogether can still be compared by its headers, build and subjects.
@@ -290,6 +296,7 @@ def _load_attributes(letter_ids: Sequence[UUID]) -> list[set[str]]:
         if ":" not in subject_type and mask_subject(subject_type, subject_id) == subject_id
     ]
     for pk, field, value in field_values:
+        # A finding can be used as a filter (see `CommonAttribute.terms`), so its value must be valid in one.
         fits_filter = 0 < len(value) <= MAX_ATTRIBUTE_LENGTH and value == value.strip()
         if pk in by_letter and fits_filter and mask_text(value) == value:
             by_letter[pk] |= {field, f"{field}={value}"}

@@ -1,7 +1,7 @@
 """Describe each source's *fleet*, meaning all its Celery workers, for the Sources page.
 
-A fleet can be large, so the database groups the workers and returns at most `MAX_LISTED` rows for each list. Only a
-search loads a row for every worker name.
+A fleet can be large, so the database groups the workers and returns at most `MAX_LISTED` rows for each list. The
+exception is a user's search for a worker, which loads every worker's name.
 
 A worker's *spool* is the directory in which its failure records wait until the dashboard has stored them. `spooled` is
 the number of waiting records.
@@ -23,15 +23,16 @@ from queues.masking.text import mask_text
 MAX_LISTED = 20
 """The maximum number of rows in each list of a `Fleet`."""
 MAX_EXPANDED = 3_000
-"""The maximum number of queues, and of warnings, that a query unnests from the arrays of one source's workers.
+"""Limits the work of the two queries below.
 
-Workers with identical arrays are combined first, so their elements count only once.
+Each worker's row has an array of queues and an array of warnings. A query unnests at most this many array elements for
+each source. Workers with identical arrays are combined first, so their elements count only once.
 """
 
 # Counts the live workers by source, build and queue. `destinations` is the array of a worker's queues. The steps are:
 # - alike: Combines the workers that have the same build and queues. Celery's `worker_direct` setting gives each worker
 #   a private queue, "NAME.dq2", which is renamed to "*.dq2" so that such workers can be combined too. Workers with
-#   waiting records are kept apart by `spool`.
+#   waiting records are combined only if they share a spool, so that each spool's records can be counted once.
 # - counted: Chooses the arrays to unnest (`is_expanded`), shortest first, up to `MAX_EXPANDED` queues in total.
 # - spools: Makes one row for each queue and spool. Workers whose array is not unnested get the queue "". Workers that
 #   share a spool report the same records, so `spooled` is their maximum and not their sum.
@@ -100,7 +101,8 @@ class Fleet:
             one worker, the number of unsent records (`spooled`) and `last_seen_at`.
         warnings: One row for each warning `text`, with the number of live `workers` that report it and the `name` of
             one worker.
-        workers: The workers that need attention, or that a search has found. They are annotated with `is_live`.
+        workers: Individual workers, annotated with `is_live`. By default, these are the workers that need attention. If
+            the user has searched for a worker, they are the matches.
     """
 
     groups: list[Row] = field(default_factory=list)
@@ -128,9 +130,10 @@ def describe_fleets(sources: Sequence[str], search: str = "") -> Mapping[str, Fl
 
 
 def _list_workers(sources: Sequence[str], search: str) -> QuerySet[SourceWorker]:
-    """Return up to `MAX_LISTED` workers of each source that match `search`.
+    """Return up to `MAX_LISTED` workers of each source, for `Fleet.workers`.
 
-    If `search` is empty, return the workers that have warnings, or whose records were dropped, refused or abandoned.
+    With `search`, return the workers whose name, queue or build matches it. Otherwise return the workers that need
+    attention: they have warnings, or have failure records that could not be delivered.
     """
     shown = ("source", "name", "build", "destinations", "warnings", "spooled", "refused", "dropped")
     workers = SourceWorker.objects.filter(source__in=sources).only(*shown, "is_stopped", "last_seen_at")

@@ -79,8 +79,11 @@ class Problem:
     """The overdue periodic jobs that have the same cause.
 
     Attributes:
-        detail: The masked error for FAILING and STALLED, the name of the beat entry for TICK_DISABLED, "" for HANGING,
-            INTERRUPTED and NO_BROKER, and otherwise the name of the Celery queue.
+        detail: Depends on `cause`:
+            - FAILING and STALLED: The masked error.
+            - TICK_DISABLED: The name of the Celery beat entry.
+            - HANGING, INTERRUPTED and NO_BROKER: An empty string.
+            - Any other cause: The name of the job's Celery queue.
         connectors: The names of the connectors whose imports are overdue.
         succeeded_at: The earliest of the jobs' last successes, or None if one of the jobs has never succeeded.
     """
@@ -122,10 +125,11 @@ class Health:
     """
 
     def __init__(self) -> None:
-        # Drop the jobs' own `is_needed` conditions, so that `get_states` reads only the small `DueWork` table.
+        # A job's `is_needed` is an SQL condition that says whether it has work, and `get_states` evaluates it. Remove
+        # these conditions, so that `get_states` reads only the small `DueWork` table, which has one row for each job.
         jobs = [replace(job, is_needed=None) for job in periodic.get_periodic_jobs()]
-        # Every page also needs to know whether a source is behind and whether recovery is paused. To save two queries,
-        # these conditions are passed as the `is_needed` of two arbitrary jobs, which `get_states` evaluates.
+        # Every page also asks whether a source is behind and whether recovery is paused. To save two queries, let
+        # `get_states` answer both questions: attach them as the `is_needed` of two arbitrary jobs.
         behind_job = replace(jobs[0], is_needed=lambda: models.Q(models.Exists(Reception.objects.behind())))
         paused_job = replace(jobs[1], is_needed=lambda: models.Q(models.Exists(get_recovery_pauses())))
         jobs[:2] = [behind_job, paused_job]
@@ -150,7 +154,7 @@ class Health:
         self.overdue = [state for state in states if state.overdue > grace]
 
     def get_delay(self, activity: Activity) -> timedelta:
-        """Return how long the activity's most delayed job has been overdue, or zero within the grace period."""
+        """Return how late the activity's most overdue job is. Return zero if no job is later than `get_grace()`."""
         delays = (state.overdue for state in self.overdue if get_activity(state.job) == activity)
         return max(delays, default=timedelta(0))
 
@@ -161,7 +165,10 @@ class Health:
 
     @cached_property
     def recovery_pauses(self) -> Sequence[Sequence[SourcePause]]:
-        """The active pauses of recovery, oldest first. Each is a list of the rows for the sources paused together."""
+        """The active pauses of recovery, oldest first.
+
+        One pause can cover several sources, so each pause is a list with one `SourcePause` for each source.
+        """
         rows = get_recovery_pauses() if self._may_be_paused else ()
         return [list(pause) for _at, pause in groupby(rows, attrgetter("paused_at"))]
 
@@ -192,8 +199,8 @@ class Health:
         cutoff = self.now - get_grace()
         if state.is_running and row.started_at and row.started_at < cutoff:
             return OverdueCause.HANGING, ""
-        # Blame the last run only if its lease expiry or the next due time is after `cutoff`. If both are older, a
-        # worker should have started the job again by now, and the real problem is that none has.
+        # Blame the last run only if the job could not have been retried before `cutoff`, because it was still leased or
+        # not due yet. Otherwise a worker should have started the job again by now, and the problem is that none has.
         if row.started_at and max(row.lease_expiry or cutoff, state.due_at or cutoff) > cutoff:
             if state.interruptions:
                 return OverdueCause.INTERRUPTED, ""
@@ -217,7 +224,8 @@ class Health:
             return OverdueCause.TICK_DISABLED, schedule.get_tick().name
         if all(worker["is_busy"] or not worker["has_broker"] for worker in consumers):
             return OverdueCause.BUSY, queue
-        # Not every tick is recorded, so the last recorded tick can be up to `TICK_PRECISION` too old.
+        # A tick counts as recent within half the grace period. Not every tick is recorded, so allow for the last
+        # recorded tick being up to `TICK_PRECISION` older than the real one.
         has_recent_tick = self._last_tick and self._last_tick > self.now - get_grace() / 2 - ticks.TICK_PRECISION
         cause = OverdueCause.NOT_STARTED if has_recent_tick else OverdueCause.NO_BEAT
         return cause, queue

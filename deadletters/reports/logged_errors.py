@@ -1,8 +1,9 @@
 """Report the Celery tasks that log an error and then return normally, so that their failures produce no letter.
 
-The workers' option `logged_errors` maps task name patterns to "all", "exceptions" or "none". It decides which logged
-errors do produce a letter. For each source, this module lists the tasks that no pattern covers. It also generates a
-line of configuration that an operator can paste to opt those tasks in ("all") or out ("none").
+The workers' option `logged_errors` says, for each task, which logged errors should produce a letter: "all", only
+"exceptions", or "none". Its keys are patterns of task names, as in `{"mail.*": "all"}`. For each source, this module
+lists the tasks that log errors and match no pattern. It also generates a line of configuration that an operator can
+paste to opt those tasks in ("all") or out ("none").
 """
 
 import glob
@@ -28,12 +29,13 @@ from queues.masking.text import mask_text
 
 MAX_LISTED_TASKS = 20
 
-# One row for each source, from two subqueries:
-# - o: The `logged_errors` option of the live workers and of the newest worker, which is included in case none is live.
-#   `pairs` is an array of [pattern, value], in which the newest worker's patterns come first, in their original order.
-#   Only clients that predate `logged_errors` report `fail_on_logged_exception`.
-# - t: The tasks that most often logged an error and returned, as three parallel arrays, which are NULL if there are
-#   none.
+# One row for each source. The subquery `o` reads the workers' `logged_errors` option:
+# - workers: One worker for each distinct value of the option. It considers the live workers, and also the newest worker
+#   in case none is live.
+# - patterns: Their [pattern, value] pairs. The newest worker's pairs come first, in their original order.
+# - has_old_clients: Only clients that predate `logged_errors` report `fail_on_logged_exception`.
+# The subquery `t` finds the tasks that most often logged an error and returned. Its result is three parallel arrays,
+# which are NULL if there are no such tasks.
 _SOURCES_SQL = f"""
 WITH sources AS (
     SELECT * FROM (SELECT name FROM deadletters_remote_sources UNION SELECT unnest(%(connectors)s::text[])) s
@@ -69,7 +71,10 @@ SELECT s.name AS source, o.*, t.*
 
 
 class LoggingTask(NamedTuple):
-    """A task that logged an error and then returned, `returns` times within `RETENTION`. `task` is not masked."""
+    """A Celery task that has logged an error and then returned normally.
+
+    `task` is its unmasked name. `returns` is how often that has happened within the `RETENTION` period.
+    """
 
     task: str
     returns: int
@@ -92,7 +97,7 @@ class LoggedErrors:
 
     Attributes:
         option: The workers' `logged_errors` options, merged. Where they differ, the newest worker takes precedence.
-        has_old_clients: Some workers have an old version of the client, which would reject that option.
+        has_old_clients: Some workers have an old version of the client, which does not accept `logged_errors`.
         has_more_patterns: The workers have over `MAX_VARIANTS` different options, so `option` is incomplete.
         counts: The tasks whose logged errors got no letters, most frequent first.
     """
@@ -109,7 +114,7 @@ class LoggedErrors:
 
     @cached_property
     def undecided_tasks(self) -> list[LoggingTask]:
-        """The tasks in `counts` that are not opted in or out, because no pattern in `option` was found to match."""
+        """The tasks that log errors, but match no pattern in the workers' `logged_errors` option."""
         return [row for row in self.counts if row.task not in self.matches.names]
 
     @property
@@ -151,7 +156,10 @@ class LoggedErrors:
 
 
 def list_logged_errors(source: str | None = None) -> list[LoggedErrors]:
-    """Return a `LoggedErrors` for each source that can have workers, or only for `source`. Makes one query."""
+    """Report, for each source that can have workers, the tasks that log errors but get no letter.
+
+    `source` limits the result to one source. Makes one query.
+    """
     params = {
         "source": source,
         "connectors": [name for name, connector in get_connectors().items() if has_workers(connector)],

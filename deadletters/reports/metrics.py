@@ -108,8 +108,9 @@ def _collect_perspectives(now: datetime) -> Iterator[Metric]:
     remaining = create_gauge("progress_remaining", "What remains of a catch-up or rebuild.", "unit")
     done = create_gauge("progress_done", "What a catch-up or rebuild has finished.", "unit")
     summary = perspectives.summarize(now)
-    # Each series needs a unique label. A perspective has no `names` left if another perspective has taken them over, so
-    # it is skipped here and appears only in `deadletters_missing_subscriptions`.
+    # Prometheus needs a unique label for each series. If another perspective has taken over all of a perspective's
+    # names, the label would be a duplicate. Such a perspective has empty `names` and is skipped. It still counts in
+    # `deadletters_missing_subscriptions`.
     by_name = {mask_text(status.perspective.name): status for status in summary.statuses if status.perspective.names}
     for name, status in by_name.items():
         for state in State:

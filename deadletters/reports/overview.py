@@ -51,7 +51,8 @@ class Summary:
         last_hour: The number of failures in the current minute and the 59 before it, starting at `last_hour_start`.
         oldest: The open letter that has waited longest since it last failed.
         failed: The number of letters that last failed within `RECENT_PERIOD`, up to `RECENT_SAMPLE_SIZE`.
-        recovered, unconfirmed: How many of the `failed` letters now have each status.
+        recovered, unconfirmed: How many of the `failed` letters now have each status. An unconfirmed letter was sent
+            again, but its source does not report the result.
         workers: The number of live workers.
         last_heartbeat_at: The newest heartbeat of any worker.
         has_own_workers: True if the two fields above describe the selected source's workers. False if they describe the
@@ -82,7 +83,7 @@ class Summary:
     def recovered_percent(self) -> int | None:
         """The percentage of the recently failed letters that are recovered, rounded down so that 100 means all.
 
-        It is None if no letter has failed, or if all the letters are unconfirmed.
+        It is None if there is no result to report: no letter has failed, or all were sent again without a confirmation.
         """
         return self.recovered * 100 // self.failed if self.failed > self.unconfirmed else None
 
@@ -148,14 +149,17 @@ def get_changes_since(since: datetime, source: str | None = None) -> dict[str, i
 def get_top_subjects(source: str | None = None) -> Sequence[Any]:
     """Return the subjects with the most open letters, each with its `type`, `id` and number of `open` letters."""
     if source is None:
-        return subjects.get_page(SubjectFilter(size=25)).rows[:TOP_SUBJECTS]
+        return subjects.get_page(SubjectFilter(size=25)).rows[:TOP_SUBJECTS]  # 25 is the smallest page size.
     sample = _get_letters(source).filter(recovery_status=RecoveryStatus.PENDING).values("pk")[:SUBJECT_SAMPLE_SIZE]
     rows = DeadLetterSubject.objects.filter(dead_letter__in=sample).values("type", "id")
     return list(rows.annotate(open=Count("dead_letter", distinct=True)).order_by("-open", "type", "id")[:TOP_SUBJECTS])
 
 
 def get_unfinished_runs(source: str | None = None) -> CursorPage[runs.RunRow]:
-    """Return the newest active or scheduled runs and their total. Ready runs without a start time are excluded."""
+    """Return the newest runs that are in progress or scheduled, and the total number of such runs.
+
+    A run that has been prepared, but that nobody has started or scheduled, does not count.
+    """
     states = [RunState.PREPARING, RunState.READY, RunState.RUNNING, RunState.PAUSED]
     unfinished = sources.get_runs(source).filter(state__in=states).exclude(state=RunState.READY, starts_at=None)
     newest = list(unfinished.order_by("-created_at", "-run_id")[:UNFINISHED_RUNS])

@@ -30,7 +30,8 @@ def check_runs() -> None:
 
     This can happen because the dispatcher, which advances the runs, skips any run that is locked or raises an error.
     """
-    # When the run last advanced or began to fail. If the run was created, confirmed or due later, that time counts.
+    # The run has been stuck since its steps began to fail, or else since its last step. The other three times keep a
+    # run from being reported just after it was created, confirmed or scheduled to start.
     since = Greatest(Coalesce("failing_since", "dispatched_at"), "created_at", "confirmed_at", "starts_at")
     if run := RecoveryRun.objects.alias(since=since).filter(IS_DUE, since__lt=Now() - PATIENCE).first():
         reason = "its steps fail" if run.failing_since else "another database session may have locked it"
@@ -58,7 +59,8 @@ def check_queues() -> None:
 def check_beat() -> None:
     """Raise `NoProgress` if Celery beat has stopped.
 
-    Workers start the periodic jobs themselves while beat is down, so no other job would become overdue and reveal it.
+    While beat is down, workers start the periodic jobs themselves. No job becomes overdue, so without this check the
+    outage would go unnoticed.
     """
     if ticks.is_beat_stopped():
         raise NoProgress("Celery beat has stopped. Workers run the periodic jobs until you start it again.")

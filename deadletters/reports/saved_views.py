@@ -1,7 +1,7 @@
 """Saved views: filters of the letter list that a user has saved under a name, privately or shared with everyone.
 
-Every public function requires the view permission, except that sharing a view requires the triage permission. They
-raise `PermissionDenied` otherwise. Only a view's owner can change it. Each change is audited in the same transaction.
+Sharing a view requires the triage permission, and everything else requires the view permission. A missing permission
+raises `PermissionDenied`. Only a view's owner can change it. Each change is audited in the same transaction.
 """
 
 from collections.abc import Sequence
@@ -63,8 +63,8 @@ def create_view(*, user: Any, name: str, query: str, is_shared: bool) -> SavedVi
     """Save a query string of the letter list under a name.
 
     Raises:
-        ValidationError: The query is invalid; or, with the code "invalid_view", the name is invalid or taken, or
-            the user has too many views.
+        ValidationError: The query is invalid, the name is invalid or taken, or the user has too many views. Errors
+            about the name or the number of views have the code "invalid_view".
     """
     actor = log.authorize_ignoring_limits(user, permissions.TRIAGE if is_shared else permissions.VIEW)
     if SavedView.objects.filter(owner_id=str(user.pk), page=PAGE).count() >= MAX_VIEWS:

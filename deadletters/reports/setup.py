@@ -31,9 +31,9 @@ class Setup:
         uses_client: The checklist should explain how to connect a Celery service, rather than how to write a handler
             for the built-in queues.
         celery_queues: The Celery queues that a worker must consume.
-        has_worker: A worker for the built-in queues is live. Also True once there has been a failure.
-        has_source: A source's worker has reported, or a connector has imported. Also True once there has been a
-            failure.
+        has_failure: At least one failure has been recorded. If so, `has_worker` and `has_source` are True as well.
+        has_worker: A worker for the built-in queues is live.
+        has_source: A source's worker has reported, or a connector has imported.
         has_alerted: An alert has been delivered.
         has_alert_rule: An enabled alert rule uses a configured channel.
     """

@@ -54,8 +54,8 @@ class Shape:
     def serialize(self, instance: Any = None, /, **overrides: Any) -> dict[str, Any]:
         """Return a dictionary with the converted value of each field, read from the attributes of `instance`.
 
-        A keyword argument is used instead of the instance's attribute of the same name, which need not exist. Fields
-        whose `source` is a function see only `instance`.
+        A keyword argument replaces or adds an attribute. For example, `serialize(run, totals=counts)` uses `counts` as
+        `run.totals`. This does not affect a field whose `source` is a function, because it receives only `instance`.
         """
         data = {}
         for name, field in self.fields.items():

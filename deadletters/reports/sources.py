@@ -46,9 +46,10 @@ class SourceRow:
         connector: None for a source that has imported letters but is not configured, such as a file.
         summary: The state of the source's workers, or None if this kind of source has no workers.
         unclaimed: The number of waiting recoveries by queue, for the queues that no live worker consumes.
-        tokens: The source's valid tokens, and the expired or revoked tokens that a worker still uses, newest first.
-            They are annotated with `is_in_use`, and with `is_refused`, which is True for the second kind.
-        load_fleets, load_logged_errors: Cached functions that all rows share, so that their queries run at most once.
+        tokens: The source's tokens, newest first, annotated with `is_in_use` and `is_refused`. A *refused* token has
+            expired or been revoked, but a worker is still using it. Other invalid tokens are left out.
+        load_fleets, load_logged_errors: Functions that load the workers and the logged errors of all sources. They are
+            cached and shared between the rows, so that their queries run at most once.
         open, redelivered: The numbers of open and of unconfirmed letters.
     """
 
@@ -111,8 +112,8 @@ class SourceRow:
     def logged_errors(self) -> Section[LoggedErrors | None]:
         """The page section about the source's tasks that log an error but get no letter.
 
-        Its value is None if there are no such tasks to show. They do not affect `health`, because many logged errors
-        are harmless.
+        The section's value is None if there are no such tasks. Logged errors do not affect the source's `health`,
+        because many are harmless.
         """
         if self.summary is None:
             return Section(name="logged errors", value=None)
@@ -146,8 +147,8 @@ class SourceRow:
             return "unconfigured"
         if state.is_failing and not self.is_remote:
             return "failing"
-        # If several hosts import separately, one host's success does not mean that another host's error is over. So any
-        # recent error counts.
+        # Some connectors import on several hosts at once. One host can succeed while another keeps failing, so for
+        # those connectors any recent error counts.
         has_error = not connector.imports_exclusively and state.last_error_at and state.last_error_at >= cutoff
         has_problem = bool(has_error or self.warnings or (self.summary and self.summary.needs_attention))
         if self.summary:

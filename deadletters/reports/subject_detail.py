@@ -46,9 +46,9 @@ from queues.store.controls import count_stream_messages
 
 PAGE_SIZE = 50
 LARGE_SUBJECT = 2_000
-"""For a subject with more letters than this, `get_letter_page` tries the `_SCAN_NEWEST` query first."""
+"""A subject with more letters than this is slow to sort, so `get_letter_page` tries the `_SCAN_NEWEST` query first."""
 SCAN_LIMIT = 20_000
-"""How many of the newest letters of all subjects `_SCAN_NEWEST` reads."""
+"""How many letters `_SCAN_NEWEST` reads."""
 SUMMARY_LETTERS = 1_000
 """The summary covers at most this many of a subject's letters. It takes the highest IDs, which are the newest."""
 MAX_ERRORS = 5
@@ -70,7 +70,7 @@ SELECT s.dead_letter_id AS letter_id FROM deadletters_subjects s
 """
 _NEWEST_FIRST = "ORDER BY dead_lettered_at DESC, dead_letter_id DESC"
 
-# Two queries that return the same page of letters. PostgreSQL's planner cannot choose well between them, because
+# Two ways to find a page of a subject's letters. PostgreSQL's planner cannot choose well between them, because
 # subjects differ greatly in size.
 # - `_SORT_SUBJECT` sorts all the subject's letters, which is slow for a large subject.
 # - `_SCAN_NEWEST` reads the newest letters of all subjects and keeps this subject's, so it may not fill the page. Its
@@ -89,7 +89,7 @@ class SubjectStream:
 
     Attributes:
         name: The name that the sender gave to the stream, if any. It is not masked.
-        letters: The number of the subject's listed letters that are in the stream.
+        letters: How many of the letters on the current page are in the stream.
         waiting: The number of messages queued in the stream, up to `WAITING_CAP` + 1.
         held_by: The letter that blocks the stream, if any.
     """
@@ -115,6 +115,7 @@ class SubjectError:
         latest: The letter that failed last.
         message: The masked first line of that letter's error.
         sources: The sources of the letters.
+        open, total: The number of open letters, and of all letters.
     """
 
     group_id: UUID | None
@@ -196,9 +197,9 @@ def _group_by_error(letters: Sequence[Any]) -> dict[object, list[Any]]:
 
 
 def _describe_top_errors(by_error: Mapping[object, Sequence[Any]]) -> list[SubjectError]:
-    """Return a `SubjectError` for each of the top `MAX_ERRORS` errors, ranked by open letters and then by all letters.
+    """Describe the `MAX_ERRORS` errors with the most open letters. Ties go to the error with more letters in total.
 
-    `by_error` is the result of `_group_by_error`. Each of its lists must start with the newest letter.
+    `by_error` maps each error to its letters, newest first (see `_group_by_error`).
     """
     open_counts = {}
     for error, letters in by_error.items():
@@ -237,8 +238,7 @@ def get_letter_page(
 ) -> CursorPage[LetterRow]:
     """Return the page of a subject's letters that follows the cursor `after`, newest first.
 
-    `total` is the subject's number of letters. It only chooses the faster of two queries, and does not affect the
-    result.
+    `total` is the subject's number of letters. It is a hint for choosing the faster query, and never changes the page.
     """
     params = {
         "type": subject_type,
@@ -259,7 +259,7 @@ def get_letter_page(
 
 
 def get_streams(rows: Sequence[LetterRow]) -> Sequence[SubjectStream]:
-    """Return up to `MAX_STREAMS` streams that contain these letters, starting with the stream that has the most."""
+    """Return up to `MAX_STREAMS` of the streams to which these letters belong, those with the most letters first."""
     letter_counts: Counter[tuple[Queue, UUID]] = Counter()
     for row in rows:
         letter = row.letter
@@ -357,8 +357,8 @@ def _get_error_lines(occurrences: Sequence[Any]) -> dict[Any, str]:
 def _get_letter_labels(rows: Sequence[LetterRow]) -> dict[UUID, str]:
     """Return a label for each letter in the timeline, by letter ID.
 
-    The label is the message type. The source is added if the letters have different sources, and the first subject is
-    added if their first subjects differ.
+    The label is the message type, plus any details that help to tell the letters apart. It includes the source if the
+    letters come from several sources. It includes the letter's first subject if that varies between the letters.
     """
     labels = {row.letter.pk: row.letter.message_type for row in rows}
     if len({row.letter.source_table for row in rows}) > 1:

@@ -33,8 +33,9 @@ def match_names(names: Collection[str], patterns: Iterable[str]) -> Matches:
     deadline = thread_time() + MATCH_SECONDS
     # A name can match only if it contains the pattern's longest literal part, which is much quicker to test.
     literals = {pattern: max(_WILDCARDS.split(pattern), key=len) for pattern in patterns}
-    # A pattern without wildcards is its own literal part, and matches only an equal name.
+    # First match the patterns without wildcards. Such a pattern equals its literal part, and matches only that name.
     matched = {name for name in names if literals.get(name) == name}
+    # Then compile the patterns with wildcards. Skip a pattern if no name contains its literal part.
     all_names = "\n".join(names)
     expressions = []
     for pattern, literal in literals.items():

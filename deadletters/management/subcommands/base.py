@@ -78,7 +78,7 @@ class Context:
         self.stderr.write(escape_controls(text))
 
     def confirm(self, question: str) -> None:
-        """Ask the user to confirm an action, unless `--yes` was given.
+        """Ask the user to confirm an action. With `--yes`, return without asking.
 
         Raises:
             CommandError: The user declined, or cannot be asked because stdin is not a terminal.
@@ -105,7 +105,7 @@ def get_active_user(username: str) -> Any:
 def parse_non_empty(text: str) -> str:
     """Return an argument unchanged, or reject it if it is blank. For use as an argparse `type`.
 
-    Otherwise an unset shell variable, as in `--as "$NAME"`, would have the same effect as omitting the option.
+    This catches an unset shell variable, as in `--as "$NAME"`, which would silently act like omitting the option.
     """
     if not text.strip():
         raise ArgumentTypeError("must not be empty")

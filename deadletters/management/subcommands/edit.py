@@ -1,7 +1,7 @@
 """The `edit` subcommand, which prints a letter's payload for editing, or saves a new version of it.
 
-Two kinds of version appear here. The *payload version* numbers the edits of a payload. The *row version* changes with
-the letter, and lets a save fail if someone else has changed the letter since it was read.
+Two kinds of version appear here. The *payload version* numbers the edits of a payload. The *row version* is for
+optimistic locking: a save fails if someone else has changed the letter since it was read.
 """
 
 import sys

@@ -47,13 +47,13 @@ def handle_erase(context: Context) -> int:
             for line in _describe(report):
                 context.write_message(line)
             context.confirm("Permanently erase the subject?")
-            # With a count, the erasure refuses to start if the subject has more letters than the user confirmed.
+            # More letters may arrive after the preview. Passing `count` makes the erasure refuse to start in that case.
             count = None if options.yes else report.letters
             with tqdm(total=report.letters, unit="letter", disable=None) as progress:
                 # Each call erases for a limited time. The state goes from "preview" through "running" to "finished".
                 while report.state != "finished":
-                    # If the preview found letters, start again rather than continue an interrupted erasure, which may
-                    # already have passed over them.
+                    # An earlier, interrupted erasure may have skipped the letters that the preview has found.
+                    # Continuing it would miss them again, so the first call starts from the beginning.
                     restart = report.state == "preview" and report.letters > 0
                     report = erase_subject(**arguments, reason=options.comment, count=count, restart=restart)
                     progress.update(report.letters - progress.n)

@@ -37,6 +37,7 @@ from deadletters.models import DeadLetter
 from deadletters.reports.exports.letters import show_letter
 
 DRY_RUN_MESSAGES = 5
+# The keys of a serialized letter that `--dry-run` prints.
 DRY_RUN_FIELDS = (
     "type",
     "destination",
@@ -94,8 +95,8 @@ def handle_import(context: Context) -> int:
 def _choose_connectors(context: Context) -> list[Connector]:
     """Return the connectors to import from. Raises `UsageError` if the options do not select suitable connectors.
 
-    With `--file`, the result is the one connector to which the file's letters will belong. Otherwise it is the named
-    connectors or, by default, all connectors that can be polled.
+    With `--file`, the result is the one connector to which the file's letters will belong. Without it, the result is
+    the connectors named on the command line. If none is named, it is every connector that can be polled.
     """
     try:
         connectors = [get_connector(name) for name in context.options.names]

@@ -89,7 +89,7 @@ def handle_after_restore(context: Context) -> int:
 
 
 def handle_run_scheduled(context: Context) -> int:
-    """Run each periodic job once, unless it is disabled or running elsewhere, and print its result."""
+    """Run each periodic job once, and print its result. Jobs that are disabled or running elsewhere are skipped."""
     for permission in (permissions.RECOVER, permissions.TRIAGE, permissions.PURGE):
         log.authorize(context.user, permission)
     # A process that has crashed may still hold the lease on a job. Wait until such leases have expired.

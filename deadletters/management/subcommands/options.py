@@ -11,7 +11,7 @@ from deadletters.recovery.plan import Duplicates, Plan
 
 FilterT = TypeVar("FilterT", bound=ListFilter)
 
-# The options that set a field of a recovery `Plan`. Each is None unless it was given, so the plan keeps its default.
+# The options that set a field of a recovery `Plan`. An omitted option is None, and the plan keeps its default.
 _PLAN_OPTIONS = (
     "canary",
     "ramp",
@@ -32,7 +32,10 @@ _PLAN_OPTIONS = (
 
 
 def add_comment_option(parser: ArgumentParser, *, required: bool = False) -> None:
-    """Add the option `--comment`, which services receive as `reason`. The name `--reason` is taken by a filter."""
+    """Add the option `--comment`, for the audit log.
+
+    The services call this value `reason`, but `--reason` is already the filter for a letter's failure reason.
+    """
     parser.add_argument("--comment", default="", required=required, help="comment for the audit log")
 
 
@@ -159,9 +162,9 @@ def add_plan_options(parser: ArgumentParser) -> None:
 
 
 def has_plan_options(options: Namespace) -> bool:
-    """Return True if the user gave a plan option, which requires a recovery run even for a single letter.
+    """Return True if the user gave an option that only a recovery run supports, such as `--rate` or `--canary`.
 
-    `--ignore-eta` does not count, because it also works when one letter is sent directly.
+    Such an option needs a run even for a single letter. `--ignore-eta` does not count, because it works without a run.
     """
     return any(getattr(options, name) is not None for name in _PLAN_OPTIONS if name != "ignore_eta")
 

@@ -1,7 +1,7 @@
 """The `pause`, `resume` and `pauses` subcommands, for the built-in queues and for the recovery of letters.
 
-For example: `pause recovery`, `pause inbox billing.ChargeCard` or `resume outbox`. Pausing something that is already
-paused succeeds, as does resuming something that is not, so that a deploy script can safely be run again.
+For example: `pause recovery`, `pause inbox billing.ChargeCard` or `resume outbox`. Repeating a pause or a resume
+succeeds and changes nothing, so that a deploy script can safely be run again.
 """
 
 from argparse import ArgumentParser
@@ -29,7 +29,7 @@ from queues.store.controls import database_now
 
 Handler = Callable[[Context], int]
 SCOPE_NOUNS = {"inbox": "message type", "outbox": "destination", "perspectives": "perspective"}
-"""The noun for the part of each queue that can be paused by name, for the help texts."""
+"""What the `name` argument means for each queue, for the help texts. `pause outbox NAME` pauses a destination."""
 
 
 def register(subparsers: Any) -> None:

@@ -50,17 +50,20 @@ def handle_purge(context: Context) -> int:
     """
     authorize_ignoring_limits(context.user, permissions.PURGE)
     options = context.options
-    # Other commands read `--until DATE` as the end of that day. Here it means the start of the day, because `--until`
-    # is a minimum age and a purge cannot be undone.
+    # Other commands read `--until DATE` as the end of that day. A purge cannot be undone, so it takes the cautious
+    # reading, the start of the day, and keeps that day's letters.
     options.filter_until = TimeField().to_python(options.filter_until)
     filters = get_selection_filter(options)
     arguments = {"user": context.user, "reason": options.comment, "unblock_streams": options.unblock_streams}
+
+    # `selection` is a list of querysets, which together contain the selected letters.
     matching = None if filters is None else select_for_purge(filters)
     selection = matching.letters if matching else [DeadLetter.objects.filter(pk__in=options.ids)]
     authorize_selection(context.user, permissions.PURGE, *selection)
     # The user's permission may be limited to some sources. Letters of other sources are skipped.
     sources = get_allowed_sources(context.user, permissions.PURGE)
     not_permitted = [] if sources.is_all else [letters.exclude(sources.as_filter()) for letters in selection]
+
     # `results` is lazy in both branches, so nothing is deleted before the user confirms.
     results: Iterator[PurgeResult]
     if matching is None:  # The letters are selected by ID.
@@ -94,9 +97,10 @@ def handle_purge(context: Context) -> int:
 
 
 def _announce_released(context: Context, selection: Sequence[QuerySet[DeadLetter]]) -> ReleasedMessages | None:
-    """Print and return the queued messages that will run because the purge unblocks their streams.
+    """Print and return a summary of the queued messages that the purge will allow to run.
 
-    A dead letter can block the later messages of its stream. Without `--unblock-streams`, this returns None.
+    A dead letter can block the later messages of its stream. With `--unblock-streams`, purging the letter lets those
+    messages run. Without that option, this function returns None.
     """
     if not context.options.unblock_streams:
         return None

@@ -1,8 +1,11 @@
 """The `recover` subcommand, which sends letters again.
 
-A single letter is sent directly (`_recover_letter`). Several letters, or one letter with `--dry-run`, `--patch-file` or
-a plan option, are sent by a recovery run (`_recover_as_run`). The command prepares that run, prints a preview, asks for
-confirmation and starts it. Workers then send the letters.
+A single letter is normally sent directly (`_recover_letter`). Several letters are sent by a recovery run
+(`_recover_as_run`): the command prepares the run, prints a preview, asks for confirmation and starts the run. Workers
+then send the letters.
+
+Some options need a run even for a single letter: `--dry-run`, `--patch-file` and the options of a run's `Plan`, such as
+`--rate`.
 """
 
 import sys
@@ -83,7 +86,10 @@ def register(subparsers: Any) -> None:
 
 
 def handle_recover(context: Context) -> int:
-    """Recover the selection. Without `--wait`, success only means that the letter was sent or the run started."""
+    """Recover the selected letters, and return the exit code.
+
+    With `--wait`, success means that the letters were recovered. Without it, success means only that sending has begun.
+    """
     filters = get_selection_filter(context.options)
     ids = list(dict.fromkeys(context.options.ids))
     if context.options.timeout is not None and not context.options.wait:
@@ -131,12 +137,14 @@ def _recover_letter(context: Context, letter_id: UUID) -> int:
 
 
 def _edit_before_recovery(context: Context, letter_id: UUID) -> None:
-    """Replace the payload with `--edited-file`, unless the letter has warnings that are not acknowledged."""
+    """Replace the letter's payload with the contents of `--edited-file`.
+
+    If the letter has unacknowledged warnings, the edit is skipped, because the recovery is going to be refused.
+    """
     # Check now that the user may recover the letter, so that a refused recovery does not leave an edit behind.
     authorize_letter(context.user, ACTIONS["recover"].permission, letter_id)
     draft = get_draft(dead_letter_id=letter_id, user=context.user, needs_text=False)
-    # Unacknowledged warnings will make the recovery fail. Skip the edit then, so that the user can repeat the same
-    # command with `--acknowledge-warnings`.
+    # Skipping the edit lets the user repeat the same command with `--acknowledge-warnings`.
     if (
         context.options.acknowledge_warnings
         or not DeadLetter.objects.only("pk").get(pk=letter_id).needs_acknowledgement()
@@ -145,7 +153,7 @@ def _edit_before_recovery(context: Context, letter_id: UUID) -> None:
 
 
 def _write_notices(context: Context, letter_id: UUID) -> None:
-    """Print the warnings of a letter that has just been sent and, if its task is scheduled for later, that time."""
+    """Print the warnings of a letter that has just been sent. If its task is scheduled for later, print the time."""
     letter = DeadLetter.objects.defer("envelope", "envelope_raw").get(pk=letter_id)
     for notice in [*get_masked_warnings(letter), *destinations.get_notices(letter)]:
         context.write_message(f"Warning: {notice}")
@@ -273,7 +281,10 @@ def _format_notes(run: RecoveryRun) -> Iterator[str]:
 
 
 def _format_choice(choice: CallChoice) -> str:
-    """Show how a task whose parameters have changed would be called with `--by-name`, and with `--by-position`."""
+    """Return two preview lines for a task whose signature has changed since the letter failed.
+
+    One line shows the call that `--by-name` would make, and the other shows the call that `--by-position` would make.
+    """
     remark = "" if choice.fits_by_name else " (the worker would refuse this)"
     return f"  --by-name:     {choice.by_name}{remark}\n  --by-position: {choice.by_position}"
 

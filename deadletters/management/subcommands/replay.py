@@ -67,8 +67,8 @@ def _call_in_transaction(replay: Replay, deadline: float | None) -> None:
     try:
         replay.function(deadline)
     except Exception as exc:
-        # The replay's own transaction is to blame only if the letter did not originally fail with this error, and the
-        # code runs outside a transaction in production.
+        # Django rejects a durable block inside a transaction. Usually the replay's transaction is the cause. The error
+        # is a real one if the letter originally failed with it, or if production uses a transaction too (`is_atomic`).
         is_durable = _DURABLE_ERROR in attribution(exc).text and _DURABLE_ERROR not in replay.export.error
         if is_durable and not replay.is_atomic:
             raise CannotReplay(

@@ -66,7 +66,7 @@ def handle_unarchive(context: Context) -> int:
 
 
 def _open_archive(path: str) -> IO[bytes]:
-    """Open a local file or, if there is none, the file of that name in the retention storage."""
+    """Open the archive at the local `path`. If no such file exists, look for it in the retention storage."""
     alias = conf().retention_storage
     if alias and not Path(path).exists():
         with suppress(SuspiciousOperation):  # The path leads outside the storage.

@@ -31,12 +31,13 @@ def handle_retire(context: Context) -> int:
     options = context.options
     if options.hook and options.type:
         raise UsageError("--type requires --perspective.")
-    # `key` is "" for a hook. `message_type` is "" to retire a whole perspective.
+    # The service identifies a subscription by `key` and `message_type`. A hook has an empty `key`. An empty
+    # `message_type` retires the whole perspective.
     key = options.perspective or ""
     message_type = options.hook or options.type or ""
     authorize(context.user, permissions.TRIAGE, sources=subscriptions.get_affected_sources(key))
-    # `--perspective` can be the stored key of a perspective, or any name that it has had. Try the key first, because
-    # the same name can belong to another perspective if a rename was declared late.
+    # `--perspective` can be a perspective's stored key, or any name that the perspective has had. The two can clash if
+    # a rename was declared late: one perspective's key is then also a name of another. In that case, the key wins.
     perspective = Perspective.objects.exclude(stage=Stage.RETIRED).filter(key=key).first() or find_perspective(key)
     if perspective:
         key = perspective.key

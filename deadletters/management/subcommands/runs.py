@@ -134,7 +134,7 @@ def handle_start(context: Context) -> int:
 
 
 def handle_state_change(context: Context, *, service: Callable[..., Cancellation | None]) -> int:
-    """Call `service` to pause, resume or stop a run, or to end its wait. Then print the state of the run.
+    """Handle `runs pause`, `resume`, `end-wait` or `stop` by calling `service`. Then print the state of the run.
 
     A service that cancels queued recoveries returns a `Cancellation`, whose counts are printed too.
     """
@@ -144,7 +144,7 @@ def handle_state_change(context: Context, *, service: Callable[..., Cancellation
 
 
 def write_run(context: Context, run_id: UUID, cancellation: Cancellation | None = None) -> None:
-    """Print the current state of a run and, if `cancellation` is given, how many of its recoveries were cancelled."""
+    """Print the current state of a run. With `cancellation`, also print how many of its recoveries were cancelled."""
     run = runs.get_run(run_id)
     totals = runs.count_items(run_id)
     wait = get_wait(run)

@@ -2,7 +2,7 @@
 
 - `triage` sets fields of one letter or group, such as its owner.
 - `note` adds a note to one letter or group.
-- Each action in `TRIAGE_ACTIONS` that sets fixed values, such as `hold`, gets a subcommand that takes letter IDs.
+- Subcommands such as `hold` apply a predefined change to the given letters. They are generated from `TRIAGE_ACTIONS`.
 """
 
 from argparse import ArgumentParser, Namespace
@@ -35,7 +35,7 @@ FLAGS = {column: f"--{column.replace('_', '-')}" for column in FIELDS} | {
 
 def register(subparsers: Any) -> None:
     for name, action in TRIAGE_ACTIONS.items():
-        if action.values:
+        if action.values:  # The action sets fixed values, such as a status.
             handler = partial(handle_action, action=name)
             parser = add_subcommand(subparsers, name.replace("_", "-"), handler, str(action.description))
             parser.add_argument("ids", metavar="ID", nargs="+", type=UUID, help="dead letter IDs")

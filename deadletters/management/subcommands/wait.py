@@ -45,11 +45,14 @@ def wait_for_snapshot(context: Context, run_id: UUID) -> RecoveryRun:
 
 
 def wait_for_run(context: Context, run_id: UUID) -> int:
-    """Print a run's progress until it pauses itself, or until it has ended and no sent letter awaits a result.
+    """Wait for a run to end, and print its progress.
+
+    After the run has ended, this also waits for the results of the letters that it has sent. The wait ends early if
+    the run pauses itself, or if `--timeout` passes.
 
     Returns:
-        `SUCCESS` if the run has letters, and each was recovered or was closed as a duplicate of a recovered letter.
-        Otherwise `FAILURE`.
+        `SUCCESS` if every letter was recovered. A letter that was closed as a duplicate of a recovered letter counts
+        as recovered. `FAILURE` in all other cases, including a run without letters.
     """
     last_progress = ""
     for _ in _poll(context, context.options.timeout):

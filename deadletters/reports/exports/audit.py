@@ -60,8 +60,9 @@ def export_actions(*, filters: AuditFilter, file_format: ExportFormat, user: Any
         description = mask_text(filters.describe())
     filters = filters.frozen_at(now)
     total = queries.count_entries(filters, MAX_ACTIONS, user=user, now=now)
-    # This user's export can include entries about user accounts, which need a permission of their own. Its filter and
-    # total could reveal something about them, so the export is recorded as an account action too.
+    # Audit entries about user accounts are visible only with `AUDIT_ACCOUNTS`. If the user has that permission, the
+    # export's filter and total could reveal something about those entries. So the export's own audit entry gets an
+    # action that is restricted in the same way.
     action = "account_audit_export" if user.has_perm(permissions.AUDIT_ACCOUNTS) else "export"
     log.record(actor=actor, action=action, after={"format": str(file_format), "filter": description, "actions": total})
     chunks = queries.iter_chunks(filters, MAX_ACTIONS, user=user, now=now)
@@ -86,7 +87,7 @@ def _describe_in_english(action: OperatorAction) -> str:
 def _mask_values(text: str | None) -> RawJSON | None:
     """Mask the JSON text of an audit entry's `before` or `after` values. Return None if there is no text.
 
-    A text longer than `MAX_JSON_LENGTH` is treated as truncated.
+    A text longer than `MAX_JSON_LENGTH` may have been cut off when it was loaded, so it is masked as incomplete JSON.
     """
     if not text:
         return None

@@ -38,16 +38,19 @@ def stream_export(
     limit: int,
     caveats: Iterable[str],
 ) -> Iterator[str]:
-    """Yield an export piece by piece. The last line is a summary, so a file without one is incomplete.
+    """Yield the text of a CSV or JSON Lines file of records, piece by piece.
+
+    The file has a header line, the records, and a summary line. A download without the summary line was cut off.
 
     Args:
-        chunks: Batches of masked records. For CSV, all records must have the same keys.
-        file_format: JSON Lines starts with a line of metadata, and CSV with the column names.
+        chunks: The masked records, in batches. For CSV, all records must have the same keys.
+        file_format: The format. The header of a CSV file names the columns, and that of JSON Lines describes the
+            export.
         noun: The plural name of the records, such as "letters".
-        description: The masked description of the filter.
+        description: The masked description of the filter that selected the records.
         started_at: When the export was requested.
-        total: The number of matching records, up to `limit` + 1.
-        limit: The most records that an export contains.
+        total: The number of records that match the filter. The caller may stop counting at `limit` + 1.
+        limit: The number of records after which the caller cuts `chunks` off. The summary says if that has happened.
         caveats: Sentences for the summary that say why records may be missing. They are read only after the last
             chunk, so the caller can collect them while it produces `chunks`.
     """
@@ -64,7 +67,7 @@ def stream_export(
         count += len(records)
 
     summary = f"{description}: {count:,} {noun} as of {started_at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC."
-    # A search can reach its deadline before it has counted every match, so `total` may be too low.
+    # Counting can time out, which leaves `total` too low. If the export then reaches `limit`, assume that more match.
     is_undercounted = count == limit and total < count
     if total > limit or is_undercounted:
         summary += f" Truncated to the first {limit:,}. Narrow the filter to export the rest."

@@ -3,9 +3,9 @@
 The first half of the file declares the JSON objects as `Shape`s, which work like serializers (see
 `deadletters.reports.shapes`). `LETTER_ROW` is a letter in a list, and `LETTER` is a letter with all its details.
 
-Functions that take a `user` raise `PermissionDenied` unless the user has the view permission or, for the unmasked
-`export_payload`, the reveal permission. All other output is masked. Functions that take an ID raise
-`DeadLetter.DoesNotExist` for an unknown letter. Each `export_*` function writes an audit entry before it returns data.
+`export_payload` returns unmasked data and requires the reveal permission. The other functions mask their output, and
+those that take a `user` require the view permission. A missing permission raises `PermissionDenied`, and an unknown
+letter ID raises `DeadLetter.DoesNotExist`. Each `export_*` function writes an audit entry before it returns data.
 """
 
 from collections.abc import Iterator, Mapping
@@ -133,7 +133,7 @@ def _get_untranslated_wait(letter: DeadLetter) -> LetterWait | None:
 
 
 def _get_warning_details(letter: DeadLetter) -> list[Any]:
-    """Return the letter's warnings, with the secrets of its payload hidden in their texts."""
+    """Return the letter's warnings. If a warning quotes a secret from the payload, that secret is masked."""
     rows = letter.get_warning_details()
     texts = hide_in_warnings(letter, [row.text for row in rows])
     return [row._replace(text=text) for row, text in zip(rows, texts, strict=True)]
@@ -191,7 +191,8 @@ LETTER = Shape(
 def export_letters(*, filters: LetterFilter, file_format: ExportFormat, user: Any, now: datetime) -> Iterator[str]:
     """Return a lazy export of up to `MAX_LETTERS` matching letters that failed before `now`, newest first.
 
-    Only JSON Lines includes payloads. A letter that fails again during the export may be missing.
+    Only the JSON Lines format includes payloads. A letter that fails again during the export may be missing, because
+    its failure time moves past `now`.
 
     Raises:
         ValidationError: The filter has a pagination cursor (`after`).
@@ -231,9 +232,10 @@ def export_letters(*, filters: LetterFilter, file_format: ExportFormat, user: An
 def list_letters(
     *, filters: LetterFilter, user: Any, limit: int, now: datetime
 ) -> Iterator[tuple[listing.LetterPage, list[dict[str, Any]]]]:
-    """Yield up to `limit` of the newest matching letters, as pairs of a page and its serialized letters.
+    """Yield up to `limit` of the newest matching letters, one page at a time.
 
-    Unlike an export, this omits payloads and writes no audit entry.
+    Each item is a pair: the `LetterPage`, which has the cursor for the next page, and the page's letters as masked
+    dictionaries. Payloads are left out, and no audit entry is written.
     """
     log.authorize(user, permissions.VIEW)
     for page in listing.iter_pages(filters, limit, size=queries.PAGE_SIZE, now=now):

@@ -17,7 +17,7 @@ from queues.db import fetch_all
 from queues.masking.documents import MaskedJSON
 
 PAGE_SIZE = 2_000
-"""How many matching letters one query finds. It exceeds `CHUNK_SIZE`, because each query may need a slow scan."""
+"""How many matching letters are looked up per query. Each query may need a slow scan, so the pages are large."""
 CHUNK_SIZE = 200
 """How many letters have their payloads in memory at once."""
 MAX_SUBJECTS = 10
@@ -64,8 +64,12 @@ def iter_chunks(rows: Sequence[LetterRow], *, with_payload: bool) -> Iterator[li
 def load_chunk(rows: Sequence[LetterRow], *, with_payload: bool) -> list[DeadLetter]:
     """Load the letters of `rows` with the columns that an export needs. Letters that no longer exist are left out.
 
-    Each letter gets the extra attributes `error_line`, `first_subjects`, `subject_count` and `has_exact_bytes`. If
-    `with_payload` is True, the letter can also be passed to `mask_listed_payload`.
+    Each letter gets these extra attributes:
+
+    - `error_line`: The masked first line of its error.
+    - `first_subjects` and `subject_count`: Up to `MAX_SUBJECTS` of its subjects, and their full number.
+    - `has_exact_bytes`: True if the payload's original bytes were kept.
+    - `contents`: The input for `mask_listed_payload`. None if `with_payload` is False or the payload is too large.
     """
     subjects = DeadLetterSubject.objects.order_by("position")[:MAX_SUBJECTS]
     queryset: QuerySet[Any] = (
@@ -75,6 +79,7 @@ def load_chunk(rows: Sequence[LetterRow], *, with_payload: bool) -> list[DeadLet
         .prefetch_related(Prefetch("subjects", subjects, to_attr="first_subjects"))
     )
     by_id = queryset.in_bulk([row.letter.pk for row in rows])
+    # Only small payloads are loaded. The column `envelope` holds the payload, and `envelope_bytes` is its size.
     # `envelope_bytes` can be NULL for a letter that was inserted with SQL, so fall back to the column's stored size.
     # That size is compressed and may be far too low, so `with_contents` also truncates the payloads that it loads.
     size = Coalesce("envelope_bytes", Func("envelope", function="pg_column_size", output_field=IntegerField()))
@@ -86,6 +91,7 @@ def load_chunk(rows: Sequence[LetterRow], *, with_payload: bool) -> list[DeadLet
     for row in rows:
         if letter := by_id.get(row.letter.pk):  # It may have been purged in the meantime.
             letter.error_line = row.letter.error_line
+            # A `LetterRow` has the first subject, and `more_subjects` counts the rest.
             letter.subject_count = row.more_subjects + 1 if row.subject else row.more_subjects
             letter.contents = contents.get(letter.pk)
             letters.append(letter)

@@ -3,7 +3,7 @@
 Each `Shape` works like a serializer (see `deadletters.reports.shapes`). A string or function passed to a field says
 where its value comes from. By default, that is the attribute with the field's name. `help_text` appears in the schema.
 
-The shapes of runs use the terms of `deadletters.recovery`. An *item* is one letter in a run, a *canary* is a letter
+A *run* recovers a set of letters (see `deadletters.recovery`). An *item* is one letter in a run, a *canary* is a letter
 that is sent first as a trial, and the *window* is the number of letters that may await a result at once.
 """
 
@@ -127,5 +127,8 @@ RUN_ITEM = Shape(
 
 
 def serialize_group(row: GroupRow) -> dict[str, Any]:
-    """Serialize a group. If its title and sample text predate the current masking rules, they are derived again."""
+    """Serialize a failure group as a `GROUP` object.
+
+    If the masking rules have changed since the group's title and sample error were stored, both are computed again.
+    """
     return GROUP.serialize(row, group=described(row.group))
