@@ -30,10 +30,11 @@ class QueuesConfig(AppConfig):
 
         conf()  # Invalid settings fail at start-up rather than at the first message.
         autodiscover_modules("handlers")
-        if django.VERSION >= (6, 0):
+        if django.VERSION >= (6, 0):  # `django.tasks` was added in Django 6.0.
             from queues import task_backend
 
             task_backend.discover()
+        # `migrate` installs this app's SQL functions, views and triggers from the registered definitions.
         definitions.register(self.label, sql.render_definitions)
         connection_created.connect(db.on_connection_created)
         pre_migrate.connect(migrating.before_migrate, sender=self)

@@ -47,7 +47,7 @@ DEFAULT_CELERY_QUEUES: Mapping[str, str] = {
     "perspectives": "perspective",
     "recovery": "recovery",
 }
-"""The default name of the Celery queue for each *role*, which is a type of work: draining a source, or recovery."""
+"""The default name of the Celery queue for each *role*. A role is either the draining of one source, or recovery."""
 
 DASHBOARD_STORE = "deadletters.store.Store"
 """The default DEAD_LETTER_STORE. It is a dotted path because `queues` must also work without the dashboard."""
@@ -133,7 +133,10 @@ class QueueSettings:
     renewal_seconds: float = 10
     """How often claims are renewed."""
     commit_batch_size: int = 50
-    """Messages per transaction with `batch_commit`. More than 64 savepoints slow down other PostgreSQL sessions."""
+    """Messages per transaction for handlers with `batch_commit`.
+
+    Each message uses a savepoint, and more than 64 savepoints in a transaction slow down other PostgreSQL sessions.
+    """
     drain_seconds: float = 10
     """How long a Celery task keeps claiming messages before it frees its process for other tasks."""
     poll_interval_seconds: float = 5
@@ -341,7 +344,7 @@ def _check_kafka_route(destination: str, options: Mapping[str, Any]) -> None:
 
 
 def _check_celery_queues(names: object) -> None:
-    # Celery's --queues option splits its value at commas.
+    # A name must not contain a comma, because Celery's --queues option splits its value at commas.
     if not isinstance(names, Mapping) or not all(
         role in DEFAULT_CELERY_QUEUES and isinstance(name, str) and re.fullmatch(r"[^\s,]+", name)
         for role, name in names.items()

@@ -167,6 +167,7 @@ def set_server_keepalives(session: Any, options: Mapping[str, Any]) -> None:
     """
     # libpq's option "keepalives_idle" is called "tcp_keepalives_idle" on the server. "tcp_user_timeout" keeps its name.
     settings = {"tcp_" + name.removeprefix("tcp_"): str(options[name]) for name in KEEPALIVES if name in options}
+    # libpq's option keepalives=0 turns keepalives off, so leave the server's settings alone too.
     if not settings or str(options.get("keepalives")) == "0":
         return
     is_unix_socket = session.info.host.startswith("/")

@@ -157,6 +157,7 @@ def _warn_about_missing_handlers(message_types: set[str]) -> None:
     for instance in ServiceInstance.objects.live():  # The handler may be in another project that shares the database.
         handled_types.update(instance.types)
 
+    # Never suggest the internal message types that call dead-letter hooks.
     candidates = {name.lower(): name for name in handled_types if not name.startswith(hooks.PREFIX)}
     for message_type in sorted(message_types - handled_types):
         hint = "Register one with @handles in the handlers.py of an installed app."
@@ -218,6 +219,7 @@ def build_row(message: NewMessage, *, keep_bytes: bool = False) -> MessageRow:
         metadata["headers"] = headers
     if message.stream is not None:
         metadata["stream"] = str(message.stream)
+    # The names of a task's positional arguments. The dashboard uses them to label the arguments and mask secret ones.
     if message.parameters:
         metadata["parameters"] = message.parameters
     return MessageRow(

@@ -56,6 +56,7 @@ def _protect_transaction() -> AbstractContextManager[None]:
     """
     if not connection.in_atomic_block or connection.needs_rollback or connection.vendor != "postgresql":
         return nullcontext()
+    # INTRANS means that the transaction is open, has not failed, and is not running a query.
     is_usable = connection.connection and connection.connection.info.transaction_status == TransactionStatus.INTRANS
     return transaction.atomic() if is_usable else nullcontext()
 

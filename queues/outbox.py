@@ -103,7 +103,8 @@ async def apublish(message_type: str, payload: Any, *, destination: str, **optio
 def is_atomic(destination: str | None) -> bool:
     """Return True if the destination's transport must run in the transaction that deletes the outbox row.
 
-    For example, the inbox transport writes to the same database. If the destination has no route, the result is False.
+    One such transport is the inbox transport, which writes to the same database. If the ROUTES setting gives the
+    destination no usable transport, the result is False.
     """
     try:
         return get_transport(destination).atomic
@@ -117,14 +118,16 @@ def deliver(message: OutgoingMessage) -> None:
     The result is reported to the destination's circuit breaker, which suspends publishing after repeated failures.
 
     Raises:
-        NotReady: The destination is unreachable or has no route. The attempt does not count towards `max_attempts`.
+        NotReady: The destination is unreachable, or is missing from the ROUTES setting. The attempt does not count
+            towards `max_attempts`.
         DestinationTimeout: The destination has been unavailable for longer than TRANSPORT_MAX_WAIT_SECONDS.
-        PublishUnconfirmed: The message may have been delivered.
+        PublishUnconfirmed: The destination did not confirm the message, but may have received it.
         NoRoute: The message has no destination.
         Terminal: The message exceeds a limit of the destination, so another attempt cannot help.
     """
     destination = message.destination or ""
     try:
+        # Raises `NotReady` while the circuit breaker has suspended publishing.
         circuits.check(destination)
         try:
             get_transport(message.destination).publish(message)

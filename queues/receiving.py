@@ -66,6 +66,7 @@ def receive(
         DestinationMissing: The queue does not exist.
         ConsumerRejected: The broker denied access to the queue.
     """
+    # With `until_empty`, wait only briefly for messages, so that an empty queue is noticed at once.
     fetch_seconds = BATCH_GAP_SECONDS if until_empty else POLL_SECONDS
     totals: Counter[str] = Counter()
     failures = 0
@@ -160,6 +161,7 @@ def _reject(message: IncomingMessage, queue: str, reason: str) -> RejectedMessag
         queue=queue,
         stream_id=stream_uuid(stream),
         body=message.body,
+        # The body may not be JSON, so the jsonb column gets a placeholder.
         event_data=build_placeholder(len(message.body)),
         metadata=json.dumps(metadata),
         failure=Failure(message=f"The message cannot be received: {reason}"),
@@ -174,6 +176,7 @@ def _store_rejected(rejected: Sequence[RejectedMessage]) -> int:
 
     If the project has no dead-letter store, the messages go to the inbox unparsed, so that they are not lost.
     """
+    # `record_ids` saves the IDs for duplicate detection, and returns those that it had not saved before.
     new_ids = messages.record_ids([message.message_id for message in rejected])
     new_by_id = {message.message_id: message for message in rejected if message.message_id in new_ids}
     new_messages = list(new_by_id.values())  # An ID that occurs twice in the batch is stored once.
@@ -181,6 +184,7 @@ def _store_rejected(rejected: Sequence[RejectedMessage]) -> int:
         return 0
     if store := dead_letter_store():
         store.add_rejected(new_messages)
+        # The new letters may have queued calls of `on_dead_letter` hooks.
         hooks.wake()
     else:
         rows = [

@@ -3,6 +3,12 @@
 `QueuesBackend.enqueue` sends an inbox message whose type is the task's dotted path and whose payload is
 `{"args": [...], "kwargs": {...}}`. For each task, `register` adds a `TaskRunner` as the handler of that type. A task is
 registered when its module is imported, so `discover` imports the task modules while Django starts.
+
+A project can list `QueuesBackend` several times in the TASKS setting, under aliases with different options. The message
+type then says whose options apply:
+
+- "shop.tasks.ship" runs with the options of the task's own backend.
+- "shop.tasks.ship@slow" runs with those of the backend "slow", which `task.using(backend="slow")` selects.
 """
 
 from __future__ import annotations  # Django's classes are generic only for type checkers.
@@ -41,7 +47,10 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 DEFAULT_OPTIONS = {"max_attempts": 1, "atomic": False, "time_limit": None, "concurrency": 1}
-"""These differ from the defaults of `handles`: tasks written for other backends expect one attempt, in autocommit."""
+"""The defaults for the options of a task's handler.
+
+They differ from the defaults of `handles`, because tasks written for other backends expect one attempt, in autocommit.
+"""
 IMPORT_HINT = 'Move the task to the tasks.py of an app, or add its module to OPTIONS["MODULES"] in TASKS.'
 
 
@@ -97,6 +106,7 @@ class QueuesBackend(BaseTaskBackend):
         # Build the result first, because `TaskResult` normalizes the arguments to JSON values. The ID is set below.
         result = _build_result(task, "", args, kwargs, enqueued_at=now)
         runner = register(task)
+        # The aliases differ if `using(backend=...)` has chosen another backend than the task was defined with.
         message_type = task.module_path if self.alias == runner.alias else f"{task.module_path}@{self.alias}"
         message = NewMessage(
             type=message_type,
@@ -119,7 +129,7 @@ class QueuesBackend(BaseTaskBackend):
         if not apps.is_installed("queues"):
             return [checks.Error('The task backend needs "queues" in INSTALLED_APPS.', id="queues.E006")]
         messages: list[checks.CheckMessage] = []
-        if len(self.queues) != 1:
+        if len(self.queues) != 1:  # In Django, an empty QUEUES allows every queue name.
             message = f"The task backend {self.alias!r} accepts several queue names, but every worker runs all of them."
             hint = "Each task already has its own threads. If the names are only labels, silence this check."
             messages.append(checks.Warning(message, hint=hint, id="queues.W008"))
@@ -127,7 +137,7 @@ class QueuesBackend(BaseTaskBackend):
             import_module(urlconf)  # Finds the tasks that only views import.
         for name in registry.types():
             runner = _get_runner(name)
-            # A task can be registered under several types. Warn only once, for its main handler (see `register`).
+            # Warn once for each task: skip the types that end in "@alias", and the tasks of other backends.
             if runner and runner.is_late and name == runner.task.module_path and runner.alias == self.alias:
                 message = f"Workers may not find the task {name}, because it is not imported when Django starts."
                 messages.append(checks.Warning(message, hint=IMPORT_HINT, id="queues.W009"))
@@ -140,11 +150,14 @@ class TaskRunner:
     Attributes:
         is_late: The task was defined after Django had started, for example in a module that only views import.
             Workers may never import such a module, and would then have no handler for the task.
+        alias: The backend's key in the TASKS setting.
+        options: The handler options: the backend's defaults, overridden by the options that the task sets itself.
         backend_settings: The TASKS setting at the time of registration, to notice when a test overrides it.
         parameters: The names of the task's positional parameters, such as "order_id, currency".
     """
 
     def __init__(self, task: Task[..., Any], backend: QueuesBackend, *, is_late: bool) -> None:
+        # Take the name of the task's function. `updated=()` avoids copying the function's `__dict__`.
         update_wrapper(self, task.func, updated=())
         self.task = task
         self.alias = backend.alias
@@ -178,9 +191,9 @@ class TaskRunner:
 
         args = [TaskContext(task_result=result), *result.args] if task.takes_context else result.args
         try:
-            # `call` awaits the result of an async task.
+            # `call` awaits the result of an async task. The lambda ignores its argument, None.
             value = call(lambda _: task.func(*args, **result.kwargs), None)
-        except Delay:
+        except Delay:  # The task asks to run again later, so it is READY rather than FAILED.
             self.finish(result, TaskResultStatus.READY)
             raise
         except BaseException as error:
@@ -189,7 +202,7 @@ class TaskRunner:
             self.finish(result, TaskResultStatus.FAILED)
             raise
         _update(result, _return_value=value)  # Django has no public way for a backend to set this.
-        if self.options["atomic"]:
+        if self.options["atomic"]:  # The task has succeeded only once its transaction commits.
             transaction.on_commit(partial(self.finish, result, TaskResultStatus.SUCCESSFUL))
         else:
             self.finish(result, TaskResultStatus.SUCCESSFUL)
@@ -227,8 +240,8 @@ def register(task: Task[..., Any]) -> TaskRunner:
 
     The main handler is for the message type `task.module_path`, such as "shop.tasks.ship".
 
-    The TASKS setting can have several `QueuesBackend` entries, and `task.using(backend=...)` can select any of them.
-    In that case, each entry's alias gets an additional handler, for a type such as "shop.tasks.ship@slow".
+    If the TASKS setting has several `QueuesBackend` entries, `task.using(backend=...)` can select any of them. So each
+    entry gets an additional handler, for a type that ends in the entry's alias, such as "shop.tasks.ship@slow".
 
     Returns:
         The main handler.
@@ -237,7 +250,7 @@ def register(task: Task[..., Any]) -> TaskRunner:
         InvalidTask: An option is invalid, or the function is already a task with other options.
     """
     path = task.module_path
-    is_late = apps.ready  # Django has already started, so a worker may never import this task.
+    is_late = apps.ready  # If Django has already started, a worker may never import this task.
     existing = _get_runner(path)
     if existing and existing.task.func is task.func:
         if (task.takes_context, _get_options(task)) != (existing.task.takes_context, _get_options(existing.task)):
@@ -249,6 +262,7 @@ def register(task: Task[..., Any]) -> TaskRunner:
         is_late = existing.is_late
 
     backends = _get_backends()
+    # If the task's own backend is not a `QueuesBackend`, the main handler takes the options of the first that is.
     default_backend = backends.get(task.backend) or next(iter(backends.values()))
     runners = {path: TaskRunner(task, default_backend, is_late=is_late)}
     if len(backends) > 1:
@@ -290,7 +304,8 @@ def _build_handler(message_type: str, function: Any, *, time_limit: Any, atomic:
     if time_limit is not None and type(time_limit) not in (int, float):
         raise InvalidSetting("time_limit", time_limit, "a number of seconds")
     limit = None if time_limit is None else timedelta(seconds=time_limit)
-    # A task that has only one attempt may not be safe to repeat, so the default policies must not recover it.
+    # A task that has only one attempt may not be safe to repeat. So the default recovery policies, which send dead
+    # letters again automatically, must skip it.
     options["allows_automatic_recovery"] = options["max_attempts"] != 1
     return Handler(type=message_type, function=function, time_limit=limit, atomic=atomic, **options)
 

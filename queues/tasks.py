@@ -1,8 +1,15 @@
 """The Celery tasks, worker signal receivers and periodic jobs of the queues.
 
-The tasks carry no messages. They only tell a worker to look at the database: `drain` runs due messages, while `tick`
-and `run_due` *poll*, which means that they request a drain wherever messages are due and run the due periodic jobs.
+The tasks carry no messages. They only tell a worker to look at the database:
+
+- `drain` runs the due messages of a source (the inbox, the outbox or the perspectives).
+- `tick` and `run_due` *poll*: they send a `drain` task for each source that has due messages, and run the periodic jobs
+  that are due.
+
 Because all state is in the database, it is safe for a task to be lost, late, repeated or interrupted.
+
+Tasks pile up in the broker while workers are stopped or busy. To clear them cheaply, a process *merges* a task that
+would probably find nothing to do: it skips the work, and requests one task for a moment later instead.
 """
 
 from functools import partial
@@ -48,10 +55,11 @@ def drain(task: Task, source: str, is_from_poll: bool = False) -> None:
 
     Args:
         source: The table of the inbox, the outbox or the perspectives.
-        is_from_poll: True if a poll for due messages sent this task, through `polling.wake`. To keep tasks from piling
-            up in the broker, polls hold back further drain tasks for the source until this task reports its arrival.
+        is_from_poll: True if `polling.wake` sent this task. This task must then acknowledge the wake-up. Until it does,
+            `polling.wake` sends few further tasks for the source, so that they do not pile up in the broker.
     """
     if is_from_poll:
+        # `call_on_drain_loop` makes the query on the drainer's thread, and so on the drainer's database connection.
         get_threads().call_on_drain_loop(partial(polling.acknowledge, source))
     elif merging.should_merge_drain(source):
         # Recent drains found nothing, so this task is probably one of many stale wake-ups. One later drain covers all.
@@ -59,6 +67,7 @@ def drain(task: Task, source: str, is_from_poll: bool = False) -> None:
         return
 
     celery_queues = poller.get_celery_queues(task)
+    # `source` comes first, followed by the other sources whose drain tasks this worker receives.
     sources = list(dict.fromkeys([source, *poller.get_sources(celery_queues)]))
     worker = heartbeat.CeleryWorker.current
     with poller.poll_in_background(celery_queues, draining=sources) as polling_thread:
@@ -66,11 +75,11 @@ def drain(task: Task, source: str, is_from_poll: bool = False) -> None:
             *sources,
             seconds=conf().drain_seconds,
             should_stop=shutdown.is_requested,
-            on_backlog=polling.wake,
+            on_backlog=polling.wake,  # Asks for another drain if more is due than this process can start.
             max_memory_kb=worker.max_memory_kb if worker else None,
         )
     merging.record_drain(source, was_empty=not report.messages and not report.more)
-    if report.more:
+    if report.more:  # The drain was stopped early, so more messages may be due.
         get_threads().call_on_drain_loop(partial(polling.wake, source))
     poller.finish_background_polls(polling_thread, celery_queues)
 
@@ -84,10 +93,11 @@ def tick(task: Task, is_from_worker: bool = False) -> None:
     If beat stops, workers send the task instead, with `is_from_worker=True`. Messages are then still retried, and the
     alert rules are still checked, so that an alert can report that beat has stopped.
     """
-    if is_from_worker:
+    if is_from_worker:  # A worker is standing in for beat.
         with connect_for_short_queries():
             ticks.record_stand_in()
     elif task.request.called_directly or merging.should_record_tick():
+        # A tick from beat is recorded unless this process has recently recorded one. A direct call always is.
         with connect_for_short_queries():
             ticks.record_tick()
         merging.since_recorded_tick.restart()
@@ -130,7 +140,7 @@ def flush_wakeups(**_: Any) -> None:
 def cleanup() -> None:
     """Do the hourly maintenance of the queues' tables.
 
-    - Delete the queued events of perspectives that have been retired.
+    - Delete the queued events of perspectives that have been retired (taken out of use).
     - Create the upcoming partitions of the delivery log, and drop the expired partitions.
     - Delete the rows of stale workers and of unused circuit breakers.
     - Delete the expired message IDs that were kept to detect duplicates.
@@ -146,8 +156,13 @@ def cleanup() -> None:
 
 
 def list_jobs() -> list[PeriodicJob]:
-    """Return the periodic jobs of the queues. Any worker can run them."""
+    """Return the periodic jobs of the queues. Any worker can run them.
+
+    While its `is_needed` condition is true, a job runs at every poll instead of waiting for its interval. With
+    `only_if_needed`, the job runs at no other time.
+    """
     return [
+        # Adds the pending increments (`CounterDelta` rows) to the totals of the message counters.
         PeriodicJob(
             name="roll up counters",
             function=counters.roll_up,

@@ -1,7 +1,7 @@
 """A read-only ModelAdmin for large tables, and display columns that mask secrets.
 
 The queue tables can have millions of rows, so `ReadOnlyAdmin` allows only searches and orderings that have an index.
-Their text comes from senders and exceptions, so anything that looks like a secret is masked before it is displayed.
+Text in these tables comes from senders and exceptions, so anything that looks like a secret is masked for display.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -171,8 +171,8 @@ class ReadOnlyAdmin(_Admin):
     def build_columns(self, names: Iterable[Any], limit: int = MAX_TEXT) -> list[Any]:
         """Return the admin columns for the fields in `names`.
 
-        Text fields, and fields that have a label in `self.labels`, become display functions. These functions show the
-        label, mask secrets, and truncate text to `limit` characters. All other names are returned unchanged.
+        A field becomes a display function if it is a text field or has a label in `self.labels`. That function shows
+        the label, masks secrets, and truncates text to `limit` characters. All other names are returned unchanged.
         """
         columns = {
             field.name: _build_column(field, self.labels.get(field.name, field.verbose_name), limit)
@@ -213,7 +213,7 @@ def _build_column(field: Any, label: Any, limit: int) -> Any:
         value = getattr(row, field.name)
         if isinstance(field, BooleanField):
             return value
-        if field.choices:  # The value may not be one of the choices. For example, a source can be a connector's name.
+        if field.choices:  # The value may not be one of the choices. It is then shown as stored.
             value = dict(field.flatchoices).get(value, value)
         if isinstance(value, str):
             value = mask_and_truncate(value, limit)

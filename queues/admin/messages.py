@@ -38,11 +38,13 @@ class QueueTableAdmin(ReadOnlyAdmin):
         )
 
     def get_queue_name(self, row: Any) -> str:
-        """Return the name of the message's queue, as `Stream.queue` stores it."""
+        """Return the name of the message's queue, as `Stream.queue` stores it: by default, the table's name."""
         return str(row._meta.db_table)
 
 
 class MessageAdmin(QueueTableAdmin):
+    """The base admin of the inbox and the outbox."""
+
     deferred_fields = BODY_FIELDS
     search_fields = ("message_id", "stream_id")
     ordering = ("-message_id",)
@@ -92,8 +94,9 @@ class PerspectiveEventAdmin(QueueTableAdmin):
     @admin.display(description="progress")
     def cursor(self, row: PerspectiveEvent) -> str:
         """Display how far the perspective (read model) has got in the stream of this event."""
-        # A sequential perspective queues all events under one shared stream ID. Its cursors use the real stream IDs, so
-        # take the ID from the stored event.
+        # Take the stream ID from the stored event, because `row.stream_id` can differ. A *sequential* perspective
+        # applies the events of all streams in one order, so it queues them under one shared ID. Its cursors, which
+        # record its progress, still use the real stream IDs.
         event = StoredEvent.objects.only("stream_id").filter(pk=row.event_id).first()
         stream_id = event.stream_id if event else row.stream_id
         queryset = PerspectiveCursor.objects.filter(stream_id=stream_id, perspective_name=row.perspective_name)

@@ -8,6 +8,9 @@ When a process crashes while it runs several messages, nobody knows which messag
 process. If the process crashes again, both attempts count. If the handler returns or raises an error instead, the
 provisional attempt is refunded.
 
+An *interruption* is an attempt that was cut short by a database outage or by the exit of the process. Unlike crashes,
+a message's first few interruptions are refunded. See `_account_interruption`.
+
 The entry point is `account`. It takes a message's `AttemptCounters` and the `Event` that ended its delivery (the
 processing of one claimed message), and returns the new counters and the next `Step`.
 `tests/unit/queues/core/test_attempts.py` lists its rules as a table. These related rules are implemented elsewhere:
@@ -24,7 +27,7 @@ from typing import NamedTuple
 from queues.core.outcomes import Cause, RetryLimits
 
 MAX_REFUNDS = 3
-"""Interruptions are refunded until a message has this many refunds. After that, the message becomes a suspect."""
+"""Interruptions are refunded until a message has this many refunds of any kind. The next one makes it a suspect."""
 
 
 class AttemptCounters(NamedTuple):
@@ -34,9 +37,10 @@ class AttemptCounters(NamedTuple):
         attempts: All attempts, whether or not they count towards `max_attempts`.
         delays: The attempts that raised `Delay`.
         releases: The attempts that were refunded, because the message was not at fault.
-        is_suspect: An attempt ended in a crash or an interruption, and the message may have caused that. `attempts`
-            includes this attempt, but it does not count towards `max_attempts` until the message is proved at fault.
-        has_crashed: The last attempt crashed its process or was interrupted, and counted against the message.
+        is_suspect: The message *may* have caused a crash or an interruption. The affected attempt is provisional:
+            `attempts` includes it, but it does not count towards `max_attempts` yet.
+        has_crashed: The message *has* been blamed for a crash or an interruption. The affected attempt counts towards
+            `max_attempts`.
     """
 
     attempts: int = 0
@@ -82,16 +86,16 @@ class Event(Enum):
     CRASH_FOUND = auto()
     """Claiming the message revealed that its worker was lost during an earlier attempt, which is already counted."""
     NOT_CALLED = auto()
-    """The drainer has examined the message, and has decided not to call its handler."""
+    """The drainer has examined the message, and has decided not to call its handler. A suspect is cleared."""
     NOT_STARTED = auto()
-    """The drainer stopped before it examined the message."""
+    """The drainer stopped before it examined the message. The counters stay as they are, so a suspect remains one."""
 
 
 class Step(Enum):
     """The next step for a message, after its delivery has ended.
 
-    RUN_IN_ISOLATION is a retry in which the message must be the only handler in its process. The step itself is not
-    stored. The drainer that claims the message next finds this out from `AttemptCounters.needs_isolation`.
+    RUN_IN_ISOLATION is a retry during which the process must run no other message. The step itself is not stored: the
+    drainer that claims the message next checks `AttemptCounters.needs_isolation` instead.
     """
 
     DELETE = auto()
@@ -158,14 +162,18 @@ def _account_interruption(before: AttemptCounters, limits: RetryLimits, *, may_r
 
     If `may_repeat` is False, the message is dead-lettered at once.
     """
-    cleared = _clear_suspicion(before)
+    cleared = _clear_suspicion(before)  # Refunds a suspect's provisional attempt.
+    # The new counters if this interruption counts towards `max_attempts`.
     counted = _add_attempt(cleared)._replace(has_crashed=True)
     if not may_repeat:
         return Verdict(counted, Step.DEAD_LETTER, Cause.WORKER_LOST)
+    # Step 1. Refund the attempt. A suspect remains a suspect.
     if cleared.releases < MAX_REFUNDS:
         return _retry(_add_attempt(before)._replace(releases=before.releases + 1))
+    # Step 2. The refunds are used up, so isolate the message.
     if not before.needs_isolation:
         return _retry(_add_attempt(before)._replace(is_suspect=True))
+    # Step 3. The message was already isolated, so the attempt counts.
     if counted.is_exhausted(limits):
         return Verdict(counted, Step.DEAD_LETTER, Cause.ATTEMPTS_EXHAUSTED)
     return _retry(counted)
@@ -183,7 +191,9 @@ def _account_crash(before: AttemptCounters, event: Event, limits: RetryLimits, *
         return _retry(_add_attempt(_clear_suspicion(before))._replace(is_suspect=True))
     if event is Event.CRASH_FOUND:  # `before` already includes the attempt that crashed.
         after = _clear_suspicion(before)._replace(has_crashed=True)
-    else:  # If the message was a suspect, this crash confirms its provisional attempt, so both attempts count.
+    else:
+        # The message ran alone or must not be repeated, so this attempt counts. If the message was a suspect, its
+        # provisional attempt now counts too.
         after = _add_attempt(before)._replace(is_suspect=False, has_crashed=True)
     if after.is_exhausted(limits) or not may_repeat:
         return Verdict(after, Step.DEAD_LETTER, Cause.WORKER_LOST)

@@ -94,7 +94,8 @@ _CLASSES: Mapping[FailureReason | None, str] = {
         kombu.SerializationError kombu.SerializerNotInstalled
         rest_framework.ParseError msgspec.MsgspecError httpx.DecodingError google.DecodeError
     """,
-    None: "urllib.HTTPError",  # A subclass of URLError that `by_status` classifies instead.
+    # None stops `by_class` from matching this class as a URLError, its base class. `by_status` classifies it instead.
+    None: "urllib.HTTPError",
 }
 """The exception classes for each reason, as "package.Name". Submodules are omitted because they change over time."""
 
@@ -146,10 +147,11 @@ def by_unsent_request(exc: BaseException) -> Classification | None:
     - The error wraps a lower-level error such as a refused connection.
     - The traceback passes through a function that only opens a connection.
     """
+    # Only refine the errors whose class says that the request may have taken effect.
     if by_class(exc) != _retryable(FailureReason.TRANSPORT_EXCEPTION):
         return None
     not_ready = _retryable(FailureReason.TRANSPORT_NOT_READY)
-    for error in unwrap(exc):
+    for error in unwrap(exc):  # `exc`, then the error that it wraps, and so on.
         if not_ready in (by_class(error), by_connection(error)):
             return not_ready
         was_connecting = not _get_functions(error).isdisjoint(_CONNECTING)

@@ -5,6 +5,8 @@
 
 A *recovery* puts a letter's message back in its queue, and starts a new *delivery cycle* of that message. The drainer
 reports each attempt of a recovery to `DeadLetterStore.settle`. The dashboard's store is `deadletters.store.Store`.
+
+A *policy* is a rule in the dashboard that recovers letters automatically.
 """
 
 from collections.abc import Mapping, Sequence
@@ -20,7 +22,7 @@ ALERT_PREFIX = "alert:"
 """Outbox destinations with this prefix are reserved for alerts. Pausing the whole outbox does not pause them."""
 
 CONNECTOR_PREFIX = "connector:"
-"""Outbox destinations with this prefix are reserved for redelivering letters that came from other systems."""
+"""Outbox destinations with this prefix are reserved for recovering letters from other systems, such as Kafka."""
 
 REMOTE_PREFIX = f"{CONNECTOR_PREFIX}remote:"
 """Drainers skip the destinations with this prefix. The workers of other services claim their messages over HTTP."""
@@ -39,13 +41,13 @@ class FailedMessage:
         last_reported: After a worker crash, the error text of the last attempt that reported one.
         instance_id: The worker that dead-letters the message.
         generation: That worker's build.
-        lease_token: Identifies the drainer's lease. If the message has lost that lease, it is not dead-lettered.
+        lease_token: Identifies the drainer's lease. If the drainer has lost that lease, the message stays in its queue.
         blocks_stream: Block the message's stream until the dead letter is resolved.
         may_have_secrets: False if the payload and headers are known to have no secrets. The store then need not load
             them to mask the error.
         runs_once: The handler is not atomic and has one attempt, so it is not safe to repeat.
-        is_retry_forbidden: The handler does not allow automatic recovery, so an ordinary error was treated as
-            `Terminal`.
+        is_retry_forbidden: `cause` is TERMINAL only because the handler has opted out of automatic recovery. The error
+            itself was an ordinary one.
     """
 
     source: str
@@ -192,24 +194,26 @@ class DeadLetterStore(Protocol):
         ...
 
     def find_perspectives_with_letters(self) -> set[str]:
-        """Return the keys of the perspectives that have a letter which is neither recovered nor given up."""
+        """Return the `Perspective.key` of each perspective with a letter that is neither recovered nor given up."""
         ...
 
     def count_given_up_events(self, limit: int) -> dict[str, int]:
-        """Count the dead-lettered events that each perspective lacks because their letters were closed or deleted.
+        """Count the events that are missing from each perspective because their letters were given up.
+
+        A letter is *given up* if it is closed or deleted without being recovered.
 
         Returns:
-            The count by `Perspective.key`, capped at `limit`. Perspectives that have applied all their dead-lettered
-            events are omitted. To keep the query cheap, so are perspectives with more than `limit` unresolved letters.
+            The count by `Perspective.key`, capped at `limit`. A perspective is omitted if it has applied all its
+            dead-lettered events. To keep the query cheap, it is also omitted if it has over `limit` unresolved letters.
         """
         ...
 
     def reorder_events(self, perspective: str, limit: int) -> bool:
         """Update the queue positions of a perspective's dead letters, so that they fit the order of a catch-up.
 
-        A catch-up queues earlier events for the perspective, and gives each event a stream and a position. This method
-        assigns those values to the dead letters by the same rule, so that a recovered event runs in the right order.
-        Each call updates at most `limit` letters.
+        A catch-up queues earlier events for the perspective, and gives each event a stream and a position. Events that
+        are dead letters need a stream and position by the same rule, so that they run in the right order when they are
+        recovered. Each call updates at most `limit` letters.
 
         Returns:
             True if more letters may remain.
@@ -225,16 +229,16 @@ class DeadLetterStore(Protocol):
         ...
 
     def is_recovery_scheduled(self, dead_letter_id: UUID) -> bool:
-        """Return True if a policy is going to send a dead letter, or its recovery is under way."""
+        """Return True if a policy is going to recover the letter, or its recovery is under way."""
         ...
 
     def hide_secrets(self, source: str, errors: Sequence[tuple[UUID, str]], *, for_page: bool = False) -> list[str]:
-        """Mask the secrets of queued messages wherever their error texts quote them.
+        """Return the error texts of queued messages, masking any secret that a text quotes from its message.
 
         Args:
             source: The table that holds the messages.
             errors: Pairs of a message ID and an error text.
-            for_page: Avoid loading large messages, to keep a web page fast. Their errors are replaced with a notice.
+            for_page: Keep a web page fast by not loading large messages. Their errors are replaced with a notice.
 
         Returns:
             The masked error texts, in the order of `errors`.

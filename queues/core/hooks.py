@@ -1,8 +1,8 @@
 """The `DeadLetter` that is passed to `@on_dead_letter` hooks, and the inbox message that carries it.
 
 Dead-lettering a message of the type "orders.Ship" queues a *hook message* of the type "dead_letter:orders.Ship", if
-that type has a hook. Its payload describes the dead letter, but omits the failed message's payload and headers.
-Those are loaded separately, as a `StoredBody`.
+"orders.Ship" has a hook. The hook message's payload describes the dead letter, but omits the failed message's payload
+and headers. Those are loaded separately, as a `StoredBody`.
 """
 
 from collections.abc import Callable, Mapping
@@ -29,7 +29,7 @@ class StoredBody:
         event_data: The payload as JSON text, or a placeholder if it is stored only in `envelope_raw`.
         metadata: JSON text that contains the headers.
         envelope_raw: The payload's original bytes, if they were kept. They take precedence over `event_data`.
-        subjects: The entities, such as an order, that the dashboard's subject rules find in the message.
+        subjects: The entities, such as an order, that the message is about, as found by the dashboard's rules.
         hide_secrets: Takes a text, such as an error, and masks this letter's secrets in it. The default masks nothing.
     """
 
@@ -45,7 +45,7 @@ class DeadLetter:
     """The argument of an `@on_dead_letter` hook: a snapshot of a dead letter, taken at its creation.
 
     Attributes:
-        source: The table that the message came from, or "broker".
+        source: The table that the message came from, or "broker" if it was rejected before it reached the inbox.
         cause: Why the message was dead-lettered. Usually a `Cause` value, such as "attempts_exhausted". Programs that
             dead-letter through SQL may use other values.
         reason: The category of the error. Usually a `FailureReason` value.
@@ -83,7 +83,7 @@ class DeadLetter:
 
     @cached_property
     def payload(self) -> Any:
-        """The message's payload. It is loaded on first access, so it includes earlier edits by operators.
+        """The message's payload. It is loaded on first access, so it includes operators' edits up to then.
 
         Raises:
             DeadLetterPurged: The letter no longer exists.

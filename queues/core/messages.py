@@ -47,10 +47,10 @@ class MessageMeta(NamedTuple):
         max_attempts: The limit on failed attempts, or None if unlimited.
         dead_letter_id: The dead letter that is being recovered, if any.
         version: For an event, its number within the stream, starting at 1.
-        is_replay: False for a new event. True for an old event, for example while a new or rebuilt perspective catches
-            up, after a rewind, or in the result of `read_stream`. Check this before side effects such as sending
-            email: a perspective commits each event at most once with `is_replay=False`. Retries and recoveries do not
-            change the value.
+        is_replay: False for a new event. True for an old event, for example while a perspective catches up or is
+            rebuilt, or in the result of `read_stream`. Skip side effects, such as sending email, if this is True. A
+            perspective commits each event at most once with `is_replay=False`. Retries and recoveries do not change
+            the value.
     """
 
     attempts: int
@@ -213,6 +213,7 @@ def _parse_native(document: Mapping[str, Any], raw_values: Mapping[str, bytes]) 
     unknown = sorted(set(raw_values) - NATIVE_KEYS)
     if unknown:
         raise InvalidMessage(f"unknown keys: {excerpt(', '.join(unknown), 200)}")
+    # A null payload is valid, so look for "payload" in `raw_values`. `document` omits nulls.
     if "type" not in document or "payload" not in raw_values:
         raise InvalidMessage('"type" and "payload" are required')
     message_id = document.get("id")

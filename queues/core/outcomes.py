@@ -40,11 +40,14 @@ class Cause(StrEnum):
     ATTEMPTS_EXHAUSTED = "attempts_exhausted"
     TERMINAL = "terminal"
     DELAY_CAP = "delay_cap"
+    """The handler raised `Delay` more often than `max_delays` allows."""
     WORKER_LOST = "worker_lost"
     NO_HANDLER = "no_handler"
     UNREADABLE = "unreadable"
     IMPORTED = "imported"
+    """The message failed in another system, such as Celery or Kafka."""
     OPERATOR = "operator"
+    """An operator dead-lettered the message by hand."""
 
 
 class OutcomeKind(StrEnum):
@@ -133,7 +136,7 @@ def classify_error(error: BaseException, classifiers: Sequence[Classifier]) -> E
     - If an earlier request may have taken effect, the reason is TRANSPORT_EXCEPTION. For example, a request timed out,
       and the connection to a fallback server was then refused.
     """
-    chain = list(walk(error))
+    chain = list(walk(error))  # The outermost exception, `error`, comes first.
     for exception in chain:
         if safe_isinstance(exception, Delay):
             return ErrorHandling(action=ErrorAction.DELAY, delay=exception.by)
@@ -173,8 +176,7 @@ def _is_bug_in_error_handling(exception: BaseException) -> bool:
 def _may_have_taken_effect(chain: Sequence[BaseException], classifiers: Sequence[Classifier]) -> bool:
     """Return True if any exception in a chain comes from a request that the remote service may have processed.
 
-    For example, a handler's request times out, and its connection to a fallback server is then refused. The last error
-    proves only that the second request had no effect.
+    Classifiers give such an exception, for example a read timeout, the reason TRANSPORT_EXCEPTION.
     """
     # A wrapped error is the same failure as its wrapper. Once the wrapper is classified, skip the errors that it wraps.
     wrapped_ids: set[int] = set()
@@ -192,18 +194,22 @@ def unwrap(exception: BaseException) -> Iterator[BaseException]:
     """Yield an exception, then the lower-level error that it wraps, and so on.
 
     For example, a `requests.ConnectionError` wraps a urllib3 error, which wraps a `ConnectionRefusedError`. The wrapped
-    error is looked up in `__cause__`, `reason`, `__context__` and `args`. `__context__` can also hold an earlier,
-    separate failure, which is not yielded.
+    error is the first exception found in `__cause__`, `reason`, `__context__` or `args`.
+
+    `__context__` is only the exception that was being handled at the time, which may be a separate failure. So it
+    counts as wrapped only if the function that caught it also raised the new exception, as in
+    `except OSError: raise MyError()`.
     """
     error: Any = exception
     for _ in range(_MAX_WRAPPERS):
         yield error
         context = safe_getattr(error, "__context__")
-        # A wrapper is raised by the same function that caught `context`. Built-in exceptions do not count as wrappers:
-        # an OSError from a system call in the `except` block, for example, is a separate failure.
+        # The last frame of a traceback is where the exception was raised, and the first is where it was caught.
         frames = [frame for frame, _ in walk_tb(safe_getattr(error, "__traceback__"))]
         caught_in = safe_getattr(safe_getattr(context, "__traceback__"), "tb_frame")
         is_raised_by_catcher = bool(frames) and frames[-1] is caught_in
+        # A built-in exception is not a wrapper. For example, an OSError from a system call in the `except` block is a
+        # separate failure.
         wraps_context = is_raised_by_catcher and type(error).__module__ != "builtins"
 
         candidates = [safe_getattr(error, "__cause__"), safe_getattr(error, "reason")]

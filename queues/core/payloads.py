@@ -106,6 +106,7 @@ def encode_bytes(raw: bytes, *, limits: PayloadLimits, keep_bytes: bool = False)
     # jsonb rejects NUL and lone surrogates. Valid UTF-8 JSON can contain them only as Unicode escapes.
     has_unstorable_string = "\\u" in text and any(string != make_storable(string) for string in _iter_strings(value))
     if parser.needs_placeholder or has_unstorable_string:
+        # This placeholder also holds an approximate copy of the payload, under "value".
         notice = "not the exact bytes: PostgreSQL cannot store part of this payload as JSON"
         placeholder = json.dumps({PLACEHOLDER_KEY: notice, "value": _approximate(value)}, allow_nan=False)
         return EncodedPayload(json=placeholder, raw=raw, size=len(raw))
@@ -235,7 +236,10 @@ class _StrictParser:
         self.decoder = json.JSONDecoder(parse_constant=_reject_constant, parse_int=self._parse_int, **hooks)
 
     def parse(self, text: str, limits: PayloadLimits, *, envelope_depth: int = 0) -> Any:
-        """Parse `text`. The outermost `envelope_depth` levels do not count towards the depth limit."""
+        """Parse `text`. The outermost `envelope_depth` levels do not count towards the depth limit.
+
+        For example, `envelope_depth=1` exempts the object around the payload in `{"type": ..., "payload": ...}`.
+        """
         if exceeds_depth(text, limits.max_depth + envelope_depth):
             raise PayloadUnreadable(f"the JSON nests deeper than {limits.max_depth} levels")
         if text.startswith("\ufeff"):
@@ -296,12 +300,13 @@ def _parse_exact_number(text: str) -> float | Decimal:
     A number such as "0.1" becomes a float. A number that a float would round becomes a `Decimal`.
     """
     value = float(text)
-    if repr(value) == text:
+    if repr(value) == text:  # The common case, which needs no `Decimal`.
         return value
     with suppress(InvalidOperation):  # The exponent is too large even for Decimal.
         exact = Decimal(text)
-        if exact == Decimal(repr(value)):
+        if exact == Decimal(repr(value)):  # The same number in another spelling, such as "1.50".
             return value
+        # `adjusted()` is the power of ten, so this also limits a short text such as "1e99999".
         if max(len(text), abs(exact.adjusted())) <= _MAX_DIGITS:
             return exact
     raise PayloadUnreadable(f"a number has more than {_MAX_DIGITS:,} digits when it is written out")

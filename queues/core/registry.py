@@ -231,6 +231,7 @@ class Registry:
         3. `message_type` itself.
         """
         names = self.with_other_names([message_type])
+        # The newest name is the target of a rename, and has not been renamed itself.
         newest = [name for name in names if name in self.renames.values() and name not in self.renames]
         if newest:
             return newest[0]
@@ -238,6 +239,7 @@ class Registry:
         return next(registered_names, message_type)
 
     def _is_registered(self, name: str) -> bool:
+        """Return True if a handler or projection is registered for exactly this type name, ignoring renames."""
         if name in self._handlers:
             return True
         return any(name in projection.event_types for projection in self._projections.values())

@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 from uuid import UUID
 
+# A source is identified by the name of its table.
 INBOX, OUTBOX, PERSPECTIVES = "wh_inbox", "wh_outbox", "wh_perspective_events"
 BROKER = "broker"
 """The source of dead letters that were rejected on receipt from a broker, before they reached the inbox."""
@@ -47,6 +48,7 @@ class Queue(NamedTuple):
 
         It is False for a `Queue` built from a dead letter that came from elsewhere, such as a broker or a connector.
         """
+        # A queue of PERSPECTIVES must name a perspective, and the other queues must not.
         return self.source in SOURCES and (self.source == PERSPECTIVES) == bool(self.perspective)
 
     @classmethod

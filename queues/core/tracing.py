@@ -17,6 +17,7 @@ if IS_INSTALLED:
 
 def is_enabled() -> bool:
     """Return True if the project has set a tracer provider."""
+    # OpenTelemetry returns a `ProxyTracerProvider` until a provider has been set.
     return IS_INSTALLED and not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
 
 
@@ -33,9 +34,10 @@ def call_in_span(
 ) -> object:
     """Call a handler in a consumer span that continues the trace in `headers`, or starts a new one.
 
-    The span records only the type of an exception, because its message may contain secrets.
+    The span records only the type of an exception, because the exception's text may contain secrets.
     """
     carrier = {key: value for key, value in headers.items() if isinstance(value, str)}
+    # Start from an empty context, so that a message without trace headers does not join the current trace.
     token = context.attach(propagate.extract(carrier, context.Context()))
     try:
         with trace.get_tracer("deadletters").start_as_current_span(
@@ -49,7 +51,7 @@ def call_in_span(
                 return function()
             except Exception as error:
                 span.set_attribute("error.type", qualified_name(type(error)))
-                if not isinstance(error, Delay):
+                if not isinstance(error, Delay):  # `Delay` only postpones the message, so it is not a failure.
                     span.set_status(trace.StatusCode.ERROR)
                 raise
     finally:

@@ -8,7 +8,10 @@ CLAIM_BATCH = 500
 CLAIM_PER_STREAM = 50
 """The maximum number of messages of one stream per claim."""
 CLAIM_BYTES = 16 * 1024 * 1024
-"""The maximum total size of the payloads that are loaded with a claim. Large payloads are loaded one at a time."""
+"""The maximum total size of the payloads that are loaded with a claim.
+
+A payload that is larger than CLAIM_BYTES / CLAIM_BATCH is loaded only when its message starts.
+"""
 RELEASE_UNSTARTED_SECONDS = 1
 """Claimed messages that have not started within this time are released to other drainers."""
 COMMIT_BATCH_MS = 50

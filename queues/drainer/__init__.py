@@ -14,7 +14,9 @@ Terms:
 - A *stream* is a sequence of messages that must run in order. Messages without a stream are *unordered*.
 - A *claim* is a batch of one lane's messages under one lease. It is divided into *jobs*, and one worker thread executes
   the messages of a job in order.
-- A *delivery* is one claimed message. It ends with a *result*, which the drainer records in the database.
+- A *delivery* is one claimed message. It ends with a *result*, which the drainer records in the database. A
+  result has a *cause* only if it makes the message a dead letter.
+- A *publish* is the delivery of an outbox message. A *transport* sends the message to its destination.
 - An *atomic* handler runs in the transaction that deletes its message. A non-atomic handler runs in autocommit mode,
   and the drainer *acknowledges* (deletes) its message afterwards.
 - To *release* a message is to give up its lease without using one of its attempts. To *refund* an attempt is to exclude

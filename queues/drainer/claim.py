@@ -90,6 +90,7 @@ def _report_lost_attempts(deliveries: list[Delivery]) -> None:
     """
     results = []
     for delivery in deliveries:
+        # `was_started` means that the row records the start of an earlier attempt, but no result.
         if delivery.row.was_started and not delivery.is_exhausted:
             result = delivery.worker_lost(Event.CRASH_FOUND)
             if not result.cause:
@@ -108,7 +109,7 @@ def _divide_into_jobs(claim: Claim, deliveries: list[Delivery]) -> list[Job]:
     for delivery in deliveries:
         sequences[delivery.row.stream_id or delivery.index].append(delivery)
 
-    batch_size = 1
+    batch_size = 1  # With this size, no sequence fits into the previous job, so each gets its own.
     if claim.lane.handler and claim.lane.handler.batch_commit:
         # Keep the batches small enough that each of the lane's worker threads gets one.
         batch_size = min(conf().commit_batch_size, math.ceil(len(deliveries) / claim.lane.concurrency))

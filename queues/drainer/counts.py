@@ -47,6 +47,8 @@ def _get_count_names(result: Result) -> Iterator[str]:
     - "succeeded": the handler returned normally, and logged no error. Skipped events are not counted.
     """
     delivery = result.delivery
+    # A result without a new attempt means that the handler was not called. WORKER_LOST counts even then, because it
+    # can describe an attempt that crashed before this claim.
     if result.kind in _FAILED_ATTEMPTS and (result.has_new_attempt or result.kind is OutcomeKind.WORKER_LOST):
         yield "failed_attempts"
     if result.cause:

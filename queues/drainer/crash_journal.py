@@ -38,7 +38,7 @@ class State(IntEnum):
     RUNNING = ord("R")
     """The message's own code is running, so the message may be the cause of a crash."""
     UNRECORDED = ord("N")
-    """The attempt has ended, and its result has yet to be recorded."""
+    """The attempt has ended, but its result has yet to be recorded. The next three states are special cases of this."""
     UNCONFIRMED = ord("?")
     """A publish got no confirmation, so the message may have been delivered. That result has yet to be recorded."""
     SUCCEEDED = ord("S")
@@ -163,9 +163,9 @@ class JournalEntry:
     states: dict[UUID, State]
     stream_ids: set[UUID]
     attempts: dict[UUID, int]
-    """The attempts of each message at the time of the claim."""
+    """The number of attempts that each message had made before it was claimed."""
     identities: list[MessageIdentity]
-    """The values with which to find each message, even after it has become a dead letter."""
+    """Identifies each message, so that it can be found even after it has become a dead letter."""
 
 
 def read_entries(directory: Path) -> list[JournalEntry]:

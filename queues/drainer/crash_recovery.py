@@ -87,7 +87,7 @@ def recover_journal(directory: Path, stuck: Mapping[UUID, StuckHandler] | None =
     for entry in entries:
         lease = entry.lease
         if is_from_earlier_boot(directory) and _may_have_started_unrecorded(entry):
-            continue  # The journal cannot be trusted, so let the lease expire.
+            continue  # The host's restart may have lost writes to the journal, so let the lease expire.
         if not entry.states:  # The process exited during the claim, so only the lease token is known.
             lease.release_all()
             continue
@@ -120,18 +120,21 @@ def _record_held(
         handler = dispatch.get_handler(lease.queue, row.lane)
         limits = conf().get_retry_limits(lease.queue.source, handler, row.max_attempts, row.max_delays)
         if handler is None:
-            # The crashed drainer belonged to another service or build, so the limits are unknown here. The next drainer
-            # that claims the message applies them.
+            # The crashed drainer belonged to another service or build, so the handler's retry limits are unknown here.
+            # Apply none, and leave that to the next drainer that claims the message.
             limits = RetryLimits(max_attempts=None, max_delays=None)
         row_at_claim = row
-        if row.was_started:  # The row already includes this attempt, and the result would count it again.
+        # For a suspect or a message that runs once, the drainer counts the attempt in the row before it calls the
+        # handler, and sets `was_started`. Subtract that attempt, because the result would count it again.
+        if row.was_started:
             row_at_claim = row._replace(attempts=row.attempts - 1)
         delivery = Delivery(lease, row_at_claim, handler, limits, crashed_worker=crashed_worker)
-        # The drain may have recorded a result, and then crashed before it released the message's stream. The message is
-        # then still held, but must not get a second result. Its attempts show this, because they differ from those in
-        # the journal.
+        # Record a result only if the attempt count is still the one that the journal noted at the claim. A different
+        # count means that the drain saved a result, and then crashed before it released the message's stream.
         if row_at_claim.attempts == entry.attempts[row.message_id]:
             result = _get_result(delivery, entry.states[row.message_id], state_counts)
+            # Replace the plain timeout error with the watchdog's, which has the handler's stack trace. Also copy the
+            # Sentry scopes and the event type, for the report of the failure.
             if result.timeout and (stuck_handler := stuck.get(row.message_id)):
                 result.failure = stuck_handler.failure
                 delivery.scopes = stuck_handler.delivery.scopes
@@ -142,7 +145,9 @@ def _record_held(
 def _record_late_publishes(entry: JournalEntry, lost: set[UUID]) -> None:
     """Record outbox messages that the crashed drain had published, so that they are not published again.
 
-    `lost` has the IDs of the started messages that the drain's lease no longer covers.
+    Args:
+        lost: The IDs of the messages to check. The drain had started them, but its lease no longer covers them, for
+            example because another drainer has claimed them since.
     """
     for message in entry.identities:
         if message.message_id in lost and entry.states[message.message_id] is State.SUCCEEDED:
@@ -174,9 +179,11 @@ def _may_have_started_unrecorded(entry: JournalEntry) -> bool:
     if not entry.states:  # Even the list of claimed messages may have been lost.
         return True
     for row in entry.lease.get_messages(entry.states):
-        # A recovery that a connector sends to another system must not be repeated. See `Delivery.may_repeat`.
         is_redelivery = row.lane.startswith(CONNECTOR_PREFIX)
         is_started_in_journal = entry.states[row.message_id] not in (State.IDLE, State.STARTING)
+        # Distrust the journal in two cases:
+        # - The message is a redelivery, which must never be sent to the other system twice.
+        # - The database recorded the start of an attempt (`was_started`), but the journal shows no start.
         if is_redelivery or (row.was_started and not is_started_in_journal):
             return True
     return False
@@ -208,7 +215,7 @@ def _get_result(delivery: Delivery, state: State, state_counts: Counter[State]) 
     possible_causes = state_counts[State.RUNNING] + state_counts[State.UNRECORDED]
     was_alone = possible_causes == 1
     result = delivery.worker_lost(Event.CRASHED_ALONE if was_alone else Event.CRASHED_AMONG_OTHERS)
-    # The crash has used the last attempt. Give the dead letter the error of an earlier attempt, if there is one.
+    # If the crash has used the last attempt, give the dead letter the error of an earlier attempt, if there is one.
     if result.cause and result.counters.is_exhausted(delivery.limits):
         row = delivery.row
         body = load_bodies(delivery.lease.queue.source, [row.message_id]).get(row.position)

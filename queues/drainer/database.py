@@ -37,6 +37,7 @@ shutdown), and a read-only transaction."""
 
 # Generates SQL that resets all parameters, and then restores the role and the parameters that the session has set so
 # far. The result looks like: RESET ALL; SET role = 'none'; SELECT set_config('TimeZone', 'UTC', false)
+# It leaves out parameters such as `transaction_isolation`, which describe only the current transaction.
 _BUILD_RESET_SQL = """
 SELECT format('RESET ALL; SET role = %L', current_setting('role'))
        || coalesce('; SELECT ' || string_agg(format('set_config(%L, %L, false)', name, setting), ', '), '')
@@ -267,7 +268,7 @@ class Session:
             self.replace_connection()
         else:
             self.reset_connection()
-        if self.pooled:
+        if self.pooled:  # In an inline drain, the connections and their query logs belong to the caller.
             if settings.DEBUG:
                 reset_queries()
             self.close_old_connections()
@@ -292,6 +293,7 @@ class Session:
         connection = self.connection
         if connection.connection is None:
             return
+        # On a pooled connection, also drop the cursors, temporary tables and advisory locks that the handler has left.
         discard = "; CLOSE ALL; DISCARD TEMP; SELECT pg_advisory_unlock_all()" if self.pooled else ""
         try:
             connection.connection.execute(self.reset_sql + discard)
@@ -308,6 +310,7 @@ class Session:
 
 
 def _in_transaction(connection: Any) -> bool:
+    """Return True if a transaction is open or autocommit is off. If disconnected, look for an open `atomic` block."""
     raw = connection.connection
     if raw is None or raw.closed:
         return bool(connection.in_atomic_block)

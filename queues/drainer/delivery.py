@@ -2,7 +2,11 @@
 
 `Delivery` has one method for each way in which a delivery can end, such as `succeeded`, `failed` and `worker_lost`.
 Each returns a `Result` and writes nothing: the `record` module saves the result later. The new attempt counts come from
-`queues.core.attempts`, which also explains refunds, suspects and isolation.
+`queues.core.attempts`, which also explains refunds, suspects and isolation. In its `AttemptCounters`:
+
+- `attempts` is the number of all attempts, and `used` is the number that count towards the attempt cap.
+- `releases` is the number of refunded attempts.
+- `needs_isolation` means that the message must run alone, because of an earlier crash or interruption.
 """
 
 import time
@@ -96,11 +100,12 @@ class Delivery:
 
     def __post_init__(self) -> None:
         self.counters = self.row.counters
+        # The rest of this method sets `runs_once`, which is never true of an outbox message.
         if self.lease.queue.source == OUTBOX:
             return
         if self.handler is None:
-            # The handler's options are unknown, so infer `runs_once`. A drainer sets `was_started` only for a message
-            # that needs isolation or that runs once.
+            # The handler's options are unknown, so infer `runs_once`. `was_started` means that a drainer saved the
+            # start of an attempt in the row. Drainers do that only if the message needs isolation or runs once.
             self.runs_once = self.row.was_started and not self.counters.needs_isolation
         elif not self.handler.atomic and self.limits.max_attempts == 1:
             self.runs_once = self._get_original_limits().max_attempts == 1
@@ -109,8 +114,8 @@ class Delivery:
         """Return the message's retry limits, ignoring a reduction that was made for a trial recovery.
 
         To test whether an error is fixed, a few dead letters (canaries) are queued again with only one attempt each.
-        That limit does not mean that their handler is unsafe to repeat, so the limit from before they failed is looked
-        up.
+        That limit does not mean that their handler is unsafe to repeat. So for a recovery with one attempt, use the
+        limit with which the message was first sent.
         """
         letter_id = self.row.dead_letter_id
         if letter_id and self.row.max_attempts == 1 and (store := dead_letter_store()):
@@ -176,11 +181,12 @@ class Delivery:
         could hang, so the caller must keep `deadline` set for the watchdog.
         """
         is_publish = self.lease.queue.source == OUTBOX
+        # `NotReady` means that the destination cannot take messages now. The message is not at fault, so refund it.
         if is_publish and isinstance(error, NotReady):
             return self.released(max(error.wait, timedelta(seconds=conf().backoff_base_seconds)))
         handling = classify_error(error, classifiers)
-        # A handler that exceeded its time limit may raise an error that looks like the outage of a dependency. Do not
-        # classify that error as an outage.
+        # OUTAGE_REASONS blame a service that the handler calls, for being unreachable or overloaded. Do not store such
+        # a reason if the handler has exceeded its own time limit, even if its error looks like an outage.
         is_overdue = not is_publish and self.deadline is not None and time.monotonic() >= self.deadline
         if handling.reason in OUTAGE_REASONS and (is_overdue or type(error) is TimeLimitExceeded):
             handling = replace(handling, reason=FailureReason.UNKNOWN)
@@ -201,26 +207,31 @@ class Delivery:
             is_retry_forbidden=is_retry_forbidden,
         )
         result.failure = failure = attribution(error)
-        if hide := self.hide_secrets:
+        if hide := self.hide_secrets:  # Set only for an `on_dead_letter` hook.
             result.failure = replace(failure, message=hide(failure.message), trace=hide(failure.trace))
         if type(error) is TimeLimitExceeded:
             result.timeout = f"{self.row.message_type}: {error}"
-            if not self.may_repeat:
+            if not self.may_repeat:  # The handler may have had its effect before the time ran out.
                 return self.unconfirmed(result)
         return result
 
     def unconfirmed(self, result: "Result") -> "Result":
         """Return a copy of `result` that dead-letters the message as UNCONFIRMED: the attempt may have taken effect."""
+        # WORKER_LOST and LEASE_EXPIRED are also the cause and the reason that the dead letter gets after a crash.
         cause = result.cause or Cause.WORKER_LOST
         return replace(result, kind=OutcomeKind.UNCONFIRMED, cause=cause, reason=FailureReason.LEASE_EXPIRED)
 
     def released(self, delay: timedelta = timedelta(0)) -> "Result":
         """Return a result that retries the message after `delay` without using one of its attempts."""
+        # If the handler was called, EXCUSED adds the attempt and refunds it. NOT_CALLED adds no attempt.
         event = Event.NOT_CALLED if self.started_at is None else Event.EXCUSED
         return Result(self, OutcomeKind.RELEASED, self.account(event).counters, self.duration_ms, delay=delay)
 
     def not_started(self) -> "Result":
-        """Return the result for a message whose handler was never called. It restores the counts from the claim."""
+        """Return the result for a message that the drainer gave up before examining it.
+
+        The counts stay as they were at the claim. So a suspect remains a suspect, whereas `released` clears that mark.
+        """
         return Result(self, OutcomeKind.RELEASED, self.account(Event.NOT_STARTED).counters, delay=timedelta(0))
 
     def interrupted(self, failed: "Result | None" = None) -> "Result":
@@ -236,27 +247,30 @@ class Delivery:
         In the first two cases, the retry is immediate.
 
         Args:
-            failed: The result to record if the attempt counts.
+            failed: The result to record if the attempt counts. The default fails with `AttemptInterrupted`.
         """
         failed = failed or self.failed(AttemptInterrupted())
         verdict = self.account(Event.INTERRUPTED)
         before, after = self.counters, verdict.counters
-        if verdict.cause is Cause.WORKER_LOST:
+        if verdict.cause is Cause.WORKER_LOST:  # The message is unsafe to repeat.
             return self.unconfirmed(replace(failed, cause=verdict.cause))
         is_counted = after.used > before.used
         if is_counted and failed.cause:  # The error is terminal, or this was the last attempt.
             return failed
         if is_counted:
             return replace(failed, counters=after)
-        is_refunded = after.releases > before.releases  # Otherwise the attempt is provisional.
+        is_refunded = after.releases > before.releases  # If not, the message has become a suspect.
         kind = OutcomeKind.RELEASED if is_refunded else OutcomeKind.FAILURE
         return Result(self, kind, after, failed.duration_ms, failure=failed.failure, delay=timedelta(0))
 
     def worker_lost(self, event: Event) -> "Result":
         """Return the result of an attempt whose process crashed.
 
-        `event` says what is known about the crash. The message was the only one running (CRASHED_ALONE), was one of
-        several (CRASHED_AMONG_OTHERS), or the crash was noticed only at the next claim (CRASH_FOUND).
+        `event` says what is known about the crash:
+
+        - CRASHED_ALONE: No other message was running.
+        - CRASHED_AMONG_OTHERS: Other messages were running too.
+        - CRASH_FOUND: The crash was noticed only at the next claim.
         """
         verdict = self.account(event)
         result = Result(self, OutcomeKind.WORKER_LOST, verdict.counters)
@@ -337,7 +351,8 @@ class Result:
             return False
         if self.delivery.lease.queue.source == OUTBOX:
             return conf().holds_outbox_stream(row.message_type)
-        # Without the handler, its `after_death` option is unknown, so assume that order matters.
+        # The handler's `after_death` option decides. If no handler exists for the message or for its event type, the
+        # option is unknown, so assume that order matters.
         return handler is None or self.cause is Cause.NO_HANDLER or handler.after_death is AfterDeath.HOLD
 
     @property

@@ -40,6 +40,7 @@ MAX_UNHANDLED_LANES = 20
 def get_queues(source: str) -> list[Queue]:
     """Return the queues of a source that this process drains. Each subscribed perspective is a queue."""
     if source == PERSPECTIVES:
+        # A perspective's key is its original name, which the tables keep using after a rename.
         return [Queue(source, key) for key in registry.perspective_keys.values()]
     return [Queue(source)]
 
@@ -50,7 +51,7 @@ def get_lane_names(queue: Queue) -> Sequence[str]:
         return [queue.perspective]
     if queue.source == INBOX:
         return registry.types()
-    # Other services claim the messages of remote destinations over HTTP.
+    # The outbox. Skip the destinations with REMOTE_PREFIX: workers of other services claim those messages over HTTP.
     return [lane for lane in claims.list_lanes(queue) if not lane.startswith(REMOTE_PREFIX)]
 
 
@@ -61,7 +62,7 @@ def find_unhandled_lanes(queue: Queue) -> dict[str, list[ClaimKind]]:
     claim (streams or unordered messages) that would find those messages.
     """
     unknown = [name for name in claims.list_lanes(queue) if registry.get(name) is None]
-    if not unknown:
+    if not unknown:  # This process handles every type, so there is no need to ask about other workers.
         return {}
     unhandled = sorted(set(unknown) - heartbeat.get_handled_types())
     overdue = claims.find_due_lanes(queue, unhandled, min_overdue=timedelta(seconds=conf().unhandled_grace_seconds))
@@ -90,13 +91,14 @@ def load_messages(source: str, rows: Sequence[ClaimedMessage]) -> dict[int, Body
     `Body.recovery` for all messages together, which saves a query for each publish.
     """
     bodies = load_bodies(source, [row.message_id for row in rows])
+    # Only a recovery has a `dead_letter_id`. Its `cycle` tells it apart from other recoveries of the same letter.
     cycle_by_position = {row.position: (row.dead_letter_id, row.cycle) for row in rows if row.dead_letter_id}
     if source != OUTBOX or not cycle_by_position:
         return bodies
     store = dead_letter_store()
     if not store:
         return bodies
-    max_bytes = tuning.CLAIM_BYTES // tuning.CLAIM_BATCH
+    max_bytes = tuning.CLAIM_BYTES // tuning.CLAIM_BATCH  # One message's share of a full claim's size limit.
     recoveries = store.load_recoveries(list(cycle_by_position.values()), max_bytes)
     for position in bodies.keys() & cycle_by_position.keys():
         bodies[position] = bodies[position]._replace(recovery=recoveries.get(cycle_by_position[position]))
@@ -117,11 +119,14 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
     if body is None:  # An operator has removed the message.
         return delivery.released()
     if delivery.is_redelivery and delivery.counters.needs_isolation:
-        # An attempt that crashed may already have sent this recovery to the other system, so dead-letter the message.
+        # `needs_isolation` shows that an earlier attempt was cut short. That attempt may already have sent this
+        # recovery to the other system, so dead-letter the message instead of sending it again.
         return delivery.worker_lost(Event.CRASH_FOUND)
     if delivery.is_exhausted:
-        # A power failure can erase the start of an attempt from the crash journal, so that the crash goes unnoticed.
-        # For a message that runs once, the row still reveals the crash: the attempt is used, but no error is stored.
+        # No attempts are left, so the message becomes a dead letter. The cause is a lost worker in two cases:
+        # - `has_crashed`: the last attempt is known to have crashed or been interrupted.
+        # - The message runs once and has used its attempt, but no error is stored. So that attempt crashed unnoticed,
+        #   as happens when a power failure erases its start from the crash journal.
         is_lost = delivery.counters.has_crashed or (delivery.runs_once and body.error is None)
         if is_lost:
             return delivery.worker_lost(Event.CRASH_FOUND)
@@ -135,6 +140,7 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
         if queue.perspective:
             return _prepare_event(delivery, queue.perspective, body)
         message = _build_message(delivery, body, handler.type)
+        # `hook_for` marks an `on_dead_letter` hook, which receives a `DeadLetter` instead of a `Message`.
         argument = _prepare_hook(delivery, message) if handler.hook_for else message
         delivery.headers = get_headers(argument)
         return _with_tracing(partial(call_with_message, handler.function, argument), message)
@@ -148,7 +154,7 @@ def _prepare_hook(delivery: Delivery, message: Message) -> DeadLetter:
     Also sets `delivery.hide_secrets`, so that the letter's secrets are masked if the hook fails.
     """
     letter = hooks.parse_dead_letter(message)
-    with suppress(DeadLetterPurged):
+    with suppress(DeadLetterPurged):  # The letter may have been deleted since this message was queued.
         delivery.hide_secrets = letter.read().hide_secrets
     return letter
 
@@ -163,12 +169,14 @@ def _prepare_event(delivery: Delivery, perspective: str, body: Body) -> Callable
     if event_type is None:
         return _reject(delivery, Cause.UNREADABLE, f"The event {body.event_id} is not in the event store.")
     projection = registry.projection(perspective)
+    # Maps each name of the projection's event types, including former names, to the name that the projection uses.
     applied_types = registry.with_other_names(projection.event_types) if projection else {}
     if projection and event_type in applied_types:
         event = _build_message(delivery, body, applied_types[event_type])
         delivery.headers = get_headers(event)
         return _with_tracing(partial(perspectives.apply, projection, perspective, event), event)
     if not PerspectiveSubscription.objects.filter(perspective_name=perspective, event_type=event_type).exists():
+        # Calling this returns a `Skipped`, which the drainer records as a success with this reason.
         return partial(Skipped, f"The perspective no longer subscribes to {event_type}.")
     # The perspective subscribes to this event type, but this build does not apply it, as happens during a rolling
     # deploy. Leave the event to a worker of another build. If there is still no such worker after the grace period,
@@ -223,6 +231,7 @@ def _reject_exhausted(delivery: Delivery, body: Body) -> Result:
     """
     result = delivery.rejected(OutcomeKind.FAILURE, Cause.ATTEMPTS_EXHAUSTED)
     result.reason = FailureReason.MAX_ATTEMPTS_EXCEEDED
+    # Prefer the reason that the last attempt stored, unless that is UNKNOWN or not a valid `FailureReason`.
     specific_reasons = set(FailureReason) - {FailureReason.UNKNOWN}
     if delivery.row.failure_reason in specific_reasons:
         result.reason = FailureReason(delivery.row.failure_reason)
@@ -267,6 +276,7 @@ def _build_message(delivery: Delivery, body: Body, message_type: str) -> Message
 def _build_outgoing_message(row: ClaimedMessage, body: Body) -> OutgoingMessage:
     # The stored bytes are published unchanged. Decoding only verifies that a consumer can read them.
     decode_payload(body.event_data, body.envelope_raw, limits=conf().payload_limits())
+    # Only a recovery has these. The token links the published message to its dead letter. See `load_messages`.
     token, preloaded = body.recovery or (None, None)
     return OutgoingMessage(
         message_id=row.message_id,

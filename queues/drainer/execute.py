@@ -8,6 +8,12 @@
 Along the way, the runner keeps two things up to date for other code. The crash journal gets each message's `State`, so
 that crash recovery knows what was running. `Delivery.deadline` is set while user code runs, so that the watchdog can
 enforce the time limit.
+
+`job.recorded` has the results that are committed to the database. `job.unsaved` has the results that are not saved yet,
+which the drain loop saves when the job ends.
+
+In a Django TestCase, the drain runs inside the test's transaction (`session.is_nested`). Nothing commits there, so the
+runner registers no on_commit() callbacks of its own.
 """
 
 import threading
@@ -57,9 +63,9 @@ class JobRunner:
         """Deliver the job's messages until none is left that may start, or the lease is lost."""
         while not self.job.claim.is_abandoned and (delivery := self.next_delivery()):
             try:
-                # Most starts are recorded only in the crash journal, which can be lost together with the host. For
-                # suspects and for messages that run once, the attempt must count even then. So record their start in
-                # the database too.
+                # The crash journal can be lost together with the host. If a message runs once or must run alone, its
+                # attempt must count even then, so record the start in the database too. An exhausted message makes no
+                # attempt.
                 if (delivery.runs_once or delivery.counters.needs_isolation) and not delivery.is_exhausted:
                     self.journal.set_state(delivery.index, State.STARTING)
                     delivery.lease.record_start(delivery.row.message_id, runs_once=delivery.runs_once)
@@ -85,6 +91,7 @@ class JobRunner:
         for delivery in self.job.deliveries:
             if delivery in with_result or self.journal.get_state(delivery.index) is State.IDLE:
                 continue
+            # `started_at` is set only if the handler was called.
             if delivery.started_at:
                 results.append(delivery.interrupted())
             else:
@@ -143,6 +150,7 @@ class JobRunner:
         failures: list[Result] = []
         committed = False
 
+        # This is the first on_commit() callback, so it runs before those that the handler registers.
         def after_commit() -> None:
             nonlocal committed
             committed = True
@@ -172,11 +180,11 @@ class JobRunner:
                     transaction.set_rollback(True)
             self.session.check_no_transaction()
         except BaseException as error:
-            if committed:
+            if committed:  # The message is already deleted, so an error in a callback cannot fail it.
                 log.exception("on_commit_callback_failed", message_id=str(first.row.message_id))
             elif not successes and not failures:
                 raise  # The transaction could not be started, so no attempt was made.
-            else:
+            else:  # A handler has run, but the transaction was rolled back, for example because the commit failed.
                 failures = self.get_results_after_rollback(first, successes, failures, error)
                 successes = []
         finally:
@@ -201,12 +209,15 @@ class JobRunner:
             # It is unknown which message caused the error. Each message is retried in a transaction of its own.
             log.warning("commit_batch_rolled_back", messages=len(successes), error=str(error))
             return [result.delivery.released() for result in successes + failures]
-        if successes:
+        if successes:  # The only message had succeeded, so `error` becomes its failure.
             return [self.fail(first, error)]
-        return failures
+        return failures  # The only message had already failed, and keeps its own error.
 
     def finish_atomic(self, successes: list[Result], failures: list[Result]) -> None:
-        """After the handler's transaction has ended, mark its successes as recorded and save its failures."""
+        """After the handler's transaction has ended, mark its successes as recorded and save its failures.
+
+        If the handler committed the transaction itself and then failed, its failure is made terminal.
+        """
         self.finish(successes)
         if len(failures) == 1 and not successes and self.session.has_handler_committed():
             failures = [_reject_after_commit(failures[0])]
@@ -234,7 +245,7 @@ class JobRunner:
         """
         delivery, row = success.delivery, success.delivery.row
         # Leave the delete to `record.write` for a batch, whose messages are deleted together. Do the same for a
-        # recovery, whose dead letter must be locked before its message.
+        # recovery (it has a `dead_letter_id`), whose dead letter must be locked before its message.
         if is_shared or row.dead_letter_id or delivery.deadline is None:
             self.session.check_transaction(is_shared=is_shared)
             return
@@ -244,7 +255,7 @@ class JobRunner:
         delivery.deadline = None
         stream_ids = [row.stream_id] if row.stream_id else []
         query = delivery.lease.build_record_sql(succeeded=[row.message_id], retries=[], stream_ids=stream_ids)
-        # If the lease was lost, `record.write` finds that too, and reports it.
+        # If the lease was lost, nothing is deleted. `record.write` then tries again, and raises `LeaseLost`.
         success.is_deleted = bool(self.session.check_and_query(query, seconds=seconds_left))
 
     def fail(self, delivery: Delivery, error: BaseException) -> Result:
@@ -255,11 +266,15 @@ class JobRunner:
         """
         self.journal.set_state(delivery.index, State.RUNNING)
         deadline = delivery.deadline or time.monotonic() + self.time_limit
+        # Move a past deadline to now, so that the watchdog's short grace period starts again.
         delivery.deadline = max(deadline, time.monotonic())
         result = delivery.failed(error, classifiers())
-        result.exception = error if failure_observer.get() else None
+        result.exception = error if failure_observer.get() else None  # Only tests set an observer.
         if result.kind in (OutcomeKind.FAILURE, OutcomeKind.TERMINAL):
+            # A timeout or a lost connection may be due to a database outage. The drain loop decides that later.
             result.may_be_outage = bool(result.timeout) or self.session.is_broken or is_connection_error(error)
+            # With the connection lost, it is unknown whether the attempt took effect. So dead-letter a message that
+            # is unsafe to repeat: one that runs once, or a redelivery.
             if self.session.is_broken and not delivery.may_repeat:
                 result = delivery.unconfirmed(result)
         self.journal.set_state(delivery.index, _get_state_after_error(result))
@@ -294,21 +309,22 @@ class JobRunner:
         context = copy_context()
         context.run(calling.deadline_getter.set, lambda: delivery.deadline)
         context.run(running_delivery.set, delivery)
-        counts.watch_logging()
+        counts.watch_logging()  # An error that the handler logs will set `delivery.has_logged_error`.
         delivery.thread_id = threading.get_ident()
         delivery.scopes = sentry.fork_scopes()
         try:
             returned = context.run(sentry.isolate(call_or_result, delivery.scopes))
         except Exception as error:
             delivery.check_for_secrets(body)
+            # An async handler that is cancelled at its deadline raises `TimeoutError`.
             if isinstance(error, TimeoutError) and time.monotonic() >= delivery.deadline:
                 raise TimeLimitExceeded(self.time_limit) from error
             raise
-        if time.monotonic() >= delivery.deadline:
+        if time.monotonic() >= delivery.deadline:  # A handler that returns too late has failed too.
             raise TimeLimitExceeded(self.time_limit)
 
         result = delivery.succeeded()
-        if isinstance(returned, Skipped):
+        if isinstance(returned, Skipped):  # The message is done, although it was not applied.
             result.skip_reason = returned.reason
         self.journal.set_state(delivery.index, State.UNRECORDED)
         return result
@@ -320,7 +336,7 @@ class JobRunner:
         in `job.unsaved`, and the job ends.
         """
         self.session.clean_up()
-        self.job.unsaved = results
+        self.job.unsaved = results  # If the save below raises, the drain loop finds the results here.
         if self.should_leave_to_drain_loop(results):
             self.pending.clear()
             return
@@ -333,8 +349,8 @@ class JobRunner:
             return True  # Only the drain loop knows whether there was an outage.
         if self.job.run_alone:  # Save now, or a crash that the next message causes could be blamed on this one.
             return False
-        # Do not wait for a pooled connection. Even if one is free now, a handler could take it first. Alerts must not
-        # be delayed in that way, so their results always go to the drain loop.
+        # Do not make this thread wait for a pooled connection. A thread that sends alerts must not even risk waiting:
+        # a handler could take the connection that is free now.
         return self.session.must_wait or self.job.claim.lane.sends_alerts
 
     def finish(self, results: list[Result]) -> None:
@@ -352,7 +368,7 @@ def _get_state_after_error(result: Result) -> State:
     if result.kind is OutcomeKind.RELEASED and result.delivery.is_redelivery:
         return State.STARTING  # The connector was not ready, so nothing was sent.
     if result.kind is OutcomeKind.UNCONFIRMED and result.delivery.may_repeat:
-        return State.UNCONFIRMED
+        return State.UNCONFIRMED  # After a crash, this is recorded as a failed publish, not as an interruption.
     return State.UNRECORDED
 
 

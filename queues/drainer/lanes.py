@@ -27,15 +27,16 @@ class Lane:
     """The state of one lane during a drain.
 
     Attributes:
-        handler: None if no worker handles the lane, in which case its overdue messages are dead-lettered.
+        handler: None if no worker handles the lane. Its messages are then dead-lettered after `min_overdue`.
         due: The kinds of claim (streams or unordered messages) that may find due messages, in the order in which to try
             them. Empty if the lane is not known to have due messages.
         ready: Claimed jobs that no worker thread has taken yet.
         workers: The threads that are executing jobs of this lane, or waiting for a connection to do so.
-        job_requests: One event for each worker that has a connection, but no job. While the worker was waiting for the
-            connection, its job was released. The drain loop claims a new message, and then sets the event.
+        job_requests: One event for each worker that has a connection, but no job. This happens if its job was released
+            while it waited for the connection. The drain loop claims a new message, and then sets the event.
         seconds_per_message: A moving average of the duration of recent deliveries, or None if there is no estimate.
-        longest_seconds: The greatest age that one of the lane's claims has reached while the lane had workers.
+        longest_seconds: An estimate of how long a claim of this lane takes to finish. It is the longest time for which
+            any of its claims has been held so far, measured only while the lane had workers.
         last_claimed: The next claim of unordered messages starts after this row, so that it need not scan the index
             entries of deleted rows. None starts at the oldest row.
     """

@@ -1,7 +1,8 @@
 """The drain loop: poll for due lanes, claim their messages, start worker threads, and collect finished jobs.
 
 `drain` is the entry point for workers, and `drain_inline` is a single-threaded version for tests. To follow the loop,
-read `ThreadedDrain.step`.
+read `ThreadedDrain.step`. A poll sets `lane.due` if a lane has due messages. Claimed jobs wait in `lane.ready` for a
+worker thread, and then in `finished` until `collect` saves their remaining results.
 
 In three situations the loop *winds down*: it restricts its claims (see `may_claim`), so that all handlers finish.
 
@@ -90,7 +91,7 @@ def drain(
                     state.queues = [only]
                 return state.run()
         finally:
-            watchdog.arm_backstop([])
+            watchdog.arm_backstop([])  # Cancel the timer that ends the process if the loop hangs.
 
     return threads.call_on_drain_loop(run)
 
@@ -120,7 +121,7 @@ def drain_inline(
                     made_progress = True
                 state.collect()
     state.counter.save()
-    state.report.more = made_progress
+    state.report.more = made_progress  # Still True if `should_stop` or `limit` ended the loop.
     return state.report
 
 
@@ -130,9 +131,9 @@ def _prepare(sources: Sequence[str]) -> None:
         raise ValueError(f"Unknown source {unknown.pop()!r}. Choose from {', '.join(SOURCES)}.")
     recover_crashed_drains()
     if PERSPECTIVES in sources:
-        perspectives.subscribe()
+        perspectives.subscribe()  # This also calls `renames.synchronize`.
     else:
-        renames.synchronize()
+        renames.synchronize()  # Load and store the names that `rename_type` has declared.
     if INBOX in sources:
         hooks.subscribe()
 
@@ -163,11 +164,11 @@ class ThreadedDrain(Drain):
         self.worker_exited = threading.Event()
         self.isolated_jobs: list[Job] = []
         """Jobs that must run alone, and are waiting for the other workers to finish."""
-        self.isolated_worker: Future[object] | None = None
+        self.isolated_worker: Future[object] | None = None  # The latest worker started for such jobs.
         self.error: BaseException | None = None
-        """The error that has stopped the claiming. `fail` sets it, and `resume` clears it."""
-        self.failed_at = math.inf
-        self.resume_at = math.inf
+        """The error that has stopped the drain from claiming. `fail` sets it, and `resume` clears it."""
+        self.failed_at = math.inf  # When `error` was set. Like `ends_at`, this is a `time.monotonic()` value.
+        self.resume_at = math.inf  # When `resume` may clear `error`. Each further error postpones this.
         self.overdue_counts: Counter[Lane] = Counter()
         """The number of overdue handlers in each lane that has any."""
         self.exit_at = math.inf
@@ -243,7 +244,7 @@ class ThreadedDrain(Drain):
 
         is_idle = not self.claims and not self.worker_count
         if is_idle and (self.is_stopping() or self.must_replace_process() or time.monotonic() >= self.ends_at):
-            self.report.more = True
+            self.report.more = True  # The drain ends early, so more messages may be due.
             return False
         self.poll_queues(is_idle=is_idle)
         self.resume()
@@ -264,21 +265,23 @@ class ThreadedDrain(Drain):
         queues = self.queues_to_poll
         if self.is_full_poll or self.poll_timer.is_due():
             queues = self.queues
+        # `poll` returns True for a queue that needs another poll at once.
         self.queues_to_poll = [queue for queue in queues if self.poll(queue, full=self.is_full_poll)]
 
     def fail(self, error: BaseException) -> None:
         """Handle an error from the loop or a worker thread: stop claiming, and reconnect to the database.
 
-        If handlers are still running and no further error occurs, `resume` soon restarts the claiming. Otherwise `run`
-        raises the error once the handlers have finished.
+        If handlers are still running and no further error occurs, `resume` soon lets the drain claim again. If the
+        handlers finish before that, `run` raises the error.
         """
         if self.error is None:
             self.error = error
             self.failed_at = time.monotonic()
-        # After a pool timeout, the server may have no free connection, so the drain loop must not close its own.
+        # Reconnect, except after a pool timeout. The server may then have no free connection, so the drain loop must
+        # keep its own.
         if not isinstance(error.__cause__, PoolTimeout):
             if isinstance(error, Error):
-                self.outage_at = time.time()
+                self.outage_at = time.time()  # `excuse_outage` may refund the attempts that are running now.
             self.reconnect()
         self.resume_at = time.monotonic() + RESUME_SECONDS
 
@@ -289,16 +292,16 @@ class ThreadedDrain(Drain):
         try:
             connection.ensure_connection()
         except Error:
-            # The database is still down. Closing the pool wakes the workers that are waiting for a connection. But a
-            # worker may be sleeping after a failed health check. If the pool closed meanwhile, that worker would wake
-            # up and wait on the closed pool until its timeout. So close the pool only after a delay.
+            # The database is still down, so close the pool to wake the workers that are waiting for a connection.
+            # Delay that, because a worker may be sleeping after a failed health check. It would miss the closing, and
+            # then wait on the closed pool until its timeout.
             if time.monotonic() >= self.failed_at + POOL_CLOSE_DELAY_SECONDS:
                 self.threads.disconnect()
 
     def resume(self) -> None:
         """Clear `error` and allow claiming again, once RESUME_SECONDS have passed without a new error.
 
-        Otherwise no message would be claimed until the slowest running handler had finished and the drain had ended.
+        Without this, claiming would stop until the slowest running handler had finished and the drain had ended.
         """
         if self.error and time.monotonic() >= self.resume_at:
             release_unknown_claims(self.journal_directory, {claim.lease for claim in self.claims})
@@ -308,7 +311,8 @@ class ThreadedDrain(Drain):
     def schedule(self) -> None:
         """Claim messages for every lane that can start them soon, and start workers for them."""
         if self.isolated_worker and not self.isolated_worker.done():
-            return
+            return  # A job is running alone, so nothing else may start.
+        # Update each lane's estimate of how long a claim takes, which `may_claim` uses.
         for claim in self.claims:
             if claim.lane.workers:
                 claim.lane.longest_seconds = max(claim.lane.longest_seconds, time.monotonic() - claim.claimed_at)
@@ -319,6 +323,7 @@ class ThreadedDrain(Drain):
                 break
             self.schedule_lane(lane)
 
+        # Once all other workers have finished, one worker executes the jobs that must run alone.
         if self.isolated_jobs and not self.worker_count and not self.error:
             lane = self.isolated_jobs[0].claim.lane
             jobs = deque(self.isolated_jobs)
@@ -328,7 +333,7 @@ class ThreadedDrain(Drain):
     def schedule_lane(self, lane: Lane) -> None:
         """Claim messages for a lane if `may_claim` allows that, and start workers for its ready jobs."""
         new_workers = count_startable_workers(lane, self.lanes.values(), self.pool_size)
-        # The worker behind each request has a connection and is waiting for a job, so that job needs no new worker.
+        # Each request is an event on which an idle worker waits for a job, so that job needs no new worker.
         job_requests = [lane.job_requests.popleft() for _ in range(len(lane.job_requests))]
         if self.may_claim(lane) and (limit := lane.get_claim_limit(new_workers + len(job_requests))):
             self.fill_lane(lane, limit)
@@ -340,13 +345,14 @@ class ThreadedDrain(Drain):
 
     def fill_lane(self, lane: Lane, limit: int) -> None:
         """Claim up to `limit` messages, and add their jobs to `lane.ready`, or to `isolated_jobs` if they run alone."""
+        # One worker runs a stream in order. So claim its next message, plus those that one worker can finish soon.
         per_stream = min(lane.prefetch_per_worker + 1, tuning.CLAIM_PER_STREAM)
         for job in self.claim(lane, limit=limit, per_stream=per_stream):
             if job.run_alone:
                 self.isolated_jobs.append(job)
             else:
                 lane.ready.append(job)
-        watchdog.arm_backstop(self.claims)
+        watchdog.arm_backstop(self.claims)  # The last-resort exit timer must allow for the new claim's time limit.
 
     def may_claim(self, lane: Lane) -> bool:
         """Return True if the drain may claim more messages for a lane.
@@ -363,6 +369,7 @@ class ThreadedDrain(Drain):
         must_become_idle = time.monotonic() >= self.ends_at or self.isolated_jobs or self.overdue_counts
         if not must_become_idle:
             return True
+        # Claim nothing for a lane that is itself the reason for winding down.
         if lane in self.overdue_counts or any(job.claim.lane is lane for job in self.isolated_jobs):
             return False
         # Overdue handlers do not make a lane busy, because the process will not wait for them.
@@ -402,6 +409,7 @@ class ThreadedDrain(Drain):
         If the drain is stopping, give up every job in `lane.ready`. The jobs move to `finished`, and `collect` then
         releases their messages.
         """
+        # A job has waited too long once the `start_by` time of its claim has passed.
         cutoff = math.inf if self.is_stopping() else time.monotonic()
         for lane in {claim.lane for claim in self.claims if claim.start_by < cutoff}:
             with suppress(IndexError):  # A worker may take the last job at any moment.
@@ -425,7 +433,7 @@ class ThreadedDrain(Drain):
         """
         if not self.watchdog_timer.is_due():
             return
-        watchdog.arm_backstop(self.claims)
+        watchdog.arm_backstop(self.claims)  # Restart the timer that ends the process if this loop hangs.
         overdue = watchdog.find_overdue(self.claims)
         self.overdue_counts = Counter(claim.lane for claim, _ in overdue)
         if not overdue:
@@ -470,6 +478,7 @@ def _find_slow_message(claim: Claim) -> RunningMessage | None:
     longest_seconds = 1.0
     for job in claim.jobs:
         for delivery in job.deliveries:
+            # `deadline` is set only while the handler is running.
             if delivery.deadline and delivery.started_at and now - delivery.started_at > longest_seconds:
                 slowest = delivery.row
                 longest_seconds = now - delivery.started_at

@@ -48,7 +48,7 @@ def prepare(results: Iterable[Result]) -> list[Report]:
 def _should_report(result: Result) -> bool:
     if result.kind not in _FAILED:
         return False
-    if result.cause and dead_letter_store():
+    if result.cause and dead_letter_store():  # A new dead letter is reported even if no handler was called.
         return True
     was_attempted = result.has_new_attempt or result.kind is OutcomeKind.WORKER_LOST
     return was_attempted and not result.counters.is_suspect  # A suspect's attempt does not count yet.
@@ -59,9 +59,11 @@ def _mask_failure(result: Result) -> Failure:
     delivery = result.delivery
     default = WORKER_LOST_MESSAGE if result.kind is OutcomeKind.WORKER_LOST else "No error was recorded."
     failure = result.failure or Failure(message=default)
+    # Masking a traceback is slow, so keep it only for a dead letter, in a test (the observer) or in development.
     needs_trace = result.cause or failure_observer.get() or log_every_traceback.is_set()
     texts = [failure.message, failure.trace if needs_trace else ""]
     try:
+        # The error may quote a secret from the message's own body. The store looks up such secrets and masks them.
         if result.failure and delivery.may_have_secrets and (store := dead_letter_store()):
             errors = [(delivery.row.message_id, text) for text in texts]
             with transaction.atomic():

@@ -53,8 +53,8 @@ def write(results: Sequence[Result]) -> None:
     if any(result.kind is not OutcomeKind.SUCCESS for result in results):
         lease.lock_streams(stream_ids)
 
-    # An unconfirmed recovery may have been sent, and that affects the next state of its letter. So update the letter
-    # now, before the message is dead-lettered again. Other letters are updated at the end.
+    # An unconfirmed recovery may have taken effect. Tell its letter now, because that affects the state that the letter
+    # gets when the message is dead-lettered again below. The letters of other recoveries are updated at the end.
     recoveries = [_describe_recovery(result) for result in results if result.delivery.row.dead_letter_id]
     unconfirmed = [attempt for attempt in recoveries if attempt.outcome is OutcomeKind.UNCONFIRMED]
     if store and unconfirmed:
@@ -62,14 +62,15 @@ def write(results: Sequence[Result]) -> None:
 
     succeeded, retries = [], []
     for result in results:
-        if result.is_deleted:
+        if result.is_deleted:  # The atomic handler's transaction has already deleted this message.
             continue
         if result.kind is OutcomeKind.SUCCESS:
             succeeded.append(result.delivery.row.message_id)
         elif result.cause and store:
             _move_to_dead_letters(store, result)
         else:
-            result.cause = None  # Without a store, an exhausted message stays in its queue.
+            # The message stays in its queue. Without a store, so does one that should have become a dead letter.
+            result.cause = None
             retries.append(_build_retry(result))
     lease.record(succeeded=succeeded, retries=retries, stream_ids=stream_ids)
     write_log(results)
@@ -79,6 +80,10 @@ def write(results: Sequence[Result]) -> None:
 
 
 def _describe_recovery(result: Result) -> RecoveryAttempt:
+    """Describe the result of a recovery, so that the store can update its dead letter.
+
+    If the worker was lost, the attempt may have taken effect, so its outcome is reported as UNCONFIRMED.
+    """
     row = result.delivery.row
     assert row.dead_letter_id is not None
     return RecoveryAttempt(
@@ -150,7 +155,10 @@ def _save_late(result: Result, error: LeaseLost) -> Result:
 
 
 def _get_unacknowledged_result(success: Result, error: Exception) -> Result:
-    """Return the result to save instead of a success whose message could not be deleted."""
+    """Return the result to save instead of a success whose message could not be deleted.
+
+    The attempt counts as failed. A message that is unsafe to repeat is dead-lettered, even if it has attempts left.
+    """
     delivery = success.delivery
     failed = replace(delivery.failed(error), kind=OutcomeKind.UNCONFIRMED)
     return failed if delivery.may_repeat else delivery.unconfirmed(failed)
@@ -169,7 +177,7 @@ def save_late_publish(message: MessageIdentity) -> None:
         store.lock([queued.dead_letter_id])
     is_deleted = queued is not None and claims.delete_outgoing(queued.message_id)
     if store and queued and is_deleted:
-        if queued.dead_letter_id:
+        if queued.dead_letter_id:  # The deleted message was a recovery, so tell its letter that it succeeded.
             attempt = RecoveryAttempt(
                 dead_letter_id=queued.dead_letter_id,
                 source=OUTBOX,
@@ -177,7 +185,7 @@ def save_late_publish(message: MessageIdentity) -> None:
                 outcome=OutcomeKind.SUCCESS,
             )
             store.settle([attempt])
-    elif store:
+    elif store:  # The message has left the outbox, so it may have become a dead letter.
         store.settle_late_publish(message)
 
 
@@ -217,9 +225,9 @@ def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
                 raise
             log.warning("dead_letter_error_shortened", source=message.source, error=str(error))
             message = replace(message, failure=fallbacks.pop(0), last_reported=None)
-    if dead_letter_id is None:
+    if dead_letter_id is None:  # The store moves a message only if the lease still holds it.
         raise LeaseLost
-    hooks.wake()
+    hooks.wake()  # The move may have queued a message for an `on_dead_letter` hook.
 
 
 def _build_retry(result: Result) -> dict[str, Any]:
@@ -228,8 +236,9 @@ def _build_retry(result: Result) -> dict[str, Any]:
     handler = result.delivery.handler
     counters = result.counters
     delay = _choose_delay(result, failures=counters.used)
-    # `ClaimedMessage.counters` reads this reason back as `has_crashed`.
+    # `has_crashed` has no column, so store it as the reason LEASE_EXPIRED, which `ClaimedMessage.counters` reads back.
     reason = FailureReason.LEASE_EXPIRED if counters.has_crashed else result.reason
+    # A delay or a release is not a failure, so the row keeps the error of its last failed attempt.
     failure = None if result.kind in (OutcomeKind.DELAYED, OutcomeKind.RELEASED) else result.failure
     return {
         "message_id": str(row.message_id),
@@ -277,6 +286,7 @@ def write_log(results: Sequence[Result]) -> None:
     entries = [_build_log_entry(source, result) for result in results if _should_log(result, mode)]
     if not entries:
         return
+    # The SQL function returns a negative number instead of raising an error.
     has_failed = fetch_value("SELECT queues_append_delivery_log(%s)", [json.dumps(entries)]) < 0
     if has_failed:
         log.error("delivery_log_not_written", source=source, entries=len(entries))
@@ -291,9 +301,10 @@ def _should_log(result: Result, mode: str) -> bool:
     if not is_selected and result.delivery.row.dead_letter_id is None:
         return False
     if result.kind is OutcomeKind.WORKER_LOST:
-        # Only crash recovery sets `crashed_worker`. Any other WORKER_LOST result dead-letters a message whose lost
-        # attempt is already in the log.
+        # Log only the results of crash recovery, which sets `crashed_worker`. Any other WORKER_LOST result dead-letters
+        # a message whose lost attempt is already in the log.
         return result.delivery.crashed_worker is not None
+    # Log attempts, and also messages that were rejected without one, for example for an unreadable payload.
     return result.has_new_attempt or result.kind is OutcomeKind.TERMINAL
 
 

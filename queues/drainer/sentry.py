@@ -106,7 +106,7 @@ def capture(failure: Failure, scopes: Scopes, *, title: str, tags: Mapping[str, 
 
     # The trace starts with the outermost exception, and Sentry's list ends with it.
     exceptions = [_parse_exception(text) for text in failure.trace.split(CAUSE_SEPARATOR)]
-    exceptions[0] |= _parse_summary(failure.message)
+    exceptions[0] |= _parse_summary(failure.message)  # Take its type and text from the stored message.
     scopes.current.add_event_processor(finish_event)
     _get_sdk().capture_event({"exception": {"values": exceptions[::-1]}})
 

@@ -115,6 +115,8 @@ class Drain:
             kind = lane.due.popleft()
             jobs = claim_jobs(lane, kind, limit=limit, per_stream=per_stream, journal_directory=self.journal_directory)
             if jobs:
+                # There may be more of this kind, but the other kind goes first next time. A kind that found nothing is
+                # dropped until the lane is marked as due again.
                 lane.due.append(kind)
                 self.claims.add(jobs[0].claim)
                 return jobs
@@ -128,7 +130,7 @@ class Drain:
         for _ in range(len(self.finished)):
             job = self.finished.popleft()
             self.uncollected[job.claim].append(job)
-        circuits.write()
+        circuits.write()  # Save recent publish results to the circuit breakers of the outbox's destinations.
 
         for claim, jobs in list(self.uncollected.items()):
             self.save_results(claim, jobs)
@@ -173,7 +175,7 @@ class Drain:
         An outage explains a timeout or a lost connection if the database was down at some time after the attempt
         started. Unlike a failure, an interruption usually does not count towards the attempt cap.
         """
-        if not result.may_be_outage:
+        if not result.may_be_outage:  # The attempt neither timed out nor lost a database connection.
             return result
         # Behind a connection pooler, the drain loop may not notice a restart of PostgreSQL. So the time at which the
         # server started also counts as an outage.

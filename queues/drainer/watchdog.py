@@ -26,7 +26,7 @@ log = get_logger(__name__)
 
 CANCELLATION_SECONDS = 2.0
 """The time that a cancelled async handler gets to clean up before it counts as stuck."""
-STDERR = 2
+STDERR = 2  # The file descriptor of standard error.
 
 
 def find_overdue(claims: Iterable[Claim]) -> list[tuple[Claim, Delivery]]:
@@ -52,8 +52,9 @@ def exit_process(
     - Other running attempts are recorded as interrupted, which usually refunds them.
     - Messages that have not started are released.
 
-    If no overdue attempt can be blamed, none gets the timeout error, and attempts that are still running count as
-    crashed.
+    Async handlers are a special case, because they share one event loop. If one of them blocks that loop, the others
+    can become overdue too. Unless the handler was running alone, the culprit is then unknown. So no attempt gets the
+    timeout error, and the running attempts count as crashed.
 
     Args:
         overdue: The result of `find_overdue`.
@@ -66,14 +67,16 @@ def exit_process(
         log.warning("time_limit_exceeded", message_ids=[str(delivery.row.message_id) for _, delivery in overdue])
         faulthandler.dump_traceback(STDERR)
         is_loop_blocked = get_threads().is_event_loop_blocked()
-        # A blocking call in one async handler delays all of them, so an overdue handler may be innocent. If the culprit
-        # is unknown, the journal stays as it is, and `recover_journal` treats the exit as a crash.
         is_culprit_known = running_alone or not is_loop_blocked
         stuck = {}
+        # Without a known culprit, the journal stays as it is, so `recover_journal` treats the exit as a crash.
         if is_culprit_known:
             for claim, delivery in overdue:
+                # If the event loop is blocked, the line that blocks it is on the stack of the loop's thread.
                 thread_id = get_threads().event_thread_id if is_loop_blocked else delivery.thread_id
                 stuck[delivery.row.message_id] = StuckHandler(_describe_stack(delivery, thread_id), delivery)
+                # `recover_journal` reads this state. TIMED_OUT fails the attempt with `TimeLimitExceeded`. UNRECORDED
+                # makes the attempt count as interrupted instead.
                 started_before_outage = (delivery.started_at or 0) <= outage_at
                 state = State.UNRECORDED if started_before_outage else State.TIMED_OUT
                 claim.journal.set_state(delivery.index, state)

@@ -30,8 +30,11 @@ JOB_REQUEST_SECONDS = 1
 def count_startable_workers(lane: Lane, all_lanes: Collection[Lane], pool_size: int) -> int:
     """Return how many more worker threads may be started for a lane.
 
-    The limits are the handler's concurrency, the free connections in the pool (for atomic handlers), and
-    MAX_PARALLEL_DESTINATIONS (for the outbox, except alerts).
+    The lowest of these limits applies:
+
+    - The handler's concurrency.
+    - For an atomic handler, the free connections in the pool. The last one is kept for a lane that has no worker yet.
+    - For the outbox, MAX_PARALLEL_DESTINATIONS workers over all lanes. A lane that sends alerts to operators is exempt.
     """
     available = lane.concurrency - len(lane.workers)
     if lane.is_atomic:
@@ -83,8 +86,8 @@ class Worker:
     def run_alone(self) -> None:
         """Execute jobs that must run alone, for up to TURN_SECONDS.
 
-        The remaining jobs are passed to the drain loop, which releases them. Other lanes and drainers then need not
-        wait for them.
+        Jobs that have not started by then go back to the drain loop, which releases their messages. Other lanes of this
+        process can then run again, and other drainers can claim those messages.
         """
         try:
             self.run()
@@ -100,8 +103,8 @@ class Worker:
         """
         started = time.monotonic()
         session.connection.ensure_connection()
-        # Jobs are released RELEASE_UNSTARTED_SECONDS after their claim, which was made before this wait began. So a
-        # shorter wait can be enough to lose them.
+        # The drain loop releases a job RELEASE_UNSTARTED_SECONDS after claiming it. The claim was made before this wait
+        # began, so a wait of half that time may already have lost the job.
         has_waited = time.monotonic() - started >= tuning.RELEASE_UNSTARTED_SECONDS / 2
         if has_waited and not self.jobs:
             request = threading.Event()
@@ -113,6 +116,7 @@ class Worker:
         started = time.monotonic()
         try:
             JobRunner(job, session, partial(self.should_stop, job)).run()
+            # Count the messages that have a result, whether or not that result has been saved yet.
             if delivered := len(job.recorded) + len(job.unsaved):
                 self.lane.observe((time.monotonic() - started) / delivered)
         finally:

@@ -56,9 +56,11 @@ def _watch(sources: Collection[str], *, receives_ticks: bool) -> None:
 def _prepare_worker(sources: Collection[str]) -> None:
     """Do the part of a worker's start-up that needs the database. It is safe to repeat."""
     if sources:
+        # Record this build's projections and dead-letter hooks in the database.
         perspectives.subscribe()
         hooks.subscribe()
-    for source in sources:  # The broker may have lost the wake-ups that were waiting for a worker.
+    for source in sources:
+        # The broker may have lost a wake-up that was waiting for a worker. Let the next poll send a new one at once.
         polling.acknowledge(source)
     if worker := heartbeat.CeleryWorker.current:
         capacity.log_warnings(sources, child_processes=worker.child_processes)

@@ -16,7 +16,10 @@ from queues.models import DueWork
 from queues.workers import schedule
 
 MAX_INTERRUPTIONS = 2
-"""A job that is interrupted this often in a row may be crashing its process, so it no longer runs beside handlers."""
+"""A job that is interrupted this often in a row may be crashing its process.
+
+A process then no longer starts that job while it is running message handlers.
+"""
 
 
 class NothingDone(Exception):
@@ -38,8 +41,9 @@ class PeriodicJob:
             condition is true, the job is due at every poll, without waiting for its interval.
         only_if_needed: The job has nothing to do while `is_needed` is false. A scheduled run is then recorded as a
             success without calling `function`.
-        is_urgent: Alerts depend on the job, so it runs even while slow jobs occupy all connections for periodic jobs.
-            It then borrows the connection that renews leases, so `function` must never wait for another service.
+        is_urgent: The job must run promptly, because alerts depend on it. If slow jobs occupy all the database
+            connections for periodic jobs, an urgent job borrows the connection that renews leases. So its `function`
+            must never wait for another service.
     """
 
     name: str
@@ -93,6 +97,7 @@ class PeriodicJobState:
         """When the job runs next, or None if it is disabled or its schedule has no further time."""
         if not self.is_enabled:
             return None
+        # The row has no due time if the job follows a beat entry or has never run. The schedule then decides.
         due_at = self.row.due_at or self._get_time_after(self.row.started_at)
         if due_at and self.is_needed:
             return min(due_at, self.now)

@@ -22,11 +22,16 @@ from queues.workers import heartbeat, wakeups
 
 MAX_RESEND_DELAY = timedelta(minutes=5)
 
-# Returns (queue name, lane, is_overdue) for each lane that has due messages. A lane is a message type, destination or
-# perspective. It is NULL for a stream that no drainer has seen yet. `is_overdue` means due for longer than `grace`.
-# The last SELECT adds two kinds of perspective that need a drain even without due events:
-# - "preparing": older events still have to be queued for the perspective.
-# - "retired": the perspective was taken out of use, but this process's code declares it again.
+# Returns (queue name, lane, is_overdue) for each lane that has due messages.
+# - A lane is a message type, destination or perspective. It is NULL for a stream that no drainer has seen yet.
+# - `is_overdue` means that a message has been due for longer than `grace`.
+# The four parts of the UNION ALL cover:
+# - The inbox.
+# - The outbox.
+# - Each perspective that has subscriptions in the database, or is declared by this process (`perspectives`).
+# - The perspectives that need a drain even without due events, which are in one of two stages:
+#   - "preparing": Older events still have to be queued for the perspective.
+#   - "retired": The perspective was taken out of use, but this process declares one of its `names` again.
 _WAITING_LANES = """
 SELECT 'wh_inbox', * FROM queues_waiting_lanes_wh_inbox('wh_inbox', %(grace)s)
 UNION ALL
@@ -43,7 +48,8 @@ SELECT 'wh_perspective_events:' || key, NULL, false FROM queues_perspectives
 """
 
 # Writes a row if a wake-up should be sent now: none is pending, or the pending one has reached its `resend_at`.
-# `excluded.resend_at` is the current time, which is the column's default. `wake` explains the new `resend_at`.
+# `excluded.resend_at` is the current time, which is the column's default. So the new `resend_at` is now + min(half the
+# time since the first wake-up, MAX_RESEND_DELAY).
 _RECORD_WAKEUP = """
 INSERT INTO queues_pending_wakeups AS w (name) VALUES (%s)
 ON CONFLICT (name) DO UPDATE SET resend_at = excluded.resend_at + least((excluded.resend_at - w.first_sent_at) / 2, %s)
@@ -56,15 +62,21 @@ def find_due_sources() -> set[str]:
     perspectives = list(registry.describe_projections())
     grace = timedelta(seconds=conf().unhandled_grace_seconds)
     rows = fetch_all(_WAITING_LANES, {"grace": grace, "perspectives": perspectives})
-    get_handled_types = cache(heartbeat.get_handled_types)  # Other workers may have other handlers.
+    # `registry` has only this process's handlers. The heartbeats list the types that any recent worker can handle.
+    get_handled_types = cache(heartbeat.get_handled_types)
     sources = set()
     for name, lane, is_overdue in rows:
         queue = Queue.named(name)
+        # In the inbox and the outbox, a `lane` of None counts as due: only a drain can find its type or destination.
         if queue.perspective:
+            # This process or another worker must have the perspective's projection.
             is_due = queue.perspective in perspectives or bool(get_handled_types(queue.perspective))
-        elif queue.source == OUTBOX:  # Other services claim the messages of remote destinations over HTTP.
+        elif queue.source == OUTBOX:
+            # Leave out remote destinations. No worker publishes their messages: other services claim them over HTTP.
             is_due = lane is None or not lane.startswith(REMOTE_PREFIX)
-        else:  # An overdue message type needs a drain even without a handler, to dead-letter its messages.
+        else:
+            # The inbox needs a drain if this process or another worker has a handler for the message type. An overdue
+            # type needs a drain even without a handler, to dead-letter its messages.
             is_due = lane is None or is_overdue or registry.get(lane) is not None or lane in get_handled_types()
         if is_due:
             sources.add(queue.source)
@@ -98,6 +110,7 @@ def acknowledge(source: str) -> None:
 
 
 def _has_free_worker(source: str) -> bool:
+    """Return True if a worker's heartbeat shows that it could receive a wake-up for `source` now."""
     metadata = {"celery_queues": [wakeups.DRAIN_WAKEUPS[source].queue], "is_busy": False, "has_broker": True}
     return ServiceInstance.objects.live().filter(service_name=conf().service, metadata__contains=metadata).exists()
 

@@ -4,9 +4,11 @@ A process takes a lease on a job before running it, and a second thread renews t
 crashes, the lease expires and another process takes over. The lease is stored in the job's `DueWork` row, because a
 session lock would not work behind PgBouncer.
 
-A worker process reserves one or two database connections for periodic jobs, and one for short queries such as lease
-renewals (see `queues.workers.connections`). When slow jobs occupy all connections for periodic jobs, urgent jobs borrow
-the connection for short queries.
+A worker process reserves two kinds of database connection (see `queues.workers.connections`):
+
+- One or two *connections for periodic jobs*, on which the jobs normally run.
+- One *connection for short queries*, such as lease renewals. When slow jobs occupy all connections of the first kind,
+  *urgent* jobs borrow this one. A job is urgent if alerts depend on it.
 
 Start reading at `start_runs`, which starts the threads. `_run` runs one job.
 """
@@ -53,7 +55,7 @@ class Outcome(Enum):
     """How an attempt to run a periodic job has ended."""
 
     SUCCEEDED = auto()
-    """The function returned, or did not have to be called because of `PeriodicJob.only_if_needed`."""
+    """The function returned, or was not called because the job had nothing to do."""
     FAILED = auto()
     """The function raised an exception, or the job's row could not be updated."""
     NOTHING_DONE = auto()
@@ -120,8 +122,8 @@ def start_runs(
 def wait_for_takeover() -> None:
     """Wait for the leases of crashed processes to expire, so that the caller can run their periodic jobs.
 
-    This takes at most LEASE. A live process renews or ends its lease sooner than that, and is then no longer waited
-    for.
+    The wait takes at most LEASE. It ends once each current lease has expired, or has been renewed or ended by a live
+    process. Leases with more than LEASE left, such as an UNRENEWED_LEASE, are not waited for.
     """
     leased = DueWork.objects.filter(lease_expiry__gt=Now(), lease_expiry__lte=Now() + LEASE)
     # A renewal changes `lease_expiry`, so a lease that keeps one of these values has not been renewed.
@@ -178,6 +180,7 @@ def _run_within_connection_limit(waiting: deque[PeriodicJobState], runs: Runs) -
     with suppress(NoFreeConnection), connect_for_periodic_work():
         _run_each(waiting, runs)
 
+    # Jobs are still waiting here only if the block above found no free connection.
     urgent: deque[PeriodicJobState] = deque()
     for state in _take_each(waiting):
         if state.job.is_urgent:
@@ -196,8 +199,9 @@ def _run_within_connection_limit(waiting: deque[PeriodicJobState], runs: Runs) -
 def _run_without_renewals(waiting: deque[PeriodicJobState], runs: Runs) -> None:
     """Run urgent jobs on the connection for short queries.
 
-    That connection normally renews the leases of running jobs, and may be unable to do so meanwhile. So all of this
-    process's jobs get the longer UNRENEWED_LEASE, which keeps other processes from taking them over.
+    While an urgent job occupies that connection, the leases of running jobs may not get renewed. So until the urgent
+    jobs have ended, all of this process's jobs get the longer UNRENEWED_LEASE. That keeps other processes from taking
+    them over.
     """
     running_jobs = DueWork.objects.filter(name__in=list(_running), lease_expiry__gt=Now())
     running_jobs.update(lease_expiry=Now() + UNRENEWED_LEASE)
@@ -218,8 +222,8 @@ def _run_each(waiting: deque[PeriodicJobState], runs: Runs, *, lease: timedelta 
         name = state.job.name
         result = RunResult(Outcome.ALREADY_STARTED)
         entry = (runs[name], time.monotonic())
-        # `setdefault` atomically registers the run, unless this process is already running the job. Otherwise a job
-        # that hangs would take one thread after another.
+        # `setdefault` atomically registers the run, unless this process is already running the job. Without this check,
+        # a job that hangs would be started again after its lease had expired, and take one thread after another.
         is_registered = _running.setdefault(name, entry) is entry
         if is_registered:
             try:
@@ -232,28 +236,37 @@ def _run_each(waiting: deque[PeriodicJobState], runs: Runs, *, lease: timedelta 
 
 
 def _run(state: PeriodicJobState, lease: timedelta) -> RunResult:
-    """Take the lease on a periodic job, call its function, and record the result in its `DueWork` row."""
+    """Take the lease on a periodic job, call its function, and record the result in its `DueWork` row.
+
+    `state` is the snapshot of that row from the poll that found the job due. The job is normally due again at its next
+    scheduled time. But if its function returns True, the job has more work, and is due again at once.
+    """
     job = state.job
     started_at = state.now
     rows = DueWork.objects.filter(name=job.name)
     # Compare-and-swap: an update of `unchanged` matches no row if another process has started the job since the poll.
     unchanged = rows.filter(started_at=state.row.started_at, lease_expiry=state.row.lease_expiry)
-    # A job with a beat entry stores no due time. `PeriodicJobState.due_at` computes it from the entry's schedule.
+    # `job.entry` is an entry in Celery beat's schedule. A job that has one stores no due time, because
+    # `PeriodicJobState.due_at` computes that time from the entry.
     next_at = None if job.entry else started_at + timedelta(seconds=job.seconds)
+    # A success or a failure ends the lease, and resets `interruptions`: the consecutive runs that crashed or hung.
     end_fields = {"lease_expiry": None, "interruptions": 0}
     success_fields = {"error": "", "succeeded_at": Now()}
+
     # If the job has nothing to do, record a success without taking the lease or calling the function.
     if job.only_if_needed and not state.is_needed:
         if unchanged.update(started_at=started_at, due_at=next_at, **end_fields, **success_fields):
             return RunResult(Outcome.SUCCEEDED)
         return RunResult(Outcome.ALREADY_STARTED)
-    # Setting `due_at` to now keeps the job due if this process crashes, but puts it behind the other due jobs. A job
-    # that always crashes therefore cannot starve them.
+
+    # Take the lease. Setting `due_at` to now keeps the job due if this process crashes, but puts it behind the other
+    # due jobs. A job that always crashes therefore cannot starve them.
     has_lease = unchanged.update(
         started_at=started_at, due_at=started_at, lease_expiry=Now() + lease, interruptions=state.interruptions
     )
     if not has_lease:
         return RunResult(Outcome.ALREADY_STARTED)
+
     # An update of `leased` matches no row once this run has ended, or another process has taken the job over.
     leased = rows.filter(started_at=started_at, lease_expiry__isnull=False)
     has_ended = threading.Event()
@@ -263,14 +276,15 @@ def _run(state: PeriodicJobState, lease: timedelta) -> RunResult:
     try:
         has_more = job.function() is True
     except NothingDone:
+        # End the lease, but keep the recorded error and the time of the last success.
         leased.update(due_at=next_at, lease_expiry=None)
         return RunResult(Outcome.NOTHING_DONE)
-    except BaseException as exception:  # A connector may raise SystemExit.
+    except BaseException as exception:  # Even SystemExit, which a connector to a broker may raise.
         result = _report_failure(job.name, exception)
     finally:
         has_ended.set()
 
-    # If another run was requested during this one, `due_at` has changed, and that request is kept.
+    # If `periodic.make_due` has requested another run meanwhile, `due_at` is later than `started_at`. Keep that time.
     requested_or_next = Case(When(due_at__gt=started_at, then="due_at"), default=Value(next_at))
     due_at = Now() if has_more else requested_or_next
     if result.outcome is Outcome.FAILED:
@@ -278,6 +292,7 @@ def _run(state: PeriodicJobState, lease: timedelta) -> RunResult:
     else:
         leased.update(due_at=due_at, **end_fields, **success_fields)
     if has_more:
+        # Request a poll from a worker that may run this job, so that the job need not wait for the next tick.
         wakeups.send(wakeups.Wakeup(task=wakeups.RUN_DUE_TASK, role=job.role or schedule.get_tick().role))
     return result
 

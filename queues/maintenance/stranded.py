@@ -42,6 +42,7 @@ def find_missing_handlers() -> list[str]:
 
     A type counts as handled if this process has a handler for it, or if a live worker of another service has one.
     """
+    # A message may still have the former name of a type that has been renamed.
     renames.load()
     handlers = KnownHandlers(ServiceInstance.objects.live().exclude(service_name=conf().service), include_own=True)
     return [message_type for message_type in _list_lanes(INBOX, "message_type") if message_type not in handlers.types]
@@ -53,6 +54,6 @@ def delete_unused_circuits() -> None:
     A destination is unused if it has no route (the configuration for publishing to it) and no queued messages. Only a
     successful publish closes a circuit, so the open circuit of an unused destination would stay open forever.
     """
-    # Each `Destination` row is a circuit breaker. `find_missing_routes` lists those that still have queued messages.
+    # Each `Destination` row is a circuit breaker. Keep the destinations that have no route but still have messages.
     names = Destination.objects.exclude(name__in=find_missing_routes()).values_list("name", flat=True)[:MAX_LANES]
     Destination.objects.filter(name__in=[name for name in names if not has_route(name)]).delete()

@@ -59,6 +59,7 @@ def _walk_modules(root: Path) -> Iterator[Path]:
         if "__init__.py" in files or directory.parent in packages:
             packages.add(directory)
         can_have_modules = bool(modules) or directory == root or directory in packages
+        # Do not descend into a directory of data, such as uploads, or into a virtual environment.
         if not can_have_modules or "pyvenv.cfg" in files:
             subdirectories.clear()
         subdirectories[:] = [child for child in subdirectories if child.isidentifier() and child != "node_modules"]
@@ -123,6 +124,7 @@ class Supervisor:
         autoreload.ensure_echo_on()  # A debugger may have turned it off.
         if self.is_stopping:
             return True
+        # `queues dev` exits with EX_SOFTWARE when its drainer has raised an exception.
         if not has_started or child.returncode == os.EX_SOFTWARE:
             return False
         # A handler was stuck or has crashed the process. Its message loses an attempt each time, so it cannot cause

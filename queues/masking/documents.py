@@ -7,14 +7,23 @@ A value that exceeds a limit is hidden whole. Examining only its start could cut
 not recognise the first half. No limit is measured in time, so every process gets the same result.
 
 The payloads of tasks need more care. In `login("ann", "x")`, no key says that "x" is a password. So the caller passes
-`parameters`, a text such as "user, password" whose format is described in `deadletters.common.calls`.
+`parameters`, a text that names the task's positional arguments. Usually it is as simple as "user, password", but more
+sections can follow (see `deadletters.common.calls`):
+
+    user, password              The names of the task's own positional arguments.
+    ; shop.pay(order, card)     The names for a *linked* task: one that the payload also calls, as in a Celery chain.
+    ;;!kwargs                   `HIDDEN`: the arguments that the sender hid from logs.
+    ;;user, token               The names in a later build. Each such section starts with `BUILD_SEPARATOR`.
+    ;;?                         `UNREGISTERED`: a worker has reported that it does not know the task.
 
 Terms:
 
 - A *member* is a (key, value) pair of a JSON object.
 - A `Gap` stands for a part of the document that the JSON reader skipped as too large, too deep or invalid.
+- The reader returns an object as a `JSONObject` (a list of members), and a number as `RawJSON` (its original digits).
 - A *call* is a task's arguments as a list of members: `[("args", [...]), ("kwargs", {...})]`.
-- A *signature* is Celery's serialized call of another task, such as a callback or a step of a chain.
+- A *signature* is Celery's serialized call of another task, such as a callback or a step of a chain. For example:
+  `{"task": "shop.pay", "args": [...], "kwargs": {...}, "options": {...}}`.
 - To *mark* an argument is to record that it must be masked. The masking itself happens later.
 """
 
@@ -69,8 +78,9 @@ _BYTES_KEYS = frozenset({"$base64", "$text", "body_base64", "data_base64"})
 """The keys under which `typed_json`, JSON Lines and CloudEvents store bytes or escaped text."""
 # The headers in which Celery previews a task's arguments, each with the placeholder that reveals no argument.
 _REPR_HEADERS = {"argsrepr": "(...)", "kwargsrepr": "{...}"}
-# One member can make another secret: {"name": "password"} makes "value" secret. If an object was not read completely,
-# assume the worst case, which is that it has all of these members.
+# The members that an object is assumed to have, as the worst case, if it was not read completely. Each makes other
+# members secret. For example, {"name": "password"} makes "value" secret. "kty" identifies a JSON Web Key, and
+# "__type__" and "properties" identify Base64 content.
 _UNREAD_SIBLINGS = {"name": "password", "kty": "RSA", "__type__": "base64", "properties": {"body_encoding": "base64"}}
 _REASONS = {
     Gap.TOO_DEEP: "Values that are nested too deeply to be masked are hidden.",
@@ -202,7 +212,12 @@ class _Walker:
 
     The `visit` methods return masked copies of values. The `mark` methods find the secret arguments of tasks, such as
     the "x" in `login("ann", "x")`, which has no key to identify it. They record those arguments in `secret_arguments`,
-    and the `visit` methods then mask them.
+    and the `visit` methods then mask them. There are three reasons to mark an argument. Each reason has one method for
+    a call, and one that applies it to a signature inside the payload:
+
+    - The parameter's name is secret: `mark_arguments` and `mark_signature`.
+    - The sender hid the argument from logs: `mark_hidden` and `mark_hidden_signature`.
+    - The parameter's name is unknown, and `masks_unnamed` is set: `mark_unnamed` and `mark_workflow_step`.
 
     Attributes:
         characters_left: How many more characters may be examined.
@@ -259,7 +274,7 @@ class _Walker:
         is_hook_message = {"dead_letter_id", "occurrence_count", "failure"} <= members.keys()
         if is_hook_message:
             # A message for an `on_dead_letter` hook has a copy of the letter's error. That error can quote secrets from
-            # the letter's payload, which is not available here.
+            # the letter's payload, which is not available here. So mark the error's "text" and "detail" for masking.
             self.secret_arguments[id(members["failure"])] = members["failure"], {"text", "detail"}
         return self.visit(payload)
 
@@ -287,7 +302,8 @@ class _Walker:
             elif member == "args" and type(part) in (list, tuple):
                 names = name_positions(parameters, skip + len(part))[skip:]
                 arguments += [(part, index, names[index].lstrip("*"), value) for index, value in enumerate(part)]
-        # Skip long names here. `visit_object` checks them later, and counts their length against the limits.
+        # Skip unknown names, which are "", and long names. `visit_object` checks long keys later, and counts their
+        # length against the limits.
         items = [(name, _unwrap(value)) for *_, name, value in arguments if 0 < len(str(name)) <= _MAX_NAME_LENGTH]
         secret_names = find_secret_keys(items)
         for part, key, name, _ in arguments:
@@ -316,10 +332,11 @@ class _Walker:
         """
         members = dict(pairs)
         if "task" in members and (options := dict(_get_pairs(members.get("options")))):
+            # `hidden` gets "args" if the option `argsrepr` is set, and "kwargs" if `kwargsrepr` is set.
             hidden = [member for member, name in REPR_HEADERS.items() if options.get(name) is not None]
             if hidden and members.get("subtask_type"):
-                # A group or chain passes these options on to its tasks. Those tasks are stored in its `kwargs`, so
-                # hide both `args` and `kwargs`.
+                # `subtask_type` identifies a group or chain, which passes these options on to its tasks. Those tasks
+                # are stored in its `kwargs`, so hide both `args` and `kwargs`.
                 hidden = list(REPR_HEADERS)
             self.mark_hidden(pairs, hidden)
 
@@ -328,11 +345,12 @@ class _Walker:
 
         Strings in nested lists are marked too. Objects are not marked, because their keys show which values are secret.
         """
-        pending: list[tuple[Any, int]] = []
+        pending: list[tuple[Any, int]] = []  # (list, index) of each value that is still to be checked.
         for member, part in call:
             # Celery's `map`, `starmap` and `chunks` keep the arguments of their calls under the key "it".
             if member in ("args", "it") and type(part) in (list, tuple):
                 names = name_positions(parameters, len(part))
+                # An argument has no name of its own if its name is "", or "*rest" for variable arguments.
                 pending += [(part, index) for index, name in enumerate(names) if not name.isidentifier()]
         while pending:
             part, index = pending.pop()
@@ -348,6 +366,7 @@ class _Walker:
         `pairs` can be the members of any JSON object. Objects that are not signatures are ignored.
         """
         if task := dict(pairs).get("task"):
+            # Use the first names that are listed for the task. Without any, all its arguments count as unnamed.
             parameters = self.linked_parameters.get(task, [""])[0] if isinstance(task, str) else ""
             self.mark_unnamed(pairs, parameters)
 
@@ -359,13 +378,14 @@ class _Walker:
         members = dict(pairs)
         task = members.get("task")
         if isinstance(task, str) and task in self.linked_parameters:
-            # Celery may prepend arguments to a mutable signature, which shifts the names. It adds 1 (the previous
-            # result) or, for an error callback, 3 (the request, exception and traceback). Try each case.
+            # Celery may prepend arguments to a mutable signature, which shifts the names. It prepends 1 argument (the
+            # previous result) or, for an error callback, 3 (the request, exception and traceback). Try each case.
             prepended_counts = (0,) if members.get("immutable") is True else (0, 1, 3)
             for skip in prepended_counts:
                 for parameters in self.linked_parameters[task]:
                     self.mark_arguments(pairs, parameters, skip)
         elif type(members.get("it")) in (list, tuple):  # The rows of a `map`, `starmap` or `chunks`.
+            # In this case, `task` is not a name, but the signature that is called for each row.
             mapped_signature = dict(_get_pairs(task))
             self.mark_mapped_arguments(mapped_signature.get("task"), members["it"])
 
@@ -379,8 +399,8 @@ class _Walker:
         for parameters in self.linked_parameters.get(task, ()):
             first_name = name_positions(parameters, 1)[0].lstrip("*")
             for index, row in enumerate(rows):
-                self.mark_arguments([("args", row)], parameters)
-                if find_secret_keys([(first_name, _unwrap(row))]):
+                self.mark_arguments([("args", row)], parameters)  # The row as a list of arguments.
+                if find_secret_keys([(first_name, _unwrap(row))]):  # The row as a single argument.
                     self.get_marks(rows).add(index)
 
     def visit(self, value: Any, depth: int = 0, *, is_secret: bool = False) -> Any:
@@ -401,6 +421,8 @@ class _Walker:
         _, marks = self.secret_arguments.get(id(value), (value, frozenset()))
         if isinstance(value, Mapping | JSONObject):
             return self.visit_object(_get_pairs(value), depth + 1, marks)
+        # The value is a list. `is_secret_item` recognises pairs such as ["password", "x"] by their length. So leave out
+        # the `Gap` that the reader appends to a list that it could not finish.
         items = [_unwrap(item) for item in value if item is not Gap.TOO_LARGE and item is not Gap.INVALID]
         return [
             self.visit(item, depth + 1, is_secret=index in marks or is_secret_item(items, index))
@@ -409,6 +431,8 @@ class _Walker:
 
     def visit_object(self, pairs: Sequence[tuple[Any, Any]], depth: int, marks: Set[Any]) -> dict[Any, Any]:
         """Return the masked copy of an object. The values of the keys in `marks` are always masked."""
+        # Any object may be a signature, so mark its arguments before visiting them. Depth 1 is the payload itself,
+        # whose unnamed arguments `visit_payload` has already marked.
         if self.masks_unnamed and depth > 1:
             self.mark_workflow_step(pairs)
         if self.linked_parameters:
@@ -422,6 +446,7 @@ class _Walker:
         result: dict[Any, Any] = {}
         repeats: Counter[Any] = Counter()
         for key, (original_key, value) in zip(keys, kept, strict=True):
+            # Two keys can be equal, especially after masking. Number the repeats: "key", "key (2)", "key (3)".
             unique_key = key
             while unique_key in result:
                 repeats[key] += 1
@@ -440,8 +465,11 @@ class _Walker:
 
         If the caller has asked for `only` some keys, the other pairs may be left out.
         """
+        # `only` does not apply to JSON inside a string, because that JSON is written back into the string.
         if self.only is None or self.escape_level:
             return pairs, [self.visit(key, depth) for key, _ in pairs]
+        # Long keys are visited even if they are not needed, because `visit_object` must know if one is too long to
+        # examine. Such a key can make the other members secret.
         selected = [(key, value) for key, value in pairs if key in self.only or len(key) > _MAX_NAME_LENGTH]
         self.masked_keys |= {key: self.visit(key, depth) for key, _ in selected if key not in self.masked_keys}
         return selected, [self.masked_keys[key] for key, _ in selected]
@@ -539,12 +567,15 @@ def _find_secret_members(pairs: Sequence[tuple[Any, Any]], unread: Set[Any]) -> 
     `unread` has the keys that were too long to examine. They are always part of the result.
     """
     items = [(key, _unwrap(value)) for key, value in pairs if key not in unread]
-    # `JSONReader` and `to_json_safe` add the key "…" to an object when they leave out some of its members.
+    # If some members are unknown, assume that they make the known members secret. `JSONReader` and `to_json_safe` add
+    # the key "…" to an object when they leave out members. A "…" that only stands for a syntax error does not count.
     if unread or any(key == "…" and value is not Gap.INVALID for key, value in pairs):
         items += _UNREAD_SIBLINGS.items()
     keys = find_secret_keys(items) | _find_opaque_keys(items) | unread
     members = dict(items)
-    if "key_number" in members:  # A Kafka record's key as an integer. It would reveal a masked key.
+    # The Kafka connector gives a record's key twice: as text in "key", and as an integer in "key_number". If any of the
+    # text is masked, the integer must be masked too.
+    if "key_number" in members:
         text = members.get("key")
         if "key" in keys or (isinstance(text, str) and mask_text(text) != text):
             keys.add("key_number")
@@ -555,6 +586,7 @@ def _find_opaque_keys(items: Sequence[tuple[Any, Any]]) -> set[Any]:
     """Return the keys whose values are encoded or abbreviated, such as Base64, so that the rules cannot check them."""
     keys = set()
     for key, value in items:
+        # Bytes, or Celery's preview of a task's arguments, unless that preview is only the placeholder.
         if key in _BYTES_KEYS or (key in _REPR_HEADERS and value != _REPR_HEADERS[key]):
             keys.add(key)
         elif key == "__type__" and value == "base64":  # Bytes in kombu's JSON.

@@ -27,12 +27,13 @@ from queues.masking.secrets.values import is_empty, is_known_word, looks_generat
 from queues.masking.text import MASK, MAX_TEXT_LENGTH, TOO_COMPLEX, mask_text
 
 _MIN_LENGTH = 3  # Shorter secrets are not searched for.
-# A truncated secret is recognised by this many of its first or last characters. The number is fixed. If the mask grew
-# with each further matching character, a sender could guess the secret one character at a time.
+# An error may shorten a secret, as in "its start..." or "...its end". Such a copy is recognised by the first or last
+# `_PART_LENGTH` characters of the secret, and is masked up to the ellipsis. The characters in between are not
+# compared: if the mask grew with each matching character, a sender could guess the secret one character at a time.
 _PART_LENGTH = 8
 _MAX_CUT_DISTANCE = 8_000  # How far from those characters the ellipsis of a truncated secret may be.
 # An error that exceeds either of these limits is replaced with `TOO_COMPLEX`.
-_MAX_SEARCHED_CHARACTERS = 200_000_000
+_MAX_SEARCHED_CHARACTERS = 200_000_000  # The length of the error, times the number of strings to search for.
 _MAX_MATCHES = 5_000
 
 # A very short secret: up to 3 characters, or up to 5 letters.
@@ -45,8 +46,8 @@ _DISTINCTIVE = re.compile(r"(?=.*\d)(?=.*\D).{8}|.{20}", re.DOTALL)
 # The delimiters before and after a value, as in `=x;`, `(x,` or `"x"`.
 _BEFORE_VALUE = re.compile(r"""(?:\A|['"`(\[=]|[,:] ?)\Z""")
 _AFTER_VALUE = re.compile(r"""\\*+['"`)\],;&}@\r\n]|\Z""")
-# An offset between two letters or digits. There are exceptions: a new word starts directly after an escape, such as \n
-# or %20, and after the option in `mysql -px`.
+# An offset inside a word, that is, between two letters or digits. An offset directly after an escape (\n, %20) or after
+# the "-p" of `mysql -px` does not match, because a new word starts there.
 _INSIDE_WORD = re.compile(r"(?<=[^\W_])(?<!\\[nrt])(?<!%[0-9A-F]{2})(?<!\\x[0-9a-f]{2})(?<! -p)(?=[^\W_])")
 # The predictable parts of a stack trace: a Python frame with its source lines, a Java or .NET frame ("at ..."), the
 # name of an exception class, and Python's heading.
@@ -60,7 +61,8 @@ _FRAME = re.compile(
     re.MULTILINE | re.VERBOSE,
 )
 _ELLIPSIS = re.compile(r"\.\.\.|…")
-# The last few characters before the truncation marker of `deadletters.common.text`.
+# Deadletters leaves the marker "… (truncated, " where it has truncated a text. This matches the characters just before
+# the marker. They could be the start of a secret, but too short a part of it to be recognised (see `_PART_LENGTH`).
 _BEFORE_OUR_CUT = re.compile(rf"[^•\n]{{1,{_PART_LENGTH - 1}}}(?=\n?… \(truncated, )")
 
 
@@ -83,6 +85,7 @@ class Secrets:
         # An error may quote only the token of "Bearer x", or one cookie of several.
         values |= {part for value in values for part in re.split(r"[\s;,=:]+", value) if looks_generated(part)}
         values |= {value.partition(" ")[2] for value in values if value.lower().startswith(("bearer ", "token "))}
+        # Leave out placeholders such as "***" (`is_empty`), and words that are common in errors, such as "invalid".
         return {
             spelling
             for value in values
@@ -102,6 +105,7 @@ class Secrets:
         """
         if not text or not self._spellings:
             return text
+        # `mask_text` hides everything after `MAX_TEXT_LENGTH`. Search further, in case a secret crosses that limit.
         head = text[: 2 * MAX_TEXT_LENGTH]
         if len(self._spellings) * len(head) > _MAX_SEARCHED_CHARACTERS:
             return TOO_COMPLEX
@@ -131,13 +135,13 @@ class Secrets:
         A rejected match, such as one inside another word, is yielded as an empty span. It masks nothing, but it counts
         towards the caller's limit on work, `_MAX_MATCHES`.
         """
-        if "… (truncated, " in text:  # Too little of a secret may be left to recognise it.
+        if "… (truncated, " in text:  # Mask the last characters before each marker, in case they start a secret.
             yield from (match.span() for match in _BEFORE_OUR_CUT.finditer(text))
         if not any(_may_quote(text, secret) for secret in self._spellings):
             return
-        # Overwrite the stack frames with line breaks, so that they are not searched and the offsets stay valid. The
-        # second copy, `with_source`, keeps the frames' lines of source code.
+        # Exclude the stack frames from the search by overwriting them with line breaks, which keeps the offsets valid.
         without_frames = _FRAME.sub(lambda frame: "\n" * len(frame[0]), text)
+        # This copy keeps the frames' source code, where a distinctive secret is unlikely to occur by chance.
         with_source = _FRAME.sub(lambda frame: (frame["source"] or "").rjust(len(frame[0]), "\n"), text)
         has_ellipsis = _ELLIPSIS.search(without_frames)
         for secret in self._spellings:
@@ -167,31 +171,35 @@ UNKNOWN_SECRETS: Secrets = _UnknownSecrets()
 def _iter_hidden(masked: Masked) -> Iterator[str]:
     """Yield the original strings that the masks in `masked` have replaced.
 
-    - If parts of a string were masked, such as the password in a URL, yield those parts.
+    - If parts of a string were masked, yield those parts. If "a=x b=y" is shown as "a=•••••• b=••••••", yield "x", "y".
     - If a whole value was masked, yield every string and number inside that value.
     """
     if masked != MASK:
-        # The secrets are the parts of the original that lie between the parts that are still shown.
+        # Only parts were masked. Find each part that is still shown in the original, from left to right. The text
+        # between those parts is secret.
         shown_prefix, *shown_between, shown_suffix = masked.split(MASK) if MASK in masked else ("", "")
         rest = str(masked.original).removeprefix(shown_prefix).removesuffix(shown_suffix)
         position = 0
         for shown in shown_between:
             end = rest.find(shown, position + 1)
-            if end < 0:
+            if end < 0:  # The shown text differs from the original, so the remaining secrets cannot be located.
                 return
             yield rest[position:end].strip("'\"")
             position = end + len(shown)
         yield rest[position:].strip("'\"")
         return
+    # The whole value was masked, and it may be a nested object or list.
     pending = [masked.original]
     while pending:
         value = pending.pop()
         if isinstance(value, Mapping | JSONObject):
+            # Take the values, except the type tag of an encoded value, such as {"__type__": "bytes", ...}.
             pending += (item for key, item in dict(value).items() if key != "__type__")
+            # Take the keys that look like data rather than field names.
             pending += (key for key in dict(value) if not _FIELD_NAME.fullmatch(str(key)))
         elif isinstance(value, list | tuple):
             pending += value
-        elif not isinstance(value, Gap):
+        elif not isinstance(value, Gap):  # A `Gap` stands for a part of the JSON that was not read.
             yield str(getattr(value, "text", value))
 
 
@@ -213,7 +221,8 @@ def _spell(value: str) -> Iterable[str]:
 
 def _may_quote(text: str, secret: str) -> bool:
     """Return True if `text` might contain `secret`, whole or truncated. This is a quick test before a full search."""
-    # The full search overwrites stack frames with line breaks, so a secret with a line break could match there.
+    # `_find` searches copies of `text` in which line breaks replace the stack frames. A secret with a line break could
+    # match in such a copy without being in `text`.
     return "\n" in secret or secret[:_PART_LENGTH] in text or secret[-_PART_LENGTH:] in text
 
 
@@ -240,7 +249,7 @@ def _find_truncated(text: str, secret: str) -> Iterator[Span]:
     A match without an ellipsis nearby is yielded as an empty span, which masks nothing but counts towards
     `_MAX_MATCHES`.
     """
-    # How far the ellipsis can be from the matched characters.
+    # A shortened copy is no longer than the secret, so its ellipsis must be within this distance.
     reach = min(len(secret), _MAX_CUT_DISTANCE) + len("...") - 1
     for start, end in _find_all(text, secret[:_PART_LENGTH]):
         ellipsis = _ELLIPSIS.search(text, end, start + reach + 1)

@@ -32,15 +32,15 @@ MAX_TEXT_LENGTH = 1_000_000
 """The part of a text beyond this number of characters is hidden."""
 TOO_COMPLEX = f"{MASK} (hidden: too complex to mask)"
 """Replaces a text that would exceed its `Budget`."""
-# The size of a default `Budget`.
+# The number of steps in a `Budget` that is created without an argument.
 MAX_STEPS = 4_000_000
 
-# The cost of examining one possibly secret name, and one trigger. A trigger is a substring, such as "://", that makes
-# `find_by_syntax` run a pattern.
+# The steps that are charged to a `Budget` for each possibly secret name, and for each trigger. A trigger is a
+# substring, such as "://", that makes `find_by_syntax` run a pattern.
 _STEPS_PER_NAME = 80
 _STEPS_PER_TRIGGER = 30
 _TRUNCATION_MARGIN = 4_000
-"""How many characters beyond the limit `mask_and_truncate` reads to recognise a secret that crosses it."""
+"""`mask_and_truncate` reads this many characters past its `limit`, to recognise a secret that crosses the limit."""
 _PARTIAL_SECRET_LENGTH = 200
 """How many characters are dropped from the end of a truncated text, in case they are the start of a secret."""
 _MAX_DECODINGS = 3
@@ -171,8 +171,11 @@ def find_secret_keys(items: Collection[tuple[Any, Any]]) -> set[Any]:
     return {
         key
         for key, value in items
+        # The key itself is a secret name.
         if _is_secret_field(str(key), value, names)
+        # The key is "value" or similar, and the label beside it is a secret name.
         or (secret_label and str(key).lower() in VALUE_FIELDS and _is_secret_field(secret_label, value, names))
+        # The key is a private member of a JSON Web Key.
         or (is_web_key and key in _PRIVATE_KEY_MEMBERS)
     }
 
@@ -187,8 +190,9 @@ def is_secret_item(items: Sequence[Any], index: int) -> bool:
     name = items[index - 1]
     if not _is_field_name(name):
         return False
+    # An option is followed by its value, unless the next item is another option.
     is_option = name.startswith("--") and not (isinstance(items[index], str) and items[index].startswith("--"))
-    # ["password", "email"] is a list of fields, not a name and its value.
+    # A list of two items is a name and its value, unless it is a list of fields, such as ["password", "email"].
     is_pair = len(items) == 2 and items[1] not in COMMON_FIELDS
     return (is_option or is_pair) and _is_secret_field(name, items[index], _get_rules().names)
 
@@ -198,6 +202,7 @@ def _is_field_name(value: object) -> bool:
 
 
 def _is_secret_field(name: str, value: Any, names: Names) -> bool:
+    """Return True if `name` suggests a secret, such as a password or a token, and `value` could be such a secret."""
     kind = names.get_kind(name)
     return kind is not None and is_secret_value(name, kind, value)
 
@@ -228,6 +233,7 @@ def mask_and_truncate(text: str, limit: int, budget: Budget | None = None) -> st
     Only the start of a long text is masked, so the time taken depends on `limit` and not on the length of the text.
     """
     if len(text) > limit + _TRUNCATION_MARGIN:
+        # Mask only the start of the text. This cut can split a secret, so drop the end of the result.
         masked = _drop_partial_secret(mask_text(text[: limit + _TRUNCATION_MARGIN], budget))
     else:
         masked = mask_text(text, budget)
@@ -248,6 +254,7 @@ def mask_text(text: str, budget: Budget | None = None, *, known: Sequence[Span] 
     Returns:
         The masked text, or `TOO_COMPLEX` if the budget is exceeded.
     """
+    # A cached shortcut for short texts without secrets.
     if len(text) <= _MAX_PLAIN_LENGTH and not known and _is_plain(text, _get_rules()):
         return text
     if budget is None:
@@ -260,7 +267,10 @@ def mask_text(text: str, budget: Budget | None = None, *, known: Sequence[Span] 
 
 @lru_cache(maxsize=1_024)  # The messages of a batch share their keys, and many of their values.
 def _is_plain(text: str, _rules: _Rules) -> bool:
-    """Return True if a text has no secret, and checking that costs no budget.
+    """Return True if a text certainly has no secret. False means that the text needs the full search.
+
+    The check runs with an empty budget, so only a text that costs no steps can return True. Skipping the search of
+    such a text therefore leaves the caller's budget exactly as the search would.
 
     `_rules` is not read. It is part of the cache key, so that old results are not reused after the settings change.
     """
@@ -271,6 +281,7 @@ def _is_plain(text: str, _rules: _Rules) -> bool:
 
 
 def _mask_text(text: str, budget: Budget, known: Sequence[Span]) -> str:
+    """Do the work of `mask_text`. Raise `_BudgetExceeded` if the budget or `_MAX_PASSES` is used up."""
     rules = _get_rules()
     original_length = len(text)
     # A mask can change how the text around it is read, so the rules are applied until they find nothing more.
@@ -287,12 +298,13 @@ def _mask_text(text: str, budget: Budget, known: Sequence[Span]) -> str:
             masked = f"{_drop_partial_secret(masked[:MAX_TEXT_LENGTH])[: MAX_TEXT_LENGTH - 100]}{MASK}"
             masked += f"\n{truncation_marker(original_length)}"
         text = masked
-        budget.spend(len(text))
+        budget.spend(len(text))  # The next pass reads the text again.
     raise _BudgetExceeded
 
 
 def _drop_partial_secret(masked: str) -> str:
     """Remove the end of a text that was truncated before masking, because it may be the start of a secret."""
+    # If the text already ends with a mask, its end is hidden and nothing needs to be removed.
     return masked if masked.endswith((MASK, TOO_COMPLEX)) else masked[:-_PARTIAL_SECRET_LENGTH]
 
 
@@ -331,14 +343,14 @@ def _scan(text: str, rules: _Rules) -> _Scan:
     )
 
 
-# A letter from a broker has its stack trace twice: in a header and, without the last line break, as its error. This
-# cache saves the second scan. Trailing line breaks do not affect a scan, so they are stripped from the cache key.
+# A dead letter from a broker has its stack trace twice: in a header, and as its error. This cache saves the second
+# scan. The copies differ in a final line break, so `_apply_rules` strips trailing line breaks before it scans.
 _scan_trace = lru_cache(maxsize=4)(_scan)
 
 
 def _apply_rules(text: str, rules: _Rules, budget: Budget) -> list[Span]:
     """Return the spans of the secrets that one run of the built-in rules and MASK_PATTERNS finds in a text."""
-    if not _SYNTAX_CHARACTER.search(text):
+    if not _SYNTAX_CHARACTER.search(text):  # A single word can be recognised only by its format.
         spans = list(find_keys(text))
     else:
         scan = _scan_trace if len(text) >= _MIN_TRACE_LENGTH else _scan
@@ -351,19 +363,20 @@ def _apply_rules(text: str, rules: _Rules, budget: Budget) -> list[Span]:
         if name_count:
             spans += find_by_name(text, lowercase, rules.names)
     if rules.patterns:
-        # A pattern as ordinary as \w+@\w+ takes quadratic time in one long word, so such a word is hidden unread.
-        # Filler of the same length replaces the word, which keeps the offsets valid.
+        # MASK_PATTERNS must not run on a very long word, where a pattern as ordinary as \w+@\w+ takes quadratic time.
+        # So mask such a word whole, and replace it with filler of the same length, which keeps the offsets valid.
         spans += (match.span() for match in _LONG_WORD.finditer(text))
         text = _LONG_WORD.sub(lambda match: ("•," * len(match[0]))[: len(match[0])], text)
         spans += (match.span() for pattern in rules.patterns for match in pattern.finditer(text))
+    # Leave out empty spans, and text that is already masked.
     return [(start, end) for start, end in spans if start < end and text[start:end] != MASK]
 
 
 def _find_percent_encoded(text: str, rules: _Rules, budget: Budget) -> Iterator[Span]:
     """Yield the spans of the secrets that appear only after percent-decoding, as in `password%3Dx`.
 
-    Each span runs to the end of its URL parameter. In the decoded text, a secret seems to end at a space or "&". But if
-    that character was encoded (%20, %26), it may be part of the secret.
+    Each span is extended to the end of its URL parameter. For example, `password%3Da%26b` decodes to `password=a&b`.
+    The "&" could be taken for the end of the secret, but it was encoded, so it may be part of the secret.
     """
     decoded = text
     layers: list[list[int]] = []  # For each round of decoding, the offsets of the escapes that it decoded.
@@ -380,7 +393,8 @@ def _find_percent_encoded(text: str, rules: _Rules, budget: Budget) -> Iterator[
         for offsets in reversed(layers):
             start += 2 * bisect_left(offsets, start)
             end += 2 * bisect_left(offsets, end)
-        # Extend the span to the end of its URL parameter. Secrets in the same parameter reuse that offset.
+        # Extend the span to the end of its URL parameter. If the previous secret was in the same parameter,
+        # `parameter_end` is already correct.
         if end > parameter_end and (rest := _URL_PART.match(text, end)):
             parameter_end = rest.end()
         yield start, parameter_end

@@ -35,7 +35,7 @@ class SourcePause(models.Model):
 
     The target of a pause is a whole queue table (a *source*), a message type, a perspective or a destination.
     Each user who pauses a target gets their own row, and the target is paused while any of those rows is active.
-    Resuming deletes the row. An expired row has no effect, and is replaced if the same target is paused again.
+    Resuming a queue deletes the row. An expired row has no effect, and is replaced if the same target is paused again.
 
     The dashboard also uses this table to pause the recovery of dead letters. `objects` leaves those rows out, and
     `with_recovery` includes them.
@@ -67,6 +67,7 @@ class SourcePause(models.Model):
             models.CheckConstraint(
                 name="queues_pauses_timestamps_in_range", condition=timestamps_in_range("paused_at", "until")
             ),
+            # A pause of a whole source has no value, and any other pause of a queue has one. Recovery is exempt.
             models.CheckConstraint(
                 name="queues_pauses_value_fits_kind",
                 condition=Q(kind=PauseKind.SOURCE, value="")
@@ -102,7 +103,7 @@ class Destination(models.Model):
 
     Attributes:
         failures: The number of consecutive failures to reach the destination.
-        retry_at: When one message may be published to probe the destination.
+        retry_at: When an open circuit lets one message through, to test whether the destination is back.
     """
 
     id = models.BigAutoField(primary_key=True)

@@ -22,10 +22,14 @@ from queues.models.streams import StreamBlock
 class StoredEvent(models.Model):
     """An event in the append-only event store.
 
+    Some columns, such as `commit_sequence` and `origin_service_id`, exist only to match the schema of Whizbang.
+
     Attributes:
         version: The event's number within its stream, starting at 1.
         position: The event's number across all streams, from a database sequence. A new event gets a higher position
             than every committed event. Positions have gaps, and concurrent transactions can commit them out of order.
+        envelope_raw: The exact payload bytes, if jsonb cannot represent them.
+        envelope_bytes: The size of the payload in bytes.
     """
 
     event_id = models.UUIDField(primary_key=True)
@@ -61,7 +65,7 @@ class StoredEvent(models.Model):
             ),
         ]
         indexes = [
-            # For finding the earlier events of a subscription.
+            # For a catch-up, which reads the stored events of each subscribed type.
             models.Index(name="wh_event_store_type_position", fields=["event_type", "position"]),
         ]
 
@@ -113,8 +117,7 @@ class RebuildReason(models.TextChoices):
 class Perspective(models.Model):
     """The stored state of a perspective (a read model), which all workers and builds share.
 
-    A *catch-up* queues the older events that the perspective lacks, during the stage `PREPARING`. A *rebuild* empties
-    the read model, and then catches up on all events.
+    Several fields track a *catch-up*, which queues and applies the older events that the perspective lacks.
 
     Lock order: lock this row before the perspective's dead letters, streams and queued events.
 
@@ -122,14 +125,16 @@ class Perspective(models.Model):
         key: The perspective's first name, which does not change when the perspective is renamed. Other tables store the
             key as `perspective_name`, so that old and new builds share one queue.
         names: Every name that the perspective has had, newest first. Empty after a merge into another perspective.
-        is_sequential: All events are applied one at a time. They are queued in one stream, whose ID is `ALL_STREAMS`.
+        is_sequential: The perspective applies one event at a time, across all streams. To achieve that, its events are
+            all queued under one special stream ID, `ALL_STREAMS`.
         start_position: The perspective starts after this position of the event store. 0 includes all events.
-        end_position: The last position that the catch-up covers, or None until that is known. Later events are queued
-            as they are appended.
-        awaited_transactions: The virtual IDs of the open PostgreSQL transactions that the catch-up waits for, because
-            they may still commit events. None if they have not been listed yet.
+        end_position: The last position of the event store that the catch-up covers, or None until that is known. Later
+            events are queued as they are appended.
+        awaited_transactions: The catch-up waits for open transactions that may still commit events. This lists their
+            virtual transaction IDs from `pg_locks`. None means that the list has not been made yet.
         is_new: The perspective has not run since it was created or returned from retirement.
-        catch_up_total: The number of events in the current catch-up, or None if no catch-up is in progress.
+        catch_up_total: The number of events in the current catch-up. It is set once they have all been queued, and
+            becomes None when the catch-up ends.
         reset_build: During a rebuild, the build that emptied the read model. Otherwise an empty string.
     """
 
@@ -184,9 +189,8 @@ class Perspective(models.Model):
 class DeadEvent(models.Model):
     """Marks an event that a perspective has dead-lettered, and has not applied since.
 
-    When older events are queued for the perspective again, as in a rebuild, the marked events are skipped. The row is
-    created with the dead letter, but outlives it. So an event that an operator has given up is still skipped after its
-    letter has been deleted.
+    A catch-up or rebuild skips the marked events. The row is created with the dead letter, but outlives it. So an event
+    that an operator has given up is still skipped after its letter has been deleted.
     """
 
     pk = models.CompositePrimaryKey("perspective_name", "event_id")
@@ -200,7 +204,11 @@ class DeadEvent(models.Model):
 
 
 class PerspectiveCursor(models.Model):
-    """How far a perspective has got in one stream. The row is updated in the transaction that applies an event."""
+    """How far a perspective has got in one stream. The row is updated in the transaction that applies an event.
+
+    `version` is the highest version (event number) of the stream that the perspective has applied. The `rewind_*` and
+    `stream_lock_*` columns exist only to match the schema of Whizbang.
+    """
 
     pk = models.CompositePrimaryKey("stream_id", "perspective_name")
     stream_id = models.UUIDField()
@@ -229,11 +237,11 @@ class PerspectiveSubscription(models.Model):
     new perspective.
 
     Attributes:
-        catch_up_after: The events of this type after this event store position still have to be queued for the
-            perspective. None once they have been queued.
-        check_after: Used instead of `catch_up_after` for a type that is added to a perspective which has already
-            applied events. The type's older events are not queued, because they would be applied out of order. Instead,
-            the perspective is marked for a rebuild if it has missed one of them after this position.
+        catch_up_after: The catch-up still has to queue the events of this type after this position of the event store.
+            None once they have been queued.
+        check_after: Set instead of `catch_up_after` when the type is added to a perspective that has already applied
+            events. Older events of the type would run out of order, so the catch-up does not queue them. If it finds
+            such a missed event after this position, it flags the perspective for a rebuild.
     """
 
     id = models.BigAutoField(primary_key=True)

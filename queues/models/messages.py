@@ -1,6 +1,8 @@
 """The three *work tables*, which hold the queued messages: inbox, outbox and perspective events.
 
-A *lane* is the message type in the inbox, the destination in the outbox, and the perspective of a perspective event.
+Each table is divided into *lanes*: the inbox by message type, the outbox by destination, and perspective events by
+perspective.
+
 A worker *claims* a message by taking a lease on it. For a message in a stream, the lease is stored on the `Stream` row.
 For any other message, it is stored on the message's own row. See `sql/claim.sql` and `sql/outcomes.sql`.
 """
@@ -34,35 +36,40 @@ class Source(models.TextChoices):
 class WorkRow(models.Model):
     """A queued or running message. The row is deleted when the message succeeds or is dead-lettered.
 
+    Some columns, such as `partition_number` and `priority`, exist only to match the schema of Whizbang.
+
     Attributes:
         attempts: The number of all attempts so far. Only `attempts - delays - releases` count towards `max_attempts`.
-        instance_id: The process that has claimed the message. It is cleared when that process releases the message or
-            records a result. It is kept when an operator revokes the lease, because the handler may still be running.
-            For an outbox message or perspective event in a stream, use `Stream.instance_id` instead.
+        instance_id: The process that has claimed the message, until it releases the message or records a result. The
+            value stays when an operator revokes the lease, because the handler may still be running. For an outbox
+            message in a stream, and for any perspective event, use `Stream.instance_id` instead.
         scheduled_for: The earliest time of the next attempt.
         processed_at: Normally None, because finished messages are deleted. Drainers ignore a row that has this time.
-        started_at: When the current attempt started. Normally None, because attempts are recorded when they end. A
-            start is recorded for a retry after a crash, and for a non-atomic handler that is allowed only one attempt.
+        started_at: When the current attempt started. Normally None, because attempts are recorded when they end. It is
+            set for a retry after a crash. It is also set if the handler has only one attempt and runs outside the
+            message's transaction.
         position: Insertion order, which is also the delivery order within a stream. Older events that a perspective
             must catch up on have negative positions, so that they precede newly appended events.
         delays: The number of attempts in which the handler raised `Delay` to run again later.
         releases: The number of attempts that do not count towards `max_attempts`, because the message was not at fault.
-        suspect: The message was claimed by a worker that crashed, and may have caused the crash.
-        cycle: The number of the message's stay in its queue. It starts at 1, and each recovery adds 1.
+        suspect: A worker crashed after claiming the message, and it is unknown whether the message was running.
+        cycle: How many times the message has entered its queue. It starts at 1, and each recovery adds 1.
         lease_token: Identifies the claim that currently owns the row.
         max_attempts, max_delays: If set, these override the handler's limits. -1 means unlimited.
         failing_since: When an attempt first failed. While this field is set, the message is *retrying*. The field is
             cleared when the handler raises `Delay`, and when an operator stops the message.
-        backoff_since: When a retrying message last failed, for alerts. Set only if its handler has its own `backoff`.
-            The default backoff is short, so for other messages `scheduled_for` is a good enough estimate.
+        backoff_since: When the latest attempt failed, for alerts. Set only if the handler has its own `backoff`. With
+            the short default backoff, `scheduled_for` is close enough to the time of the failure.
         failure_detail: A JSON object that describes the latest failure. Its "subjects" are the affected entities, such
             as an order, collected over all attempts.
         failure_reason: The `FailureReason` of the latest failure. The subclasses define this field. While the message
             is queued, `LEASE_EXPIRED` means that its last attempt crashed, so the next attempt runs in isolation. See
             `queues.core.attempts`.
         dead_letter_id: The dead letter that this message was recovered from.
-        only_generation: If set, only workers running this build may claim the message.
+        recovery_item_id: The dashboard's `RecoveryItem`, which tracks that recovery.
+        only_generation: If set, only workers that run this build (deployed version of the code) may claim the message.
         envelope_raw: The exact payload bytes, if jsonb cannot represent them.
+        envelope_bytes: The size of the payload in bytes.
     """
 
     stream_id = models.UUIDField(null=True)
@@ -134,9 +141,9 @@ def work_constraints(table: str, *timestamps: str) -> list[models.BaseConstraint
 
 def work_indexes(table: str, lane_column: str) -> list[models.Index]:
     """Return the indexes that every work table has. `lane_column` is the column that names the lane."""
-    # These indexes are for monitoring, and the planner must not choose them for claims. PostgreSQL uses a partial index
-    # only if the query repeats the index's condition. So they require `cycle > 0`, which is always true, but which the
-    # queries of claims leave out.
+    # The first three indexes are for monitoring, and the planner must not choose them for claims. PostgreSQL uses a
+    # partial index only if the query repeats the index's condition. So their condition includes `cycle > 0`, which is
+    # always true. Monitoring queries repeat it, and claim queries do not.
     is_queued = Q(processed_at=None, cycle__gt=0)
     return [
         # For lists ordered by due time.

@@ -19,7 +19,7 @@ class DeliveryLogEntry(models.Model):
 
     Attributes:
         source: The table that the message was queued in, such as "wh_inbox".
-        cycle: The number of the message's stay in its queue. It starts at 1, and each recovery adds 1.
+        cycle: How many times the message has entered its queue. It starts at 1, and each recovery adds 1.
         outcome: A value of `queues.core.outcomes.OutcomeKind`.
         worker: The `ServiceInstance.instance_id` of the process that made the attempt.
         generation: The build (deployed version) of that process.
@@ -51,7 +51,10 @@ class DeliveryLogEntry(models.Model):
 
 
 class SeenMessage(models.Model):
-    """A sender-supplied message id, retained after delivery so that duplicates can be rejected."""
+    """A sender-supplied message id, retained after delivery so that duplicates can be rejected.
+
+    `observation_count` is the number of times that the id was sent, including the first.
+    """
 
     message_id = models.UUIDField(primary_key=True)
     first_seen_at = models.DateTimeField(db_default=Now())
@@ -122,6 +125,6 @@ class ServiceInstance(models.Model):
 
     @property
     def running_since(self) -> datetime | None:
-        """When the message that the last heartbeat reported as running was started. None if no message was reported."""
+        """When this process started its current message, according to its last heartbeat. None if it reported none."""
         message = (self.metadata or {}).get("message")
         return datetime.fromisoformat(message["started_at"]) if message else None

@@ -20,8 +20,9 @@ class Stream(models.Model):
         due_at: When the first message may run.
         lane: The message type, destination or perspective of the first message. None until a drainer has looked it up.
         held_by: The ID of the earliest dead letter that blocks the stream, or None. See `StreamBlock`.
-        version: Incremented when messages arrive or a block is removed. The first message may then be a different one,
-            so a trigger clears `lane`. A leased stream keeps its `lane` until the lease ends.
+        version: A change counter, unrelated to the versions of events. It is incremented when messages arrive or a
+            block is removed. The stream may then have a new first message, so a trigger clears `lane`. A leased stream
+            keeps its `lane` until the lease ends.
     """
 
     pk = models.CompositePrimaryKey("queue", "stream_id")

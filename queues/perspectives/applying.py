@@ -7,6 +7,12 @@ at or below the cursor is normally skipped.
 The exception is the recovery of a dead-lettered event that has been *overtaken*, which means that later events were
 applied while it was a dead letter. `_apply_overtaken` handles that case.
 
+A projection can have three options that help with an overtaken event:
+
+- `commutative` declares that the order of events does not matter.
+- `rewind` is a function that deletes one stream's data from the read model.
+- `reset` is a function that empties the whole read model.
+
 Throughout this module, `key` is the primary key of the `Perspective`.
 """
 
@@ -58,15 +64,16 @@ def apply(projection: Projection, key: str, message: Message) -> Skipped | None:
     dead_event = DeadEvent.objects.filter(perspective_name=key, event_id=message.id)
     # If the cursor is exactly at this event, the event has been applied, even if a `DeadEvent` row remains.
     is_unapplied = version != cursor_version and dead_event.exists()
+    # A `StreamBlock` row means that the dead letter makes the later events of its stream wait.
     is_blocking = StreamBlock.objects.filter(pk=message.meta.dead_letter_id).exists()
     if is_unapplied and is_overtaken(perspective, message.id, is_blocking=is_blocking):
         skipped = _apply_overtaken(projection, perspective, message, cursor_version)
     else:
         skipped = _apply_in_order(projection, key, message, cursor_version)
-    if skipped in (None, ALREADY_APPLIED):
+    if skipped in (None, ALREADY_APPLIED):  # In both cases, the read model now has the event.
         dead_event.delete()
-    # Suppose that an event failed during a rebuild, a fix was deployed, and the event is now being recovered. The
-    # rebuild applied its other events without that fix, so another rebuild is needed.
+    # During a rebuild, `reset_build` is the deployed version of the code that started it. If another version is now
+    # recovering an event, for example after a fix, the read model mixes the results of both and needs another rebuild.
     if perspective.reset_build and not is_this_build(perspective.reset_build):
         Perspective.objects.filter(key=key).update(rebuild_reason=RebuildReason.BUILD_CHANGED)
     return skipped
@@ -92,8 +99,8 @@ def _apply_in_order(projection: Projection, key: str, message: Message, cursor_v
     stream_id, version = _locate(message)
     if version <= cursor_version:
         return ALREADY_APPLIED
-    # A gap is normal, because the perspective may not subscribe to every type in the stream. It is an error only if an
-    # event in the gap is queued behind this event.
+    # A gap between the cursor and this event is normal, because the perspective may not subscribe to every type in the
+    # stream. But if an event in the gap is still queued behind this one, advancing the cursor would skip it.
     gap = range(cursor_version + 1, version)
     if gap and events.is_any_queued_after(key, stream_id, gap, message.meta.position):
         raise Terminal(f"Version {version} is queued ahead of an earlier event of its stream.")
@@ -112,15 +119,16 @@ def is_overtaken(perspective: Perspective, event_id: UUID, *, is_blocking: bool 
     Args:
         perspective: The perspective to check.
         event_id: The ID of a dead-lettered event.
-        is_blocking: True if the event's dead letter has blocked the perspective ever since the failure. Only the
-            event's own stream is then checked. An event of another stream can only have run first if both were appended
-            at the same time, so their order does not matter.
+        is_blocking: True if the event's dead letter has made later events wait ever since the failure. Only the event's
+            own stream is then checked, even for a sequential perspective.
     """
     event = StoredEvent.objects.only("stream_id", "version", "position").filter(pk=event_id).first()
     if event is None:
         return False
     if event.version < events.get_cursor_version(perspective.key, event.stream_id):
         return True
+    # A blocking letter holds back all the streams of a sequential perspective. So if a later event of another stream
+    # has run, the two events were appended concurrently, and their order does not matter.
     if is_blocking or not perspective.is_sequential:
         return False
     return any(
@@ -138,7 +146,8 @@ def _apply_overtaken(
 
     1. If it is `commutative`, order does not matter, so apply the event.
     2. If the stream can be rewound, delete the stream's data and apply its events again in order.
-    3. If the perspective can be rebuilt, apply the event out of order and flag the perspective for a rebuild.
+    3. If it has `reset` or `rewind`, a rebuild is possible. Apply the event out of order, and flag the perspective for
+       a rebuild.
     4. Otherwise, do not apply the event, and return `Skipped` with the reason.
     """
     stream_id, version = _locate(message)
@@ -176,7 +185,10 @@ def find_unknown_types(projection: Projection, perspective: Perspective) -> list
 
 
 def _reapply_stream(projection: Projection, perspective: Perspective, message: Message, cursor_version: int) -> None:
-    """Rewind a stream and apply its events up to the cursor, including `message` but no other dead-lettered event."""
+    """Delete a stream's data with `rewind`, and apply its events again up to the cursor.
+
+    The recovered event in `message` is applied in its place. Other dead-lettered events are skipped.
+    """
     assert projection.rewind is not None
     stream_id, _version = _locate(message)
     stream_events = get_stream_events(projection, perspective, stream_id).filter(version__lte=cursor_version)
@@ -215,5 +227,6 @@ def get_dead_event_ids(key: str, stored: QuerySet[StoredEvent]) -> set[UUID]:
 
 def reapply_event(projection: Projection, event: StoredEvent) -> None:
     """Call a projection with an event from the event store. Does not advance the cursor."""
+    # The event may be stored under another name of a renamed type. Pass the name that the projection declares.
     event_type = registry.with_other_names(projection.event_types)[event.event_type]
     call_with_message(projection.handler.function, build_message(event, event_type))

@@ -4,14 +4,16 @@ A new perspective, for example, lacks all the events that were appended before i
 subscriptions or is reset for a rebuild, it enters the stage PREPARING, in which none of its events are applied.
 Drainers then call `advance` repeatedly. Each call is one short transaction, so the work can be interrupted anywhere:
 
-1. Wait for the open transactions that may not have seen the new subscriptions, because their events might not be
-   queued. Then save the current end of the event store as `end_position`. A trigger queues every later event.
+1. Wait for the open transactions that may not see the new subscriptions, because their events would not be queued for
+   the perspective. Then save the current end of the event store as `end_position`. Every later event is queued by a
+   database trigger when it is appended.
 2. Wait for the open transactions that have appended events, so that every event up to `end_position` is visible.
 3. Queue the events up to `end_position` that the perspective lacks, ahead of the later events.
-4. Move the perspective's dead letters, and the events that were already queued, into order among those events.
+4. The perspective may already have had queued events and dead letters. Change their queue positions, so that they run
+   in order with the events of step 3.
 
-The perspective then returns to the stage RUNNING. Steps 1 and 2 do not block: they check again at the next poll, so
-that neither appends nor the drainer's other work are held up.
+The perspective then returns to the stage RUNNING. Steps 1 and 2 wait by checking again at the drainer's next poll, so
+they hold up neither appends nor the drainer's other work.
 """
 
 from django.db import OperationalError, transaction
@@ -32,6 +34,7 @@ BATCH_SIZE = 1_000
 LOCK_TIMEOUT_SECONDS = 2
 """Short, because each step runs in the drainer's loop, which must also renew leases."""
 
+# A catch-up continues in the stage RUNNING, while drainers apply its events. `catch_up_total` is set until it ends.
 _IS_IN_PROGRESS_SQL = "SELECT stage <> 'running' OR catch_up_total IS NOT NULL FROM queues_perspectives WHERE key = %s"
 
 
@@ -42,7 +45,7 @@ def stop_running(perspective: Perspective, stage: Stage) -> None:
     """
     events.lock_claims(perspective.key)
     perspective.stage = stage
-    perspective.end_position = perspective.awaited_transactions = None
+    perspective.end_position = perspective.awaited_transactions = None  # Any catch-up restarts at step 1.
     perspective.save()
     leased = Stream.objects.filter(queue=perspective.queue.name, lease_token__isnull=False)
     # Lock the rows in a fixed order before updating them.
@@ -79,13 +82,14 @@ def advance(key: str) -> bool:
 def _take_step(perspective: Perspective) -> bool:
     """Do the next batch of work for a perspective's catch-up. Return True if more can be done at once."""
     if perspective.stage == Stage.PREPARING:
-        if not _find_end(perspective):
+        if not _find_end(perspective):  # Steps 1 and 2
             return False
-        if _enqueue_batch(perspective) or _reorder_batch(perspective):
+        if _enqueue_batch(perspective) or _reorder_batch(perspective):  # Steps 3 and 4
             return True
         _check_added_types(perspective)
+        # The total for the progress display. If an unfinished catch-up has a higher total, keep that one.
         perspective.catch_up_total = max(perspective.catch_up_total or 0, perspective.catch_up_events.count())
-    if perspective.stage != Stage.RUNNING:
+    if perspective.stage != Stage.RUNNING:  # PREPARING has just finished, or the stage is POSSIBLE_RENAME.
         _start_running(perspective)
     if perspective.stage == Stage.RUNNING:
         _follow_progress(perspective)
@@ -129,7 +133,7 @@ def _have_transactions_ended(perspective: Perspective, *, include_snapshots: boo
 
 
 def _enqueue_batch(perspective: Perspective) -> bool:
-    """Queue a batch of the earlier events that the perspective lacks. Return True if more may remain."""
+    """Queue a batch of the stored events that the perspective lacks. Return True if more may remain."""
     # `catch_up_after` is the position up to which a type's events have been queued. It becomes None after the last one.
     for subscription in perspective.subscriptions.filter(catch_up_after__isnull=False).order_by("event_type"):
         params = [perspective.key, subscription.event_type, subscription.catch_up_after, BATCH_SIZE]
@@ -142,8 +146,8 @@ def _enqueue_batch(perspective: Perspective) -> bool:
 
 def _reorder_batch(perspective: Perspective) -> bool:
     """Move a batch of dead letters or already queued events into event order. Return True if more may remain."""
-    # A recovery can turn a letter into a queued event at any time. Moving the letters first ensures that such an event
-    # is not missed by both steps.
+    # Move the letters first. A recovery can turn a letter into a queued event at any time. In the opposite order, an
+    # event that is recovered between the two moves would be missed by both.
     store = dead_letter_store()
     if store and store.reorder_events(perspective.key, BATCH_SIZE):
         return True
@@ -180,9 +184,10 @@ def _start_running(perspective: Perspective) -> None:
             return
     perspective.stage = Stage.RUNNING
     perspective.is_new = False
-    # A new event does not wake a stream that a dead letter blocks. But the catch-up may have queued events ahead of
-    # that letter, so make the blocked streams due.
+    # The catch-up may have queued events ahead of a dead letter that blocks its stream (`held_by`). Queueing an event
+    # does not wake a blocked stream, so make those streams due.
     blocked = Stream.objects.filter(queue=perspective.queue.name, held_by__isnull=False)
+    # A new `Stream.version` makes drainers look up the stream's first event again.
     blocked.update(due_at=Now(), version=F("version") + 1)
 
 
@@ -192,9 +197,11 @@ def _follow_progress(perspective: Perspective) -> None:
     A rebuild becomes invalid if a different build is deployed before it finishes, because the read model would mix the
     results of two versions of the code. The perspective is then flagged for another rebuild.
     """
-    if perspective.catch_up_events.exists():
+    if perspective.catch_up_events.exists():  # Some events of the catch-up are still queued.
+        # `reset_build` is the build that started the rebuild, or "" if this catch-up is not a rebuild.
         if perspective.reset_build not in ("", conf().generation):
             perspective.rebuild_reason = RebuildReason.BUILD_CHANGED
-    elif not perspective.catch_up_blocks.exists():  # No event of the catch-up is a blocking dead letter either.
+    elif not perspective.catch_up_blocks.exists():
+        # The catch-up has ended: none of its events is queued, and none is a dead letter that blocks a stream.
         perspective.catch_up_total = None
         perspective.reset_build = ""

@@ -87,8 +87,9 @@ def find_possible_former_names() -> list[str]:
     A new perspective might be one of them, renamed by a developer who forgot to pass `former_names`.
     """
     names = {missing.name for missing in find_missing_in_build() if missing.kind is SubscriptionKind.PERSPECTIVE}
-    # A perspective does not count as missing while another service has it. But that service may just be running the
-    # code from before the rename. So also add the perspectives that this service had recently and has now lost.
+    # `names` leaves out a perspective that another service still declares. But that service may just be running the
+    # code from before the rename. So add the perspectives that this service's workers reported recently, and that this
+    # process does not declare.
     previous = KnownHandlers(heartbeat.get_recent_instances().filter(service_name=conf().service), include_own=False)
     for perspective in Perspective.objects.exclude(stage=Stage.RETIRED):
         was_declared = bool(previous.get_event_types(perspective.names))
@@ -106,6 +107,7 @@ def find_missing_everywhere() -> list[MissingSubscription]:
 
 
 def _find_missing(instances: QuerySet[ServiceInstance]) -> list[MissingSubscription]:
+    """Return the stored subscriptions that neither this process nor the workers in `instances` declare."""
     renames.load()
     handlers = KnownHandlers(instances, include_own=True)
     subscribed = load_subscribed_types()
@@ -119,6 +121,7 @@ def _find_missing(instances: QuerySet[ServiceInstance]) -> list[MissingSubscript
         for event_type in sorted(subscribed[key] - applied):
             missing.append(MissingSubscription(kind=SubscriptionKind.EVENT_TYPE, key=key, name=name, type=event_type))
     for hook in DeadLetterSubscription.objects.order_by("message_type"):
+        # A hook runs as the handler of a special message type, which `get_hook_type` names.
         if get_hook_type(hook.message_type) not in handlers.types:
             missing.append(MissingSubscription(kind=SubscriptionKind.HOOK, type=hook.message_type))
     return missing

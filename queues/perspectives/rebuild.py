@@ -62,8 +62,8 @@ def check_build(projection: Projection, perspective: Perspective) -> None:
     """Check that the code of this process is able to rebuild the perspective.
 
     Raises:
-        RebuildError: Another build has declared something that this build's projection lacks. That is either an event
-            type or the option `independent_streams=False`.
+        RebuildError: The perspective subscribes to an event type that this build does not apply. Or the perspective is
+            sequential, and this build does not pass `independent_streams` to confirm or change that.
     """
     if unknown := find_unknown_types(projection, perspective):
         raise RebuildError(
@@ -96,29 +96,32 @@ def reset(projection: Projection, key: str) -> None:
         key: The primary key of the `Perspective`.
 
     Raises:
-        RebuildError: The projection has no function to empty the read model, or `check_build` has failed.
+        RebuildError: Events have been applied and the projection has no function to delete their data, or `check_build`
+            has failed.
         OperationalError: A lock was not granted within `LOCK_TIMEOUT_SECONDS`.
     """
     set_lock_timeout(LOCK_TIMEOUT_SECONDS)
     events.lock_for_rebuild(key, ALL_STREAMS)
     perspective = Perspective.objects.select_for_update().get(key=key)
     check_build(projection, perspective)
-    # Stop drainers from claiming events, because emptying can take long. They would delay each claimed event again and
-    # again, until it reached its limit, `max_delays`.
+    # Stop drainers from claiming events, because emptying can take long. A claimed event cannot be applied
+    # meanwhile, so it would be delayed again and again, until it reached its limit, `max_delays`.
     events.lock_claims(key)
     _empty_read_model(projection, perspective)
     perspective.cursors.delete()
+    # True if the rebuild does not change how new events are queued.
     is_queued_as_before = perspective.stage == Stage.RUNNING and perspective.is_sequential == projection.is_sequential
     perspective.is_sequential = projection.is_sequential
     perspective.start_position = get_start_position(projection, perspective)
     perspective.rebuild_reason = ""
     perspective.reset_build = conf().generation
     perspective.catch_up_total = None
+    # Make the catch-up queue the events of every subscribed type, from the start.
     perspective.subscriptions.update(catch_up_after=perspective.start_position, check_after=None)
     catch_up.stop_running(perspective, Stage.PREPARING)
     if is_queued_as_before:
-        # A catch-up normally starts by waiting for open transactions, which may not know how to queue new events. That
-        # has not changed here, and any long query would prolong the wait. Setting `end_position` skips it.
+        # A catch-up normally starts by waiting for open transactions, which may not see a change in how events are
+        # queued. Any long query prolongs that wait. Nothing has changed here, so skip it by setting `end_position`.
         perspective.end_position = events.next_position()
         perspective.save()
     wakeups.wake(PERSPECTIVES)
@@ -128,6 +131,7 @@ def _empty_read_model(projection: Projection, perspective: Perspective) -> None:
     """Delete all the data of a perspective's read model.
 
     This calls the projection's `reset` function if it has one. Otherwise, it calls `rewind` for each stream.
+    With neither function, it raises `RebuildError` if the perspective has applied any event.
     """
     if projection.reset:
         call(projection.reset)
@@ -152,6 +156,9 @@ def rebuild_stream(projection: Projection, key: str, stream_id: UUID) -> Rebuilt
     Appends to the stream continue meanwhile, and drainers delay its events. Any exception, including one raised by
     the projection, rolls the stream back to its previous state.
 
+    For example, the cursor is at version 3, version 2 is a dead letter, and versions 4 and 5 are queued. The function
+    applies versions 1 and 3 again, and leaves 4 and 5 to the drainers.
+
     Args:
         projection: The function and options that were registered with `@projects`.
         key: The primary key of the `Perspective`.
@@ -163,7 +170,7 @@ def rebuild_stream(projection: Projection, key: str, stream_id: UUID) -> Rebuilt
     """
     set_lock_timeout(LOCK_TIMEOUT_SECONDS)
     events.lock_for_rebuild(key, stream_id)
-    cursor_version = events.start_applying(key, stream_id)
+    cursor_version = events.start_applying(key, stream_id)  # None if another rebuild holds a lock.
     perspective = Perspective.objects.get(key=key)
     check_build(projection, perspective)
     if cursor_version is None or perspective.is_sequential or perspective.stage != Stage.RUNNING:
@@ -171,8 +178,9 @@ def rebuild_stream(projection: Projection, key: str, stream_id: UUID) -> Rebuilt
     if cursor_version and projection.rewind is None:
         raise RebuildError("Events were already applied. Pass rewind= to @projects so that the stream can be reset.")
 
-    # An event is first stored, then queued, and then perhaps dead-lettered. Read those three places in the same order,
-    # so that an event that moves on meanwhile is still found.
+    # Find `stop_before`: only the versions below it are applied here.
+    # An event is first stored, then queued, and then perhaps dead-lettered. The queries run in that same order, so an
+    # event that reaches its next state between two queries is still found.
     stream_events = get_stream_events(projection, perspective, stream_id)
     last_version = stream_events.aggregate(last=Max("version", default=0))["last"]
     unapplied = stream_events.filter(version__gt=cursor_version, version__lte=last_version)
@@ -182,12 +190,14 @@ def rebuild_stream(projection: Projection, key: str, stream_id: UUID) -> Rebuilt
     stop_before = unapplied.filter(is_queued).aggregate(first=Min("version", default=last_version + 1))["first"]
     dead_event_ids = get_dead_event_ids(key, stream_events)
     is_dead = Q(event_id__in=dead_event_ids)
+    # `held_by` is the dead letter that blocks the stream.
     is_blocked = Stream.objects.filter(
         queue=perspective.queue.name, stream_id=stream_id, held_by__isnull=False
     ).exists()
     if is_blocked:  # Also stop before the first unapplied dead letter, because later events must wait for it.
         stop_before = min([stop_before, *unapplied.filter(is_dead).values_list("version", flat=True)])
-    # An event after that point that is neither queued nor dead-lettered would never be applied.
+    # The events after `stop_before` are left to the drainers. Refuse if any of them is neither queued nor
+    # dead-lettered, because it would never be applied.
     if unapplied.filter(version__gt=stop_before).exclude(is_queued | is_dead).exists():
         raise RebuildError(f"Later events cannot be backfilled while version {stop_before} is queued or dead-lettered.")
 

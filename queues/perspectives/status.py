@@ -22,11 +22,12 @@ PROGRESS_CAP = 1_000_000
 
 # Returns one row for each perspective, with these columns:
 # - lag, oldest_queued_at: The number of queued events, and when the oldest of them was queued.
-# - has_stopped: An operator has stopped one of those events, which schedules it for `queues_never()`.
+# - has_stopped: An operator has stopped one of those events. Its due time is then `queues_never()`.
 # - has_retries: An event has failed, and waits for its next attempt. `cycle > 0` is always true, and makes
 #   PostgreSQL use a partial index.
 # - blocked_streams: The number of streams that a dead letter blocks (`held_by`).
-# - catch_up_events: The number of events that remain in a catch-up, which queues them at negative positions.
+# - catch_up_events: The number of events that remain in a catch-up, which queues them at negative positions. The
+#   count is skipped if no catch-up is in progress: the stage is 'running', and `catch_up_total` is NULL.
 _COUNTS_SQL = """
 SELECT p.key, queued.lag, queued.oldest_queued_at, queued.has_stopped,
        EXISTS (SELECT FROM wh_perspective_events w
@@ -199,9 +200,9 @@ def _get_states(perspective: Perspective, counts: Row, missing_types: list[str],
     key, stage = perspective.key, perspective.stage
     if stage == Stage.RETIRED:
         return [State.RETIRED]
-    # `reset_build` is set during a rebuild, which is how a rebuild differs from an ordinary catch-up.
     is_catching_up = stage == Stage.PREPARING or (stage == Stage.RUNNING and counts.catch_up_events)
     conditions = {
+        # A missing subscription without a `type` stands for the whole perspective.
         State.MISSING: any(subscription.key == key and not subscription.type for subscription in shared.missing),
         State.POSSIBLE_RENAME: stage == Stage.POSSIBLE_RENAME,
         State.MISSING_TYPE: missing_types,
@@ -212,16 +213,19 @@ def _get_states(perspective: Perspective, counts: Row, missing_types: list[str],
         State.NO_WORKER: (counts.lag or is_catching_up) and not shared.workers.get_event_types(perspective.names),
         State.RETRYING: counts.has_retries,
         State.AWAITING_TRANSACTIONS: perspective.awaited_transactions,
+        # `reset_build` is set during a rebuild, which is how a rebuild differs from an ordinary catch-up.
         State.REBUILDING: is_catching_up and perspective.reset_build,
         State.CATCHING_UP: is_catching_up and not perspective.reset_build,
         State.DEAD_LETTERS: key in shared.with_letters and not counts.blocked_streams,
     }
+    # INCOMPLETE is added last, so that it does not rule out APPLYING.
     conditions[State.APPLYING] = counts.lag and not any(conditions.values())
     conditions[State.INCOMPLETE] = shared.given_up.get(key)
     return [state for state in State if conditions.get(state)] or [State.UP_TO_DATE]
 
 
 def _get_progress(perspective: Perspective, counts: Row) -> Progress | None:
+    """Return the progress of the perspective's catch-up or rebuild, or None if there is none."""
     if perspective.stage == Stage.RETIRED:
         return None
     if perspective.stage == Stage.PREPARING:

@@ -97,14 +97,15 @@ def find_reused_names(stored: Sequence[Perspective]) -> dict[str, str]:
 
 
 def _find_matches(projection: Projection, stored: Sequence[Perspective]) -> list[Perspective]:
+    """Return the stored perspectives that share a current or former name with the projection."""
     return [perspective for perspective in stored if set(projection.names).intersection(perspective.names)]
 
 
 def _get_names(projection: Projection, stored_names: list[str]) -> list[str]:
     """Return the names to store for a perspective, newest first.
 
-    If the projection has a new name, the projection's names come first. Otherwise, `stored_names` is returned
-    unchanged, so that an older build cannot undo a rename.
+    If the projection has a new name, all its names go before `stored_names`. If it has no new name, the stored order is
+    kept, so that an older build cannot undo a rename.
     """
     if set(projection.names) <= set(stored_names):
         return stored_names
@@ -129,6 +130,7 @@ def _needs_preparing(projection: Projection, perspective: Perspective, subscribe
 def _store(projection: Projection) -> Perspective:
     """Create or update the `Perspective` row and the subscriptions of one projection, and return the row."""
     set_lock_timeout(LOCK_TIMEOUT_SECONDS)
+    # Let only one process at a time store perspectives.
     execute("SELECT pg_advisory_xact_lock(hashtext('queues.subscribe'))")
     adopt_subscriptions()
     keys = [match.key for match in _find_matches(projection, list(Perspective.objects.all()))]
@@ -136,6 +138,7 @@ def _store(projection: Projection) -> Perspective:
     if matches:
         perspective = _merge(projection, matches)
     else:
+        # With `@projects(start="now")`, the perspective ignores the events that already exist.
         start_position = events.next_position() if projection.start == "now" else 0
         perspective = Perspective(key=projection.perspective, names=[], is_new=True, start_position=start_position)
     perspective.names = _get_names(projection, perspective.names)
@@ -154,15 +157,14 @@ def _merge(projection: Projection, matches: list[Perspective]) -> Perspective:
     if len(matches) == 1:
         return matches[0]
     started = [match for match in matches if match.cursors.exists()]
-    # Prefer a row that has applied events, then one that is not retired, and then one that is not new.
+    # Prefer a row that has applied events, then one that is not retired, and then one that has run (is not `is_new`).
     chosen = min(matches, key=lambda match: (match not in started, match.stage == Stage.RETIRED, match.is_new))
     names = [*projection.names, *(name for match in matches for name in match.names)]
     for duplicate in matches:
         if duplicate is chosen:
             continue
-        # Clear the names, so that no projection matches the duplicate again. Retire it at once if it has never run.
-        # Otherwise, it may have dead letters, so an operator must retire it.
-        duplicate.names = []
+        duplicate.names = []  # No projection will match this row again.
+        # A duplicate that has run may have dead letters, so it keeps its stage until an operator retires it.
         stage = Stage.RETIRED if duplicate.is_new else Stage(duplicate.stage)
         catch_up.stop_running(duplicate, stage)
     chosen.names = list(dict.fromkeys(names))
@@ -178,21 +180,23 @@ def _prepare(projection: Projection, perspective: Perspective, subscribed: set[s
     to which it already subscribes.
     """
     was_retired = perspective.stage == Stage.RETIRED
-    # After this, no drainer can commit another event, so the cursors show whether any has been applied.
+    # Stop the drainers first, so that none of them can apply an event after `has_started` has been read.
     catch_up.stop_running(perspective, Stage.PREPARING)
     has_started = perspective.cursors.exists()
     if was_retired:
         perspective.is_new = True
+        # Catch up from the start, which queues the events of the retirement period and skips those already applied.
+        # Leave out the types with `check_after`, whose stored events must not be queued (see the loop below).
         perspective.subscriptions.filter(check_after=None).update(catch_up_after=perspective.start_position)
     if projection.is_sequential and not perspective.is_sequential:
         perspective.is_sequential = True
-        if has_started:
+        if has_started:  # Its streams have run in parallel so far, and may have overwritten each other's data.
             perspective.rebuild_reason = RebuildReason.RAN_IN_PARALLEL
     for event_type in sorted(registry.with_other_names(projection.event_types).keys() - subscribed):
         subscription = PerspectiveSubscription(perspective_name=perspective.key, event_type=event_type)
         if has_started:
-            # Earlier events of this type would now be applied out of order. So the catch-up only checks whether there
-            # are any, and if so flags the perspective for a rebuild.
+            # The stored events of this type would now be applied out of order. So the catch-up does not queue them. It
+            # only checks whether there are any, and if so flags the perspective for a rebuild.
             subscription.check_after = get_start_position(projection, perspective)
         else:
             subscription.catch_up_after = perspective.start_position
@@ -230,6 +234,8 @@ def retire(perspective: Perspective, *, event_type: str = "", closed_event_ids: 
     else:
         catch_up.stop_running(perspective, Stage.RETIRED)
         perspective.catch_up_total = None
+        # An event is overtaken if later events have already been applied. If the perspective returns from retirement,
+        # it can no longer apply that event in order, so it will need a rebuild.
         if any(is_overtaken(perspective, event_id) for event_id in closed_event_ids):
             perspective.rebuild_reason = RebuildReason.OVERTAKEN
     perspective.save()

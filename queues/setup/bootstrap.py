@@ -21,7 +21,7 @@ def after_migrate(using: str, **_: Any) -> None:
     update_definitions(using)
     if not is_migrated("queues", using):
         return
-    partitions.create_upcoming(conf().delivery_log_months_ahead)
+    partitions.create_upcoming(conf().delivery_log_months_ahead)  # The monthly partitions of the delivery log
     schedule.create_database_entries(
         exclude_apps=[label for label in definitions.get_app_labels() if not is_migrated(label, using)]
     )

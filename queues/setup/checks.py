@@ -140,6 +140,7 @@ def check_database_limits(**_: Any) -> list[CheckMessage]:
     """
     database = connection.settings_dict
     options = database["OPTIONS"]
+    # Without a host, libpq uses a Unix socket, which "/" stands for. A `service` may name a remote host.
     host = database["HOST"] or options.get("host") or options.get("service") or os.environ.get("PGHOST") or "/"
     is_unix_socket = str(host).startswith("/")
     if connection.vendor != "postgresql" or is_unix_socket:
@@ -165,7 +166,8 @@ def check_broker_limits(**_: Any) -> list[CheckMessage]:
     defaults = get_broker_timeouts().get(driver, {})
     missing = {name: value for name, value in defaults.items() if name not in celery.broker_transport_options}
     hints = [f"Add {missing} to CELERY_BROKER_TRANSPORT_OPTIONS."] if missing else []
-    if driver == "amqp" and not 0 < (celery.broker_heartbeat or 0) <= 30:  # Two missed heartbeats take a minute.
+    # A dead connection is noticed after two missed heartbeats. An interval of up to 30 seconds limits that to a minute.
+    if driver == "amqp" and not 0 < (celery.broker_heartbeat or 0) <= 30:
         hints.append(f"Set CELERY_BROKER_HEARTBEAT = {HEARTBEAT_SECONDS}.")
     message = "If the broker becomes unreachable, Celery's workers and beat can wait for it for many minutes."
     return [checks.Warning(message, hint=" ".join(hints), id="queues.W014")] if hints else []
@@ -199,7 +201,8 @@ def check_database_version(*, databases: Sequence[str] | None = None, **_: Any) 
 def check_schema(*, databases: Sequence[str] | None = None, **_: Any) -> list[CheckMessage]:
     """Check that the database has this version's migrations and SQL functions, and next month's log partition.
 
-    A mismatch is only a warning, because an error would stop `migrate`, which is the command that fixes it.
+    A mismatch is only a warning, because an error would stop `migrate`, which is the command that fixes it. The
+    exception is a database that is too old for `migrate` to upgrade.
     """
     if DEFAULT_DB_ALIAS not in (databases or ()) or connection.vendor != "postgresql":
         return []
@@ -303,6 +306,7 @@ def check_celery(**_: Any) -> list[CheckMessage]:
         hint = "Add it to CELERY_ACCEPT_CONTENT, or set CELERY_TASK_SERIALIZER to an accepted serializer."
         messages.append(checks.Warning(message, hint=hint, id="queues.W006"))
     declared = {getattr(queue, "name", queue) for queue in celery.task_queues or ()}  # Queue objects or a dictionary.
+    # The Celery queues of the beat entries and of the wake-ups.
     needed = {entry.queue for entry in get_entries()} | {wakeup.queue for wakeup in DRAIN_WAKEUPS.values()}
     missing = sorted(needed - declared)
     if missing and not celery.task_create_missing_queues:

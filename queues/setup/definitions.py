@@ -36,6 +36,8 @@ _STATEMENT = re.compile(
 )
 _COMMENT_PREFIX = "Installed by migrate for the app"
 # Lists the functions, views and triggers of a schema: those with the given name, or all of them if the name is empty.
+# `digest` is computed only for objects that have our comment or the given name.
+# A trigger counts as enabled if it fires in normal sessions: `tgenabled` is 'O' (origin) or 'A' (always).
 _INSTALLED_SQL = """
 SELECT kind, name, identity, coalesce(comment, '') AS comment, body, is_enabled,
        -- Printing a view or trigger locks its tables, so leave the host's alone.
@@ -57,6 +59,8 @@ SELECT kind, name, identity, coalesce(comment, '') AS comment, body, is_enabled,
 """
 # Describes the host project's objects that depend on our tables and views. `names` has the names of our objects.
 # The three SELECTs find: (1) views, (2) foreign keys, (3) row security policies, functions and triggers.
+# PostgreSQL records a view's dependencies on its rule in `pg_rewrite`. `deptype = 'n'` is a normal dependency, which
+# only CASCADE would drop. `TABLE ours` is short for `SELECT * FROM ours`.
 _DEPENDENTS_SQL = """
 WITH ours AS (SELECT oid FROM pg_class WHERE relnamespace = %(schema)s::regnamespace AND relname = ANY (%(names)s))
 SELECT pg_describe_object('pg_class'::regclass, r.ev_class, 0)
@@ -125,6 +129,7 @@ class Definition(NamedTuple):
         """Return True if this definition is installed as one of `objects`, and that object is enabled and unedited."""
         expected = (self.comment, self.body, True)
         for installed in objects:
+            # `printed` is the fingerprint that was saved at installation, and `installed.printed` is the current one.
             comment, _, printed = installed.comment.rpartition(" ")
             if (comment, installed.body, installed.is_enabled) == expected:
                 # A different digest means a manual edit. But after pg_upgrade, the new major version may print the same
@@ -222,7 +227,7 @@ def _replace(
         if not isinstance(error.__cause__, errors.InvalidFunctionDefinition | errors.InvalidTableDefinition):
             raise
         # So drop the object first. Our objects that use it must be dropped too, and `install` recreates them later in
-        # its loop. They are found by its name in their header, which for a view or trigger is the whole statement.
+        # its loop. A dependent is a definition whose `header` contains this object's name.
         dependents = [candidate for candidate in definitions if re.search(rf"\b{definition.name}\b", candidate.header)]
         names = {definition.name, *(dependent.name for dependent in dependents)}
         dropped = [installed for installed in owned if installed.name in names]
@@ -230,7 +235,8 @@ def _replace(
         cursor.execute(definition.sql)
 
     # If a function's argument types or a trigger's table have changed, CREATE OR REPLACE has added a second object with
-    # the same name. The new object is the one that did not exist before, or else the one with this definition's body.
+    # the same name. Pick the object that was just written, to give it the comment. Prefer an object that did not exist
+    # before, and then one that has this definition's body.
     same_name = _list_installed(cursor, schema, definition.name)
     variants = [installed for installed in same_name if installed.kind == definition.kind]
     new = max(variants, key=lambda variant: (variant.identity not in old_identities, variant.body == definition.body))
@@ -289,7 +295,10 @@ def _list_installed(cursor: CursorWrapper, schema: str, name: str = "") -> list[
 
 @contextmanager
 def _open_schema(connection: BaseDatabaseWrapper) -> Iterator[tuple[CursorWrapper, str]]:
-    """Start a transaction whose search_path is the tables' schema. Yield a cursor and the schema's quoted name."""
+    """Start a transaction whose search_path is our schema. Yield a cursor and the schema's quoted name.
+
+    Our schema is the one that has the table `wh_inbox`. If that table does not exist, it is the current schema.
+    """
     with transaction.atomic(using=connection.alias), connection.cursor() as cursor:
         cursor.execute(
             "SELECT current_setting('search_path'), coalesce("
@@ -327,6 +336,7 @@ def parse(app_label: str, sql: str) -> list[Definition]:
     statements = [part.strip() for part in parts if part.strip()]
     for statement in statements:
         match = _STATEMENT.fullmatch(statement)
+        # A function must have a `$$` body, and a view or trigger must not.
         if match is None or (match["kind"] == "FUNCTION") != (match["body"] is not None):
             raise ValueError(f"Expected one function, view or trigger. Use a migration for anything else:\n{statement}")
         definitions.append(Definition(app_label=app_label, **match.groupdict()))
@@ -342,10 +352,11 @@ def _bind_to_schema(definition: Definition, schema: str, names: Collection[str])
     if definition.body is None:
         return definition
     if re.search(r"LANGUAGE sql (STABLE|IMMUTABLE)", definition.header) and "SET " not in definition.header:
-        # A SET clause would stop the planner from inlining this function, so qualify the names instead.
+        # The planner can inline such a function, but `SET search_path` would prevent that. Qualify the names instead.
         # For example, `FROM wh_inbox` becomes `FROM public.wh_inbox`. A word after a dot or a quote is left alone.
         body = re.sub(
             r"(?<![\w.'])\w+", lambda word: f"{schema}.{word[0]}" if word[0] in names else word[0], definition.body
         )
         return definition._replace(body=body)
+    # Any other function gets its own search_path.
     return definition._replace(header=f"{definition.header} SET search_path = {schema}, pg_temp")

@@ -62,6 +62,7 @@ def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], **_: Any)
     labels = [label for label in definitions.get_app_labels() if router.allow_migrate(using, label)]
     has_disabled_migrations = any(_is_disabled(label) for label in labels)
     is_first_install = not any(app_label in labels for app_label, _name in applied)
+    # A project can disable migrations, as `pytest --no-migrations` does. Our tables still have to come from them.
     if has_disabled_migrations and is_first_install:
         _create_tables(connection, labels, [migration for migration, _is_backwards in plan])
     else:
@@ -86,13 +87,14 @@ def _extend_plan(
         if migration.initial:
             _reject_conflicting_tables(connection, migration.app_label, "Use another database or schema.")
     if forwards and forwards[-1].atomic:
-        # The tables and the functions that use them change in one transaction.
+        # Install the definitions at the end of our last migration, so that the tables and the functions that use them
+        # change in one transaction. If that migration is not atomic, `update_definitions` installs them afterwards.
         planned = {(migration.app_label, migration.name) for migration in forwards}
         migrated = _get_migrated_apps(connection.alias, applied | planned)
         install = RunPython(lambda *_: definitions.install(connection, migrated))
         forwards[-1].operations = [*forwards[-1].operations, install]  # type: ignore[misc]
     for migration in backwards:
-        if migration.initial:
+        if migration.initial:  # Unapplying the initial migration takes the app to zero.
             app_migrations = [step for step in backwards if step.app_label == migration.app_label]
             _plan_removal(connection, app_migrations)
     for migration, _is_backwards in ours:
@@ -179,9 +181,11 @@ def _reject_conflicting_tables(connection: BaseDatabaseWrapper, app_label: str, 
 def _plan_removal(connection: BaseDatabaseWrapper, migrations: Sequence[Migration]) -> None:
     """Add clean-up operations to the migrations that take an app back to zero.
 
-    `migrations` is in the order in which they will be unapplied, so the newest is first. That first migration is
-    extended to drop the app's SQL functions, views and triggers. The last migration is extended to delete the app's
-    rows in other apps' tables, such as its permissions.
+    `migrations` is in the order in which they will be unapplied, so the newest is first. The added operations are:
+
+    - Before the newest migration is unapplied: drop the app's SQL functions, views and triggers.
+    - After the initial migration is unapplied: delete the app's rows in other apps' tables, such as its permissions.
+      This applies only to the default database.
     """
     first, last = migrations[0], migrations[-1]
 
@@ -192,7 +196,8 @@ def _plan_removal(connection: BaseDatabaseWrapper, migrations: Sequence[Migratio
         _refuse_to_drop(definitions.find_host_dependents(connection, tables))
         definitions.uninstall(connection, first.app_label)
 
-    # Django unapplies a migration's operations from last to first.
+    # Django unapplies operations in reverse order. So `uninstall` is appended to run first, and `delete` is prepended
+    # to run last.
     first.operations = [*first.operations, RunPython(RunPython.noop, uninstall)]  # type: ignore[misc]
     if connection.alias == DEFAULT_DB_ALIAS:
         delete = RunPython(RunPython.noop, lambda *_: _delete_related_rows(last.app_label))
@@ -201,12 +206,12 @@ def _plan_removal(connection: BaseDatabaseWrapper, migrations: Sequence[Migratio
 
 def _delete_related_rows(app_label: str) -> None:
     """Delete the Celery beat entries, auth groups, content types and permissions of an app that is being removed."""
-    before_removal.send(apps.get_app_config(app_label))
+    before_removal.send(apps.get_app_config(app_label))  # A receiver deletes the auth groups.
     if has_table("django_celery_beat.PeriodicTask"):
         schedule.delete_database_entries(app_label)
     if has_table("contenttypes.ContentType"):
         content_types = apps.get_model("contenttypes.ContentType").objects
-        content_types.filter(app_label=app_label).delete()
+        content_types.filter(app_label=app_label).delete()  # Cascades to the permissions.
         content_types.clear_cache()
 
 
@@ -223,14 +228,15 @@ class GuardedOperations(SeparateDatabaseAndState):
     """Runs the operations of a migration with a lock timeout, and turns a failure into a `CommandError` with advice."""
 
     def __init__(self, migration: Migration) -> None:
+        # The base class serves only as a container: the same operations change the database and the state.
         super().__init__(migration.operations, migration.operations)
         self.action = f"The migration {migration}"
 
     def database_forwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
-        # A schema editor defers some statements, such as the indexes of a new table, until it exits. If there are any,
-        # Django commits the migration first, and records it as applied afterwards. An interruption in between would
-        # leave tables without a record. A nested editor runs those statements early, so Django's own editor has none,
-        # and the record is written in the migration's transaction.
+        # A schema editor defers some statements, such as the indexes of a new table, until it exits. If Django's editor
+        # has deferred any, Django commits first and records the migration afterwards. An interruption in between would
+        # leave tables without a record. A nested editor runs those statements itself, so Django's editor defers none,
+        # and the record is written in the migration's own transaction.
         connection = schema_editor.connection
         with self._run_guarded(connection, from_state), connection.schema_editor() as nested_editor:
             super().database_forwards(app_label, nested_editor, from_state, to_state)
@@ -372,7 +378,7 @@ def _get_migrated_apps(using: str, applied: Collection[tuple[str, str]]) -> list
     """Return our apps whose `applied` migrations are exactly those of the installed code.
 
     Only these apps have the tables that their SQL functions expect. An app is left out if a migration is pending, or if
-    a newer version has migrated it.
+    a newer version has migrated it. The apps that depend on it are then left out too.
     """
     migrated = []
     for label in definitions.get_app_labels():

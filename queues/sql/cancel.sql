@@ -3,8 +3,8 @@
 -- Deletes an inbox message that no worker has claimed or attempted, and returns true. The message's ID is also deleted
 -- from wh_message_deduplication, so that the ID can be sent again.
 --
--- Returns false, and keeps no lock, if the message is missing, claimed, attempted, stopped by an operator, recovered
--- from a dead letter, or a call of a dead-letter hook.
+-- Returns false, and keeps no lock, if the message is missing, claimed (instance_id), attempted, stopped by an
+-- operator, recovered from a dead letter, or a call of a dead-letter hook.
 --
 -- The caller's transaction may stay open for a long time, so it must hold no lock that a drainer waits for. Drainers
 -- skip a locked message, but they would wait for a locked stream. This function therefore neither locks nor reads the

@@ -25,10 +25,11 @@ DECLARE
     v_failed varchar[] := ARRAY(
         SELECT n.name FROM jsonb_to_recordset(p_statuses) AS n(name varchar, failures integer) WHERE n.failures > 0);
 BEGIN
-    -- A destination gets its row at its first failure. Then lock all the rows that may change.
+    -- A destination gets its row at its first failure.
     INSERT INTO queues_circuits (name)
     SELECT f FROM unnest(v_failed) AS f ORDER BY f
     ON CONFLICT (name) DO NOTHING;
+    -- Lock the rows that may change. A success changes only a circuit that is not closed or has counted failures.
     PERFORM 1 FROM queues_circuits d
      WHERE d.name = ANY (v_failed) OR d.name = ANY (v_succeeded) AND (d.state <> 'closed' OR d.failures > 0)
      ORDER BY d.name FOR UPDATE;
@@ -56,6 +57,7 @@ BEGIN
           FROM queues_circuits d
           JOIN jsonb_to_recordset(p_statuses) AS n(name varchar, failures integer, wait_ms bigint, error text)
             ON n.name = d.name
+         -- Ignore the failures of an open circuit until its retry_at.
          WHERE n.failures > 0 AND NOT (d.state = 'open' AND d.retry_at > p_now)
     ), failed AS (
         UPDATE queues_circuits d

@@ -13,6 +13,19 @@
 --   3. queues_claim_unordered or queues_claim_streams leases messages. Start reading at the first of these.
 --   4. queues_renew extends the lease, and queues_release ends it. Results are recorded in outcomes.sql.
 --
+-- If a lease expires, its drainer is presumed to have crashed. The next claim takes the messages over, and first
+-- accounts for the lost attempt with queues_log_expired and queues_count_expired. An operator can also revoke a lease,
+-- by stopping a message (see controls.sql).
+--
+-- The columns of a message that record a claim are:
+--   lease_token, lease_expiry  The lease of an unordered message. Expiry clears neither column, so a token on a
+--                              claimable row means that a lease has expired. wh_streams has the same two columns.
+--   instance_id                The process that claimed the message. It remains after a lease expires or is revoked.
+--   started_at                 When the handler started. It is normally NULL. A start is recorded only after an earlier
+--                              crash, or for a non-atomic handler that is allowed one attempt (see outcomes.sql).
+--
+-- A row with processed_at is finished, so the queries here skip it.
+--
 -- Common arguments:
 --   p_queue       The queue's name in wh_streams. Each perspective is a queue of its own.
 --   p_token       The ID of the lease.
@@ -27,6 +40,7 @@
 --   can use that index. Lookups of one stream leave the condition out, so that they must use the stream's key.
 
 -- The columns that a claim returns. The drainer loads the payloads separately.
+-- was_started: an earlier attempt recorded its start, but no result.
 CREATE VIEW queues_claimed_{{work}} AS
 SELECT w.{{id}} AS message_id, w.position, w.stream_id, {{type}} AS message_type, {{lane}} AS lane,
        w.scheduled_for, w.attempts, w.delays, w.releases, w.cycle, w.suspect,
@@ -40,8 +54,8 @@ SELECT w.{{id}} AS message_id, w.position, w.stream_id, {{type}} AS message_type
 -- - If a dead letter blocks it (held_by), it gets the due time queues_never().
 -- - Otherwise it is empty, and its row is deleted. A later message creates the row again.
 --
--- p_generation: if given, a stream whose next message is reserved for another build is postponed, so that it does not
--- stay ahead of the streams that this build can run.
+-- p_generation: if given, a stream whose next message is reserved for another build is postponed by 5 seconds, so that
+-- it does not stay ahead of the streams that this build can run.
 CREATE FUNCTION queues_reschedule_streams_{{work}}(p_queue text, p_streams uuid[], p_generation text DEFAULT NULL)
 RETURNS void LANGUAGE plpgsql{{planned}} AS $$
 BEGIN
@@ -49,6 +63,8 @@ BEGIN
         RETURN;
     END IF;
     -- Both writes repeat "= ANY (p_streams)", so that their joins cannot read every stream of the queue.
+    -- heads has each stream's next message, or NULLs if it has none that may run. queues_last_runnable excludes the
+    -- messages that wait behind a dead letter.
     WITH heads AS (
         SELECT s.stream_id, h.lane, h.due_at, h.lane IS NULL AND s.held_by IS NULL AS is_finished
           FROM wh_streams s
@@ -131,6 +147,7 @@ $$;
 -- Returns those of p_lanes that have unclaimed messages which have been due for at least p_overdue. Locks nothing.
 --
 -- kind is 'streams' or 'unordered', and says which claim function to call. A lane that has both kinds gets two rows.
+-- The placeholder has_unordered is false for a table in which every message has a stream.
 CREATE FUNCTION queues_due_lanes_{{work}}(p_queue text, p_lanes text[], p_overdue interval)
 RETURNS TABLE (lane text, kind text) LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
@@ -155,8 +172,8 @@ END $$;
 --
 -- Returns 0 if the lane is paused, its destination's circuit breaker is open, or its perspective is not running.
 -- Returns 1 if an open circuit is due for a trial message. No other drainer then gets a trial for p_lease.
--- Locks: the circuit (outbox), or the advisory lock queues_claim_lock (perspectives). If that lock is taken, the
--- function returns 0 instead of waiting.
+-- Locks: the circuit (outbox), or the advisory lock queues_claim_lock (perspectives). If either lock is
+-- unavailable, the function returns 0 instead of waiting.
 CREATE FUNCTION queues_claim_limit_{{work}}(p_lane text, p_limit integer, p_lease interval) RETURNS integer
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -166,15 +183,18 @@ BEGIN
         RETURN 0;
     END IF;
     IF '{{work}}' = 'wh_perspective_events' THEN
+        -- Claims share this lock. It is refused while another transaction is stopping the perspective.
         IF NOT pg_try_advisory_xact_lock_shared(queues_claim_lock(p_lane)) THEN
             RETURN 0;
         ELSIF EXISTS (SELECT FROM queues_perspectives p WHERE p.key = p_lane AND p.stage <> 'running') THEN
             RETURN 0;
         END IF;
     END IF;
+    -- Only outbox destinations have circuit breakers. A closed circuit lets all messages through.
     IF '{{work}}' <> 'wh_outbox' OR NOT EXISTS (SELECT FROM queues_circuits WHERE name = p_lane AND state <> 'closed') THEN
         RETURN p_limit;
     END IF;
+    -- The circuit is not closed. Take the trial if it is due: the result is 1 if this drainer got it, and 0 if not.
     UPDATE queues_circuits SET state = 'half_open', retry_at = v_now + p_lease, changed_at = v_now
      WHERE id = (SELECT id FROM queues_circuits
                   WHERE name = p_lane AND state <> 'closed' AND retry_at <= v_now
@@ -197,20 +217,23 @@ END $$;
 -- Logs a 'worker_lost' attempt in the delivery log for messages whose lease has expired. Call this before
 -- queues_count_expired_{{work}}, which changes the columns that are read here.
 --
--- A drainer normally notes the start of a handler only in its crash journal, a file on its own host. The database then
--- cannot tell whether the handler ran, so the log entry says that the attempt may not have started.
+-- There are three cases, depending on what the database knows about the attempt:
+-- - The message has started_at. Its handler was running, and the entry says so.
+-- - It has no started_at, and has not been through a crash. The entry says that the attempt may not have started,
+--   because the drainer notes such a start only in its crash journal, a file on its own host.
+-- - It has no started_at, but has been through a crash: it is marked as a suspect, or its failure reason is
+--   LEASE_EXPIRED. Every start of such a message is recorded, so its handler did not run. The message gets no entry.
 --
--- After a message has been through a crash, each of its starts is recorded in started_at. If such a message has no
--- started_at, its handler certainly did not run, so it gets no entry.
---
--- p_log_mode: the DELIVERY_LOG setting. With 'off', only recovered messages are logged. With NULL, the function does
--- nothing, because it is STRICT. That suits a worker of version 0.5.0, which passes no mode and writes its own entries.
+-- p_log_mode: the DELIVERY_LOG setting. With 'off', only messages that were recovered from a dead letter are logged.
+--     A worker of version 0.5.0 passes no mode, and writes its own entries. The function is STRICT, so it does nothing
+--     when the mode is NULL.
 -- Locks nothing.
 CREATE FUNCTION queues_log_expired_{{work}}(p_queue text, p_messages uuid[], p_log_mode text) RETURNS void
 LANGUAGE plpgsql STRICT{{planned}} AS $$
 BEGIN
     PERFORM queues_append_delivery_log(jsonb_agg(entry))
        FROM (SELECT '{{work}}' AS source, w.{{id}} AS message_id, w.cycle, 'worker_lost' AS outcome,
+                    -- attempts already includes an attempt whose start was recorded.
                     w.attempts + (w.started_at IS NULL)::integer AS attempt, w.started_at,
                     CASE WHEN w.started_at IS NULL
                          THEN 'The worker stopped responding after it had claimed this message. The attempt may not have started.'
@@ -222,6 +245,7 @@ BEGIN
                LEFT JOIN wh_service_instances i ON i.instance_id = coalesce(s.instance_id, w.instance_id)
               WHERE w.{{id}} = ANY (p_messages)
                 AND (p_log_mode <> 'off' OR w.dead_letter_id IS NOT NULL)
+                -- Keep the first two cases above: the handler was running, or it may have been.
                 AND (w.started_at IS NOT NULL
                      OR NOT w.suspect AND w.failure_reason IS DISTINCT FROM {{FailureReason.LEASE_EXPIRED}})) entry
      HAVING count(*) > 0;
@@ -232,9 +256,9 @@ END $$;
 --
 -- - With started_at, the message was running, and its attempt is already counted. It gets the failure reason
 --   LEASE_EXPIRED, which marks a crash.
--- - Without started_at, the message may or may not have been running. It becomes a suspect, which runs alone next. It
---   also gets one provisional attempt, which counts towards its cap only if the message then crashes again. A message
---   that is already a suspect gets no second provisional attempt.
+-- - Without started_at, the message may or may not have been running. It becomes a suspect: its next attempt runs
+--   alone, so that another crash can be traced to it. A new suspect also gets one provisional attempt, which counts
+--   towards max_attempts only if the message crashes again.
 CREATE FUNCTION queues_count_expired_{{work}}(p_messages uuid[]) RETURNS void LANGUAGE sql STRICT{{planned}} AS $$
     UPDATE {{work}} w
        SET attempts = w.attempts + (w.started_at IS NULL AND NOT w.suspect)::integer,
@@ -244,12 +268,12 @@ CREATE FUNCTION queues_count_expired_{{work}}(p_messages uuid[]) RETURNS void LA
      WHERE w.{{id}} = ANY (p_messages)
 $$;
 
--- Marks inbox messages as possibly run, so that queues_cancel refuses them. Their previous claim was revoked or has
--- expired.
+-- Keeps a sender from cancelling inbox messages whose previous claim was revoked or has expired. Their handler may have
+-- run under that claim.
 --
--- Until now, queues_cancel has refused them because of their instance_id. But the new claim may end with a release,
--- which clears instance_id. So each message without attempts gets one attempt as a lasting mark. The attempt is
--- refunded (releases + 1), so it does not count towards the cap.
+-- queues_cancel refuses a message that has an instance_id or an attempt. The instance_id may not last, because
+-- releasing the new claim clears it. So each message without attempts gets one attempt as a lasting mark. The attempt
+-- is refunded (releases + 1), so it does not count towards max_attempts.
 -- The caller has locked the messages.
 CREATE FUNCTION queues_count_lost_claims_{{work}}(p_messages uuid[]) RETURNS void LANGUAGE sql STRICT{{planned}} AS $$
     UPDATE {{work}} w SET attempts = w.attempts + 1, releases = w.releases + 1
@@ -261,7 +285,7 @@ $$;
 -- p_generation: messages that are reserved for another build are skipped.
 -- p_overdue: only messages that have been due for at least this long are claimed.
 -- p_after_due, p_after_position: start after the message with this due time and position. This skips the index entries
--- of deleted messages, which remain until the next vacuum.
+--     of deleted messages, which remain until the next vacuum.
 -- p_log_mode: see queues_log_expired_{{work}}.
 -- Locks: the circuit, then messages. Locked rows are skipped.
 CREATE FUNCTION queues_claim_unordered_{{work}}(
@@ -286,8 +310,10 @@ BEGIN
       FROM (SELECT w.{{id}} AS message_id, w.lease_token IS NOT NULL AS is_expired, w.instance_id IS NOT NULL AS was_claimed
               FROM {{work}} w
              WHERE w.stream_id IS NULL AND w.processed_at IS NULL
+               -- In this lane, after the starting point, and due.
                AND ({{lane}}, w.scheduled_for, w.position) > (p_lane, p_after_due, p_after_position)
                AND ({{lane}}, w.scheduled_for) <= (p_lane, v_now - p_overdue)
+               -- Not leased, or the lease has expired and its drainer is not excused by a restart of PostgreSQL.
                AND (w.lease_expiry IS NULL OR w.lease_expiry <= v_now AND (w.instance_id = ANY (v_absent)) IS NOT TRUE)
                AND (w.only_generation IS NULL OR w.only_generation = p_generation)
              ORDER BY {{lane}}, w.scheduled_for, w.position
@@ -319,7 +345,8 @@ END $$;
 -- stream contributes up to p_per_stream consecutive messages of the lane. For the other arguments, see
 -- queues_claim_unordered_{{work}}.
 --
--- One statement locks the streams, and the next reads their messages with a new snapshot. With a single statement:
+-- One statement locks the streams, and a second reads their messages with a new snapshot. This avoids a race that a
+-- single statement would have:
 -- 1. The statement takes its snapshot.
 -- 2. A recovery commits a message at its old position, at the front of the stream.
 -- 3. The statement locks the stream, but cannot see that message. It claims the later messages out of order.
@@ -354,6 +381,7 @@ BEGIN
         v_candidates := ARRAY(
             SELECT s.stream_id FROM wh_streams s
              WHERE s.queue = p_queue AND s.lane = p_lane AND s.due_at <= v_now - p_overdue AND s.version > 0
+               -- Not leased, or the lease has expired and its drainer is not excused by a restart of PostgreSQL.
                AND (s.lease_expiry IS NULL OR s.lease_expiry <= v_now AND (s.instance_id = ANY (v_absent)) IS NOT TRUE)
              ORDER BY s.due_at
              LIMIT v_limit
@@ -363,43 +391,45 @@ BEGIN
         END IF;
         v_examined := v_examined + cardinality(v_candidates);
 
-        -- Read the first messages of each candidate stream. Read the query from the inside out:
-        --   head: a stream's first messages. The candidates share v_limit equally. is_ready means that this drainer may
-        --     run the message now.
-        --   m: adds can_run, which is true if this message and all before it are ready. For the inbox, the EXISTS also
-        --     locks each message, and is false if another transaction, such as cancel(), has that lock.
-        -- For example, if the third of five messages is delayed or locked, can_run is true for the first two only.
+        -- Decide which messages of the candidate streams can run. Read the query from the inside out:
+        -- 1. head reads the first messages of each stream.
+        -- 2. m marks those that can run. If the third of five is delayed or locked, only the first two can.
+        -- 3. The outer query collects the results in five arrays.
         --
-        -- The outer query sorts these rows into five arrays:
-        --   v_messages: the messages that can run.
-        --   v_streams: the streams of those messages.
-        --   v_expired: the first message of each stream whose lease has expired. Only that message can have been
-        --     running, even if an operator has stopped it since. An inbox message is included only if the lease covered
-        --     it (was_claimed). An unclaimed message must not be updated, because cancel() may have locked its row.
-        --   v_claimed_before: the inbox messages of v_messages whose previous claim was revoked or has expired.
-        --   v_postponed: the streams whose first message is ready, but is locked by another transaction.
+        -- v_messages and v_streams: the messages that can run, and their streams.
         SELECT array_agg(m.message_id) FILTER (WHERE m.can_run), array_agg(DISTINCT s.stream_id) FILTER (WHERE m.can_run),
+               -- v_expired: the first message of each stream whose lease has expired. Only that message can have been
+               -- running. In the inbox, it must also have been claimed, because cancel() may have locked the row of an
+               -- unclaimed message.
                array_agg(m.message_id) FILTER (
                    WHERE s.lease_token IS NOT NULL AND m.number = 1 AND (m.was_claimed OR NOT v_is_cancellable)),
+               -- v_claimed_before: the inbox messages of v_messages whose previous claim was revoked or has expired.
                array_agg(m.message_id) FILTER (WHERE v_is_cancellable AND m.can_run AND m.was_claimed),
+               -- v_postponed: the streams whose first message is ready, but is locked by another transaction.
                array_agg(s.stream_id) FILTER (WHERE m.number = 1 AND m.is_ready AND NOT m.can_run)
           INTO v_messages, v_streams, v_expired, v_claimed_before, v_postponed
           FROM wh_streams s CROSS JOIN LATERAL (
                SELECT head.message_id, head.is_stopped, head.is_ready, head.was_claimed, row_number() OVER earlier AS number,
+                      -- can_run: this message and all before it are ready. An inbox message must also be locked here.
+                      -- The EXISTS takes that lock, and is false if another transaction, such as cancel(), has it.
                       bool_and(head.is_ready AND (NOT v_is_cancellable OR EXISTS (
                           SELECT FROM {{work}} w WHERE w.{{id}} = head.message_id FOR UPDATE SKIP LOCKED
                       ))) OVER earlier AS can_run
                  FROM (SELECT w.{{id}} AS message_id, w.position, w.scheduled_for >= queues_never() AS is_stopped,
+                              -- was_claimed: an earlier claim of this inbox message ended without a result or release.
                               -- A claim by version 0.5.0 has set no instance_id, but it may have recorded a start.
                               w.instance_id IS NOT NULL OR w.started_at IS NOT NULL AS was_claimed,
+                              -- is_ready: the message is in this lane, is due, and is not reserved for another build.
                               {{lane}} = p_lane AND w.scheduled_for <= v_now - p_overdue
                               AND (w.only_generation IS NULL OR w.only_generation = p_generation) AS is_ready
                          FROM {{work}} w
                         WHERE w.stream_id = s.stream_id AND w.processed_at IS NULL{{in_queue}}
                           AND w.position <= (SELECT queues_last_runnable_{{work}}(p_queue, s.stream_id, s.held_by))
                         ORDER BY w.position
+                        -- The candidates share v_limit equally.
                         LIMIT least(p_per_stream, v_limit / cardinality(v_candidates))) head
                WINDOW earlier AS (ORDER BY head.position)) m
+         -- is_stopped: an operator has stopped the message. It cannot run, but it may belong in v_expired.
          WHERE s.queue = p_queue AND s.stream_id = ANY ((SELECT v_candidates)::uuid[]) AND (m.is_ready OR m.is_stopped);
 
         IF v_expired IS NOT NULL THEN
@@ -409,7 +439,7 @@ BEGIN
         -- Reschedule the candidates that have nothing to run.
         PERFORM queues_reschedule_streams_{{work}}(
             p_queue, ARRAY(SELECT unnest(v_candidates) EXCEPT SELECT unnest(v_streams)), p_generation);
-        -- A stream whose first message is locked must not stay ahead of the streams that can run.
+        -- Postpone each stream whose first message is locked, so that it does not stay ahead of those that can run.
         IF v_postponed IS NOT NULL THEN
             UPDATE wh_streams s SET due_at = greatest(s.due_at, v_now + interval '1 second')
              WHERE s.queue = p_queue AND s.stream_id = ANY (v_postponed);
@@ -423,6 +453,8 @@ BEGIN
      WHERE s.queue = p_queue AND s.stream_id = ANY ((SELECT v_streams)::uuid[]);
     RETURN QUERY
     SELECT * FROM queues_claimed_{{work}} c WHERE c.message_id = ANY ((SELECT v_messages)::uuid[]) ORDER BY c.position;
+    -- The lease is on the streams, so a message's own row is written only if needed: to protect an inbox message from
+    -- cancel(), or to clear an old start. This comes last, because the view derives was_started from started_at.
     UPDATE {{work}} w SET started_at = NULL, instance_id = p_instance
      WHERE w.{{id}} = ANY ((SELECT v_messages)::uuid[]) AND (v_is_cancellable OR w.started_at IS NOT NULL);
 END $$;
@@ -459,10 +491,12 @@ DECLARE
     v_streams uuid[] := queues_lock_streams_{{work}}(p_queue, p_token, p_streams);
 BEGIN
     PERFORM queues_reschedule_streams_{{work}}(p_queue, v_streams);
+    -- Clear the instance_id that the claim set on the streams' messages, so that it no longer prevents cancel().
     IF cardinality(v_streams) > 0 AND cardinality(p_messages) > 0 THEN
         UPDATE {{work}} w SET instance_id = NULL
          WHERE w.{{id}} = ANY (p_messages) AND w.stream_id = ANY (v_streams) AND w.instance_id IS NOT NULL;
     END IF;
+    -- Release the unordered messages.
     UPDATE {{work}} w
        SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL, started_at = NULL
      WHERE w.{{id}} = ANY (p_messages) AND w.lease_token = p_token;

@@ -8,6 +8,8 @@
 
 -- Locks a message's stream so that it cannot be claimed or released, creating the wh_streams row if necessary.
 -- Returns that row, or no row if the message does not exist or has no stream.
+--
+-- The upsert takes the lock. It also raises version, which makes drainers look up the stream's next message again.
 CREATE FUNCTION queues_lock_stream_{{work}}(p_message uuid) RETURNS SETOF wh_streams LANGUAGE sql AS $$
     INSERT INTO wh_streams AS s (queue, stream_id, due_at)
     SELECT {{queue}}, w.stream_id, clock_timestamp() FROM {{work}} w
@@ -33,6 +35,7 @@ BEGIN
         INSERT INTO wh_streams AS s (queue, stream_id, due_at)
         SELECT DISTINCT m.queue, m.stream_id, v_now FROM messages m
          WHERE m.stream_id IS NOT NULL
+           -- Skip leased streams. ON CONFLICT checks again, in case a drainer has claimed the stream meanwhile.
            AND (SELECT c.lease_expiry > v_now FROM wh_streams c WHERE c.queue = m.queue AND c.stream_id = m.stream_id) IS NOT TRUE
          ORDER BY 1, 2
             ON CONFLICT (queue, stream_id) DO UPDATE SET version = s.version + 1 WHERE (s.lease_expiry > v_now) IS NOT TRUE
@@ -46,7 +49,8 @@ BEGIN
          ORDER BY w.{{id}} FOR UPDATE);
 END $$;
 
--- Stops a message by setting its due time to p_until. Later messages in its stream wait for it.
+-- Stops a message by setting its due time to p_until, which callers set to queues_never(). Later messages in its stream
+-- wait for it. The message no longer counts as retrying, because failing_since is cleared.
 --
 -- An active lease on the message or its stream is revoked. A running handler continues, but its transaction is rolled
 -- back when it finishes, and the attempt is not counted. A non-atomic handler cannot be rolled back, so if it is
@@ -125,13 +129,14 @@ BEGIN
      WHERE w.{{id}} = p_message AND w.processed_at IS NULL FOR UPDATE;
     IF NOT FOUND THEN
         RETURN NULL;
+    -- A running message has its own lease, or is the first message of a leased stream.
     ELSIF v_row.lease_expiry > v_now OR v_stream.lease_expiry > v_now AND NOT EXISTS (
           SELECT FROM {{work}} w
            WHERE w.stream_id = v_stream.stream_id AND w.processed_at IS NULL{{in_queue}}
              AND w.position < v_row.position) THEN
         RETURN 'in_flight';
     END IF;
-    -- The message is not running. A running message has its own lease, or is the first message of a leased stream.
+    -- The message is not running. Make its stream due, and then the message itself.
     UPDATE wh_streams s SET due_at = v_now
      WHERE s.queue = v_stream.queue AND s.stream_id = v_stream.stream_id AND s.due_at > v_now;
     UPDATE {{work}} w SET scheduled_for = v_now WHERE w.{{id}} = p_message AND w.scheduled_for > v_now;

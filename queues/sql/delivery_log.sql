@@ -57,11 +57,13 @@ RETURNS TABLE (relname name, attached boolean, pending boolean) LANGUAGE sql STA
       JOIN pg_class l ON l.reltype = pg_typeof(NULL::delivery_log) AND l.relnamespace = c.relnamespace
       LEFT JOIN pg_inherits i ON i.inhrelid = c.oid AND i.inhparent = l.oid
      WHERE c.relkind = 'r'
+       -- Only earlier months. The CASE checks the form of the name first, so that to_date cannot fail.
        AND c.relname < 'delivery_log_' || to_char(p_now AT TIME ZONE 'UTC', 'YYYY_MM')
        AND CASE WHEN c.relname ~ '^delivery_log_[0-9]{4}_(0[1-9]|1[0-2])$'
                 THEN to_date(right(c.relname, 7), 'YYYY_MM') + interval '1 month'
                      <= p_now AT TIME ZONE 'UTC' - make_interval(days => p_days)
                 ELSE false END
+       -- Still attached, or detached and marked by queues_mark_log_partition.
        AND (i.inhrelid IS NOT NULL OR obj_description(c.oid, 'pg_class') = 'expired: to be dropped')
 $$;
 
@@ -105,5 +107,6 @@ BEGIN
         WITH attempts AS MATERIALIZED (
             SELECT logged_at, outcome FROM delivery_log WHERE message_id = p_message AND source = p_source AND cycle = p_cycle)
         SELECT min(logged_at) FROM attempts
+         -- The series consists of the attempts after the last Delay or success.
          WHERE logged_at > ALL (SELECT logged_at FROM attempts WHERE outcome IN ('delayed', 'success')));
 END $$;

@@ -11,6 +11,8 @@ $$;
 
 -- Queues each inserted event for the perspectives that subscribe to its type, in the order of their positions.
 --
+-- "appended" is the trigger's transition table, which holds the inserted events.
+--
 -- An event's version is its number in its stream, and its position orders it among the events of all streams.
 -- The previous version must already exist: committed, or inserted by the same transaction. If it does not, the trigger
 -- rejects the event, because a perspective could apply version 2 first, and then never apply version 1.
@@ -45,12 +47,14 @@ BEGIN
             UPDATE wh_event_store e SET position = DEFAULT WHERE e.event_id = v_event_id;
         END LOOP;
     END IF;
+    -- Queue the events. "appended" still has the old positions, so reordered events are sorted by version instead.
     INSERT INTO wh_perspective_events (event_work_id, stream_id, perspective_name, event_id, envelope_bytes)
     SELECT gen_random_uuid(), queues_queue_stream(p.is_sequential, e.stream_id), s.perspective_name, e.event_id,
            coalesce(e.envelope_bytes, pg_column_size(e.event_data))
       FROM appended e
       JOIN queues_perspective_subscriptions s ON s.event_type = e.event_type
       LEFT JOIN queues_perspectives p ON p.key = s.perspective_name
+     -- A retired perspective is no longer used, and gets no events.
      WHERE p.stage IS DISTINCT FROM 'retired'
      ORDER BY CASE WHEN v_was_reordered THEN e.version END, e.position
     ON CONFLICT (stream_id, perspective_name, event_id) DO NOTHING;
@@ -89,6 +93,7 @@ BEGIN
             RETURN;
         END IF;
         SELECT coalesce(max(e.version), 0) INTO v_version FROM wh_event_store e WHERE e.stream_id = p_stream_id;
+        -- If p_expected is NULL, so is the comparison, and the check is skipped.
         IF p_expected <> v_version THEN
             RETURN QUERY SELECT 'conflict', v_version;
             RETURN;
@@ -102,5 +107,6 @@ BEGIN
             RETURN QUERY SELECT 'appended', v_version + 1;
             RETURN;
         END IF;
+        -- A concurrent append has taken this version or this ID. Start again.
     END LOOP;
 END $$;

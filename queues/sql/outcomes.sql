@@ -11,14 +11,17 @@
 -- p_succeeded: the messages to delete. If one was recovered from a dead letter, the letter stops blocking its stream.
 -- p_retries: a JSON array with an object for each message to schedule:
 --     message_id
---     attempts, delays, releases, suspect: the new values of these columns. The counts are totals, not increments.
+--     attempts, delays, releases: the new totals. delays counts the attempts that raised Delay to ask for a later run.
+--         releases counts the attempts that were refunded, because the message was not at fault.
+--     suspect: whether the message may have been running when its worker crashed.
 --     due_in_ms: the delay until the next attempt, on the database clock.
---     failed: whether the attempt failed. If not, for example after Delay, the message keeps its stored error, and only
---         the subjects of failure_detail are used.
+--     failed: whether the attempt failed. If not, for example after Delay, the message keeps its stored error. Only the
+--         subjects in failure_detail (the affected entities, such as an order) are then saved.
 --     error, failure_detail, failure_reason: the description of the failure.
 --     has_own_backoff: whether the handler sets its own backoff, instead of using the default.
 -- p_token: the lease of the unordered messages. If NULL, leases are not checked.
--- p_streams: the streams that the caller has locked in this transaction, and whose lease it has verified.
+-- p_streams: the streams that the caller has locked in this transaction, and whose lease it has verified. Their
+--     messages are written without a further check.
 --
 -- Returns the number of messages written. A number below the expected one means that the lease was lost, and the caller
 -- must roll back.
@@ -37,6 +40,7 @@ BEGIN
             DELETE FROM {{work}} w
              WHERE w.{{id}} = ANY ((SELECT p_succeeded)::uuid[])
                AND (p_token IS NULL OR w.lease_token = p_token OR w.stream_id = ANY (p_streams))
+            -- If the message was recovered, its dead letter may be blocking its stream. Return the block to remove.
             RETURNING CASE WHEN w.dead_letter_id IS NOT NULL AND w.stream_id IS NOT NULL THEN
                       jsonb_build_object('queue', {{queue}}, 'stream_id', w.stream_id, 'held_by', w.dead_letter_id)
                       END AS block
@@ -61,7 +65,7 @@ BEGIN
            scheduled_for = clock_timestamp() + r.due_in_ms * interval '1 millisecond',
            error = CASE WHEN r.failed THEN r.error ELSE w.error END,
            failure_detail = queues_merge_details(w.failure_detail, r.failure_detail, r.failed),
-           -- The first failure or crash sets failing_since. Delay, which increases delays, clears it.
+           -- Delay clears failing_since. The first failure or crash (the reason LEASE_EXPIRED) sets it.
            failing_since = CASE WHEN r.delays > w.delays THEN NULL
                                 WHEN r.failed OR r.failure_reason = {{FailureReason.LEASE_EXPIRED}}
                                     THEN coalesce(w.failing_since, clock_timestamp())
@@ -70,8 +74,8 @@ BEGIN
            backoff_since = CASE WHEN r.failed AND r.has_own_backoff THEN clock_timestamp()
                                 WHEN r.failed OR r.delays > w.delays THEN NULL
                                 ELSE w.backoff_since END,
-           -- A failure sets the reason. So does a crash (LEASE_EXPIRED), even if `failed` is false. LEASE_EXPIRED
-           -- describes only the last attempt, so the next result always replaces it.
+           -- Take the new reason after a failure or a crash. Also replace a stored LEASE_EXPIRED, which would otherwise
+           -- say that this attempt had crashed.
            failure_reason = CASE WHEN r.failed OR {{FailureReason.LEASE_EXPIRED}} IN (r.failure_reason, w.failure_reason)
                                  THEN r.failure_reason ELSE w.failure_reason END,
            lease_token = NULL, lease_expiry = NULL, instance_id = NULL, started_at = NULL
@@ -87,9 +91,11 @@ END $$;
 -- Counts an attempt before its handler is called, so that the attempt counts even if the worker's host is lost. Only
 -- two cases need this: a message that runs alone after a crash, and a non-atomic handler that has one attempt.
 --
--- p_runs_once: true in the second case. A suspect (a message that may have caused a crash) has one provisional attempt,
---     which is normally refunded after the next run. With p_runs_once, it is refunded now, and the message stops being
---     a suspect. Otherwise the start that is recorded here could be refunded later, and the handler could run twice.
+-- p_runs_once: true for the non-atomic handler. It matters only if the message is a suspect:
+--     1. An earlier crash made the message a suspect, and charged it one provisional attempt.
+--     2. That attempt is normally refunded after the next run. But a refund at that point could cancel the attempt
+--        that this function counts, and so let the handler run twice.
+--     3. So p_runs_once makes the refund now (releases + 1), and clears suspect.
 -- Returns false if the lease was lost.
 -- Locks: the stream (shared), then the message. An operator who revokes the stream's lease waits for the stream's lock,
 -- and therefore sees the attempt and can refund it.

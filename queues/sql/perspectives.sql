@@ -4,6 +4,8 @@
 -- rebuilt. These events must run before those that were appended since. queues/perspectives/catch_up.py has the steps.
 --
 -- p_key is the perspective's key in queues_perspectives. Other tables store the key as perspective_name.
+-- The placeholder all_streams is a fixed stream ID that stands for every stream. A sequential perspective, which
+-- applies one event at a time, queues all of its events under that ID.
 
 -- Returns the key of the advisory lock that keeps drainers away from a stream, or from all streams, during a rebuild.
 CREATE FUNCTION queues_rebuild_lock(p_key text, p_stream_id uuid) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
@@ -67,6 +69,9 @@ $$;
 -- Queues one batch of a catch-up. Examines up to p_limit events of a type after the position p_after, and queues those
 -- that the perspective has not applied, queued or dead-lettered.
 --
+-- The catch-up ends at the perspective's end_position in the event store. Each queued event gets the status
+-- catching_up, which tells it apart from the events that are queued as they are appended.
+--
 -- Returns the p_after for the next batch, or NULL after the last batch. The caller has locked the perspective.
 CREATE FUNCTION queues_enqueue_earlier_events(p_key text, p_type text, p_after bigint, p_limit integer) RETURNS bigint
 LANGUAGE plpgsql{{planned}} AS $$
@@ -85,6 +90,7 @@ BEGIN
           FROM batch e WHERE NOT (e.is_dead OR e.is_queued OR e.is_passed)
             ON CONFLICT DO NOTHING
     )
+    -- A batch with fewer than p_limit events is the last, and leaves v_position NULL.
     SELECT max(e.position) INTO v_position FROM batch e HAVING count(*) = p_limit;
     RETURN v_position;
 END $$;
@@ -99,14 +105,17 @@ DECLARE
     v_ids uuid[];
 BEGIN
     SELECT * INTO v_perspective FROM queues_perspectives p WHERE p.key = p_key;
-    -- An event must move if its position is not negative yet, or if it is in the wrong stream. The stream is tested
-    -- twice. The first test rules out events without a lookup in the event store, and the second test is exact.
+    -- An event must move if its position is not negative yet, or if it is queued in the wrong stream.
     v_ids := ARRAY(
         SELECT w.event_work_id FROM wh_perspective_events w
          CROSS JOIN LATERAL (SELECT * FROM wh_event_store e WHERE e.event_id = w.event_id LIMIT 1) e
          WHERE w.perspective_name = p_key AND w.processed_at IS NULL
+           -- A cheap first test, without the event store: the event is in the shared stream although the perspective
+           -- is not sequential, or the other way round.
            AND (w.position >= 0 OR (w.stream_id = {{all_streams}}) <> v_perspective.is_sequential)
+           -- The exact test, with the event's own stream from the event store.
            AND (w.position >= 0 OR w.stream_id <> queues_queue_stream(v_perspective.is_sequential, e.stream_id))
+           -- Later events are not part of the catch-up.
            AND e.position <= v_perspective.end_position
          LIMIT p_limit);
     WITH moved AS (

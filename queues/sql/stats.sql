@@ -33,6 +33,7 @@ CREATE FUNCTION queues_count_{{work}}(p_now timestamptz DEFAULT statement_timest
            min(r.scheduled_for) FILTER (WHERE r.kind IN ('waiting', 'retrying') AND r.scheduled_for <= p_now)
       FROM (SELECT w.scheduled_for, CASE
                        WHEN w.processed_at IS NOT NULL THEN 'processed'
+                       -- It has its own lease, or it is the next message of a leased stream and is due.
                        WHEN w.lease_expiry > p_now OR h.id IS NOT NULL AND w.scheduled_for <= p_now THEN 'in_flight'
                        WHEN w.scheduled_for >= queues_never() THEN 'stopped'
                        WHEN w.failing_since IS NOT NULL THEN 'retrying'

@@ -43,6 +43,7 @@ BEGIN
     SELECT p_queue, id, p_now FROM unnest(v_streams) AS id ORDER BY id
     ON CONFLICT (queue, stream_id) DO UPDATE
        SET version = s.version + 1,
+           -- Make the stream due if it is not blocked, may still have a message to run, or has received a recovery.
            due_at = CASE WHEN s.held_by IS NULL OR s.due_at < queues_never() OR s.stream_id = ANY (v_recovering_streams)
                          THEN least(s.due_at, p_now) ELSE s.due_at END;
     RETURN v_count;
@@ -96,8 +97,10 @@ BEGIN
          WHERE s.queue = v_block.queue AND s.stream_id = v_block.stream_id AND s.held_by IS NOT NULL FOR UPDATE;
         CONTINUE WHEN NOT FOUND;
         DELETE FROM queues_stream_blocks b WHERE b.dead_letter_id = v_block.held_by;
-        -- Even without a row in queues_stream_blocks, the letter blocks the stream if held_by names it.
+        -- Skip a letter that was not blocking this stream: it had no row in queues_stream_blocks, and the stream's
+        -- held_by names another letter. held_by can name a letter without a row, if another SQL client has set it.
         CONTINUE WHEN NOT FOUND AND v_first_letter <> v_block.held_by;
+        -- Point held_by at the earliest remaining block, if any, and have drainers check the stream now.
         UPDATE wh_streams s
            SET held_by = (SELECT b.dead_letter_id FROM queues_stream_blocks b
                            WHERE b.queue = s.queue AND b.stream_id = s.stream_id ORDER BY b.position LIMIT 1),

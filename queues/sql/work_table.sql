@@ -41,9 +41,10 @@ BEGIN
     INSERT INTO queues_counter_deltas (source, removed) SELECT '{{work}}', count(*) FROM deleted HAVING count(*) > 0;
     INSERT INTO wh_arrivals (queue, stream_id)
     SELECT DISTINCT {{queue}}, w.stream_id FROM deleted w
+     -- Record an arrival if the message was delayed, or if its stream is not leased.
      WHERE w.stream_id IS NOT NULL AND (w.scheduled_for > clock_timestamp() OR (
-           -- The stream's next message may have another type or destination than the deleted one, so a drainer must
-           -- check the stream again. For a leased stream, that happens anyway when the lease ends.
+           -- The stream's next message may be in a different lane than the deleted message, so a drainer must check
+           -- the stream again. For a leased stream, that happens anyway when the lease ends.
            SELECT s.lease_token IS NULL FROM wh_streams s WHERE s.queue = {{queue}} AND s.stream_id = w.stream_id));
     RETURN NULL;
 END $$;

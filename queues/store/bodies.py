@@ -20,12 +20,15 @@ class Body(NamedTuple):
         event_data: The payload, as JSON text.
         envelope_raw: The exact bytes of the payload, if they were stored.
         message_type: None if a perspective's row refers to an event that is not in the event store.
+        sent_at: When the message was created. For a perspective's event, when the event was appended.
+        error, failure_detail: The latest failure, as text and as JSON text.
         waited: How long an event or an outbox message has been queued. For an outbox message, this time starts again
             when the circuit breaker of its destination opens.
         event_id, stream_id, version: For a perspective's event, its values in the event store. The queued row can have
             a different stream, because a sequential perspective queues all its events in a single stream.
-        is_replay: The event is older than the perspective's subscription, and was queued later by a catch-up.
-        destination, scope, is_event, flags: Set for outbox messages.
+        is_replay: The event is older than the perspective's subscription, and was queued later by a catch-up,
+            which gives a perspective the stored events that it lacks.
+        destination, scope, is_event, flags: Columns of an outbox message, which are passed on to its transport.
         recovery: For an outbox message that recovers a dead letter, the data needed to publish it.
             `queues.drainer.dispatch.load_messages` fills this in.
     """
@@ -51,6 +54,7 @@ class Body(NamedTuple):
 
 # Apart from `position`, the column names are fields of `Body`. `ANY ((SELECT ...)::uuid[])` hides the array from the
 # planner, which would otherwise estimate each element separately.
+# `queues_circuits` has the circuit breakers of outbox destinations. `CATCHING_UP` is a bit flag in `status`.
 _QUERIES = {
     INBOX: """
         SELECT position, event_data::text, metadata::text, envelope_raw, received_at AS sent_at, error,

@@ -18,7 +18,7 @@ class DestinationStatus:
     """The recent results of publishing to a destination.
 
     Attributes:
-        failures: The number of new consecutive failures, or 0 if the last publish succeeded.
+        failures: The consecutive failures that have not been saved yet, or 0 if the last publish succeeded.
         wait: The delay that the destination requested, or zero.
         error: The last error message, masked.
     """

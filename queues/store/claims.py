@@ -1,7 +1,14 @@
-"""Find due messages, and claim them under a `Lease`, through which a drainer then renews, records or releases them.
+"""Find due messages, claim them under a `Lease`, and save the results of running them.
 
-A drainer claims from one *lane* at a time: the messages of one type, destination or perspective. The SQL functions and
-their lock order are in `sql/claim.sql` and `sql/outcomes.sql`.
+A drainer uses this module in four steps:
+
+1. `admit_streams` makes the streams with new messages claimable.
+2. `list_lanes` and `find_due_lanes` find work. A *lane* is the messages of one type, destination or perspective.
+3. `Lease.claim` takes messages from one lane, and `Lease.renew` keeps them while they run.
+4. `Lease.record` saves the results. `Lease.release` gives back messages without counting an attempt.
+
+A `Queue` is the inbox, the outbox, or the queued events of one perspective. The SQL functions and their lock order are
+in `sql/claim.sql` and `sql/outcomes.sql`.
 
 Table and function names are built from `Queue.source`, which is one of three constants, so they cannot inject SQL.
 """
@@ -47,7 +54,9 @@ class ClaimedMessage(NamedTuple):
 
     Attributes:
         lane: The message type (inbox), destination (outbox) or perspective.
-        attempts, delays, releases: The attempt counts. See `AttemptCounters`.
+        attempts: All attempts, whether or not they count towards `max_attempts`.
+        delays: The attempts that raised `Delay`. They do not count.
+        releases: The attempts that were *refunded*: they do not count, because the message was not at fault.
         cycle: Increases by one each time that the message is queued again after it has become a dead letter.
         suspect: The message may have caused a crash. `attempts` then includes one attempt that does not count yet.
         max_attempts, max_delays: The message's own limits, or None if the defaults apply.
@@ -75,7 +84,8 @@ class ClaimedMessage(NamedTuple):
 
     @property
     def counters(self) -> AttemptCounters:
-        """The row's attempt counts. `has_crashed` has no column, and is stored as the failure reason LEASE_EXPIRED."""
+        """The row's attempt counts, and whether its last attempt crashed."""
+        # No column stores a crash. The failure reason LEASE_EXPIRED stands for one.
         has_crashed = self.failure_reason == FailureReason.LEASE_EXPIRED
         return AttemptCounters(self.attempts, self.delays, self.releases, self.suspect, has_crashed)
 
@@ -139,6 +149,7 @@ def delete_outgoing(message_id: UUID) -> bool:
     # This call is made for its side effects. It locks the stream before the message, as the lock order requires. It
     # also makes the stream due, so that the stream does not wait for a retry of the deleted message.
     execute("SELECT queues_run_now_wh_outbox(%s)", [message_id])
+    # Record a success and no retries. Without a token, the function does not check the lease.
     return bool(fetch_value("SELECT queues_record_wh_outbox(%s, '[]')", [uuid_array([message_id])]))
 
 
@@ -193,7 +204,8 @@ class Lease:
         """Count an attempt in the message's row before its handler is called.
 
         Args:
-            runs_once: The handler is not atomic and has only one attempt, so this attempt must never be refunded.
+            runs_once: True if the handler runs outside a transaction and has only one attempt. This attempt must then
+                count even after a crash, or the handler could run twice.
 
         Raises:
             LeaseLost: The message is no longer held under this lease.
@@ -208,6 +220,12 @@ class Lease:
 
     def record(self, *, succeeded: list[UUID], retries: list[dict[str, Any]], stream_ids: Collection[UUID]) -> None:
         """Lock the streams, delete successful messages, and update those that will be retried.
+
+        Args:
+            succeeded: The IDs of the messages to delete.
+            retries: For each message to retry, its ID, attempt counts, delay and error. `sql/outcomes.sql` lists the
+                keys.
+            stream_ids: The streams of all these messages.
 
         Raises:
             LeaseLost: At least one message is no longer held. The caller must roll back.
@@ -226,6 +244,8 @@ class Lease:
         """
         source = self.queue.source
         token = f"'{self.token}'"
+        # The call that locks the streams is an argument of the outer call, so it runs first. It returns the streams
+        # that this lease still holds.
         streams = "NULL"
         if stream_ids:
             streams = f"queues_lock_streams_{source}({quote(self.queue.name)}, {token}, '{uuid_array(stream_ids)}')"

@@ -86,7 +86,7 @@ def database_now() -> datetime:
 
 
 # For each (queue, stream) pair, only the branch for that queue's table returns rows. The queue of a perspective is
-# named "wh_perspective_events:<perspective>".
+# named "wh_perspective_events:<perspective>". A row with `processed_at` is finished, and no longer counts as queued.
 _COUNT_MESSAGES_SQL = """
 SELECT k.queue, k.stream_id, b.n
   FROM unnest(%s::text[], %s::uuid[]) AS k(queue, stream_id)

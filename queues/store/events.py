@@ -64,9 +64,12 @@ def next_position() -> int:
 
 
 def start_applying(perspective: str, stream_id: UUID) -> int | None:
-    """Lock out rebuilds for this transaction, and return the last version of a stream that a perspective has applied.
+    """Prepare to apply a stream's events to a perspective, by blocking rebuilds until the transaction ends.
 
-    Returns None if the perspective is already being rebuilt. The lock is shared, so drainers do not block each other.
+    The lock is shared, so drainers do not block each other.
+
+    Returns:
+        The highest version of the stream that the perspective has applied, or 0. None if a rebuild is in progress.
     """
     version: int | None = fetch_value("SELECT queues_start_applying(%s, %s)", [perspective, stream_id])
     return version
@@ -108,14 +111,16 @@ def advance_cursor(perspective: str, stream_id: UUID, event_id: UUID, version: i
 
 
 def is_any_queued_after(perspective: str, stream_id: UUID, versions: range, position: int) -> bool:
-    """Return True if certain events of a stream are waiting in a perspective's queue, behind a given position.
+    """Return True if any of a stream's `versions` waits in a perspective's queue at a position above `position`.
 
-    This detects events that are queued out of order. Recoveries of dead letters are ignored.
+    This detects events that are queued out of order. For example, version 5 is about to be applied, but version 4 comes
+    later in the queue.
 
     Args:
         versions: The versions of the events to look for.
         position: A position in the perspective's queue, not in the event store.
     """
+    # The last two conditions leave out finished rows (`processed_at`) and recoveries of dead letters.
     sql = """
         SELECT EXISTS (
             SELECT FROM wh_event_store e
@@ -132,6 +137,8 @@ def has_applied(perspective: str, event_type: str, *, after: int) -> bool:
 
     An event counts as applied if the perspective has reached its version in its stream, and it is not a dead letter.
     """
+    # `is_passed` means that the cursor has reached the event. `next_position()` is an upper bound that includes every
+    # existing event, and NULL means no row limit.
     sql = "SELECT true FROM queues_list_events(%s, %s, %s, %s, NULL) WHERE is_passed AND NOT is_dead LIMIT 1"
     return bool(fetch_value(sql, [perspective, event_type, after, next_position()]))
 
@@ -154,6 +161,10 @@ def get_appending_transactions(*, include_snapshots: bool) -> set[str]:
             type. It would therefore append events without queuing them for that perspective.
     """
     execute("SELECT pg_stat_clear_snapshot()")  # PostgreSQL caches `pg_stat_activity` until the transaction ends.
+    # The two sides of the OR:
+    # - A transaction that has written to the event store holds a RowExclusiveLock on that table.
+    # - With `include_snapshots`: a session holds a snapshot (`backend_xmin`), and its role may insert events. pg_dump
+    #   is left out, because it only reads.
     rows = fetch_all(
         """
         SELECT virtualtransaction FROM pg_locks

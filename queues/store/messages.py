@@ -26,6 +26,7 @@ class MessageRow:
         deduplicate: Record the ID, and skip the message if the ID was recorded before. Generated IDs do not need this.
         envelope_raw: The exact bytes of the payload, if they must be kept.
         envelope_bytes: The size of the payload.
+        scope, is_event, flags: Internal columns, which are stored as given.
     """
 
     message_id: UUID
@@ -85,7 +86,9 @@ def insert(rows: Sequence[MessageRow]) -> set[UUID]:
 
 
 def delete_unclaimed(message_id: UUID) -> bool:
-    """Cancel an inbox message by deleting it and its deduplication ID. Return True if the message was deleted.
+    """Cancel an inbox message by deleting it. Return True if the message was deleted.
+
+    Its ID is also forgotten for deduplication, so the same ID can be sent again.
 
     These messages cannot be cancelled (see `sql/cancel.sql`):
 
@@ -101,7 +104,9 @@ def insert_outgoing(row: MessageRow, destination: str) -> bool:
     Raises:
         InvalidMessage: The id belongs to a message for another destination.
     """
-    for _ in range(MAX_INSERT_ATTEMPTS):  # The conflicting message can leave the outbox between the two statements.
+    # The INSERT does nothing if a message with this ID is queued. That message can leave the outbox before the SELECT
+    # reads its destination. In that case, try the INSERT again.
+    for _ in range(MAX_INSERT_ATTEMPTS):
         if _insert(_INSERT_OUTBOX, [{**_serialize(row), "destination": destination}]):
             return True
         if queued := fetch_all("SELECT destination FROM wh_outbox WHERE message_id = %s", [row.message_id]):

@@ -25,7 +25,7 @@ class RunningMessage(NamedTuple):
 
 
 # `||` merges JSON objects, so an update keeps the metadata keys that this heartbeat leaves out. The key "message"
-# describes the running message. It is null without one, because `NULL || ...` is NULL.
+# describes the running message. If no message is running, its parameter is NULL, and `NULL || ...` is NULL too.
 _SAVE_HEARTBEAT = """
 INSERT INTO wh_service_instances AS i (instance_id, service_name, host_name, process_id, metadata)
 VALUES (%s, %s, %s, %s, %s::jsonb || jsonb_build_object(

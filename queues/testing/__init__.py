@@ -69,6 +69,7 @@ def run(
             testing.run("payments.ChargeCard", {"order_id": declined_order.pk})
     """
     handler = registry.get(message_type)
+    # The registry also holds dead-letter hooks, which have `hook_for` set. Those are called with `run_hook`.
     if handler is None or handler.hook_for is not None:
         raise NoHandler(f"No handler is registered for {message_type}.")
     message = _build_message(handler, INBOX, handler.type, payload, attempts=attempts, delays=delays)
@@ -109,6 +110,7 @@ def apply(
         assert OrderTotal.objects.get().cents == 700
     """
     projection = registry.projection(perspective)
+    # Maps each name of an event type, including its names before or after a rename, to the name that is registered.
     applied_types = registry.with_other_names(projection.event_types) if projection else {}
     if projection is None or event_type not in applied_types:
         raise NoHandler(f"No projection applies {event_type} to {perspective}.")
@@ -161,6 +163,7 @@ def run_hook(
     handler = registry.get(get_hook_type(message_type))
     if handler is None or handler.hook_for is None:
         raise NoHandler(f"No dead-letter hook is registered for {message_type}.")
+    # In production, a hook is triggered by an inbox message that describes the dead letter. Build such a message.
     notification = {
         "dead_letter_id": str(uuid7()),
         "source": INBOX,
@@ -177,6 +180,7 @@ def run_hook(
     limits = conf().payload_limits()
     encoded = encode_payload(payload, encoder=get_json_encoder(), limits=limits)
     metadata = json.dumps({"headers": dict(headers or {})})
+    # The failed message's payload and headers would be read from the stored letter. Supply them through `read` instead.
     body = StoredBody(event_data=encoded.json, metadata=metadata, envelope_raw=encoded.raw)
     letter = parse_hook_message(message, read=lambda _: body, limits=limits)
     return call_with_message(handler.function, replace(letter, is_recovery_scheduled=is_recovery_scheduled))

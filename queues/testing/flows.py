@@ -75,7 +75,7 @@ class FlowReport(DrainReport):
             - inbox messages without a handler
             - outbox messages without a route
             - events without a projection
-            - events whose perspective is still waiting to apply older events
+            - events whose perspective is not running, for example because it is new and is still being prepared
     """
 
     failures: list[Failed] = field(default_factory=list)
@@ -146,7 +146,7 @@ def _collect_failures(report: FlowReport) -> Iterator[None]:
     """
 
     def add(result: Result, failure: Failure) -> None:
-        message_type = result.delivery.event_type or result.delivery.row.message_type
+        message_type = result.delivery.event_type or result.delivery.row.message_type  # Only events have `event_type`.
         report.failures.append(Failed(type=message_type, exception=result.exception, error=failure.text))
 
     token = failure_observer.set(add)
@@ -156,6 +156,7 @@ def _collect_failures(report: FlowReport) -> Iterator[None]:
         failure_observer.reset(token)
         lines = [f"{failed.type} failed: {failed.error}\n" for failed in report.failures]
         lines += [f"{name} is still queued, because nothing handles it.\n" for name in sorted(report.unhandled)]
+        # `dict.fromkeys` removes repeated lines and keeps their order.
         sys.stderr.writelines(dict.fromkeys(lines))
 
 
@@ -188,7 +189,10 @@ class _Backlog(NamedTuple):
 
 
 def _list_backlogs(source: str) -> list[_Backlog]:
-    """Return the messages that are still queued in a source, grouped by type, and by destination or perspective."""
+    """Return the messages that are still queued in a source, grouped by type, and by destination or perspective.
+
+    A row with `processed_at` is finished, so it is left out.
+    """
     if source == PERSPECTIVES:
         return _list_event_backlogs()
     if source == OUTBOX:
@@ -210,6 +214,7 @@ def _list_event_backlogs() -> list[_Backlog]:
     """Return the events that are still queued, grouped by perspective and event type."""
     stored_type = Subquery(StoredEvent.objects.filter(pk=OuterRef("event_id")).values("event_type"))
     rows = PerspectiveEvent.objects.annotate(type=stored_type).filter(processed_at=None, type__isnull=False)
+    # Drainers claim a perspective's events only while its stage is RUNNING.
     running = set(Perspective.objects.filter(stage=Stage.RUNNING).values_list("key", flat=True))
     subscribed = load_subscribed_types()
     backlogs = []
@@ -219,6 +224,7 @@ def _list_event_backlogs() -> list[_Backlog]:
         if projection and perspective in running:
             # If the perspective no longer subscribes to this type, the drainer discards the events, so none is stuck.
             is_discarded = event_type not in subscribed[perspective]
+            # `with_other_names` adds the names that the types have before or after a rename.
             is_handled = is_discarded or event_type in registry.with_other_names(projection.event_types)
         backlogs.append(_Backlog(event_type, rows.filter(perspective_name=perspective, type=event_type), is_handled))
     return backlogs
@@ -230,8 +236,9 @@ def _skip_next_delay(backlogs: Sequence[_Backlog], *, after: datetime) -> bool:
     A message is delayed if it is due later than `after`. The due times of all delayed messages are made earlier by the
     same amount, so the messages keep their order.
 
-    Backlogs that nothing handles are left out. The drainer would postpone their events again after every skip.
+    Backlogs that nothing handles are left out, because the drainer would postpone their events again after every skip.
     """
+    # STOPPED_UNTIL is the due time of the messages that an operator has stopped. Those must keep waiting.
     delayed = [
         backlog.rows.filter(scheduled_for__gt=after, scheduled_for__lt=STOPPED_UNTIL)
         for backlog in backlogs

@@ -33,7 +33,7 @@ def prepare_replay(export: Export, **task_options: bool) -> Replay:
         CannotReplay: The payload cannot be read, or cannot be passed to the task with these options.
         NoHandler: The project does not have the letter's code.
     """
-    if not export.has_task:
+    if not export.has_task:  # The letter is a message of these queues, not a Celery task.
         return _prepare_handler(export)
     autodiscover_modules("tasks")
     return prepare_task(current_app, export, **task_options)
@@ -72,11 +72,13 @@ def _prepare_handler(export: Export) -> Replay:
         dead_letter_id=as_uuid(letter["dead_letter_id"]) if cycle > 1 else None,
         version=(letter.get("event_version") or 1) if perspective else None,
     )
+    # A projection sees the event's ID as `message.id`, not the ID of the queue's row.
     message_id = as_uuid(letter.get("event_id")) or letter["message_id"]
     message = Message(id=message_id, type=registered_type, payload=payload, headers=export.headers, meta=meta, raw=body)
 
     def call_handler(deadline: float | None) -> object:
-        calling.deadline_getter.set(lambda: deadline)
+        calling.deadline_getter.set(lambda: deadline)  # An async handler is cancelled at this time.
+        # `hook_for` is set for an `on_dead_letter` hook, which takes a `DeadLetter` instead of a `Message`.
         argument = hooks.parse_dead_letter(message) if handler.hook_for else message
         return calling.call_with_message(handler.function, argument)
 

@@ -42,6 +42,7 @@ def roll_back_writes(*, is_atomic: bool) -> Iterator[None]:
 
     def begin(connection: Any) -> Any:
         """Open a transaction that cannot be committed, and return its entered `atomic` context manager."""
+        # `is_atomic` covers only the calling thread's default connection. All other connections expect autocommit.
         expects_transaction = is_atomic and connection.alias == DEFAULT_DB_ALIAS and connection in thread_connections
         atomic = transaction.atomic(connection.alias)
         atomic.__enter__()
@@ -55,6 +56,7 @@ def roll_back_writes(*, is_atomic: bool) -> Iterator[None]:
 
     def on_connect(connection: Any, **_: Any) -> None:
         """Start a transaction on a connection that is opened during the block, for example by another thread."""
+        # `atomic` finds its connection by alias, so it cannot cover a connection that is not in `connections`.
         if connections[connection.alias] is connection:
             begin(connection)
             # The block may end on another thread, which cannot exit this `atomic`. Closing the connection rolls back.
@@ -104,7 +106,7 @@ class _AutocommitEmulation:
             result = execute(sql, params, many, context)
             self._track_savepoint(match["command"].upper(), match["name"])
             return result
-        if self.savepoints:
+        if self.savepoints:  # The query is inside one of the replayed code's `atomic()` blocks.
             return execute(sql, params, many, context)
 
         connection = context["connection"]

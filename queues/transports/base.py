@@ -16,8 +16,8 @@ class OutgoingMessage:
         envelope_raw: The original payload bytes, if stored. They take precedence over `event_data`.
         envelope_bytes: The size of the payload in bytes.
         metadata: `{"headers": {...}, "stream": "name"}`. Both keys are optional.
-        waited: How long the message has waited for its destination since it was created. If the destination's circuit
-            breaker opened later, the time counts from then.
+        waited: How long the message has waited for its destination. The time counts from the message's creation, or
+            from the opening of the destination's circuit breaker, whichever is later.
         recovery_token: Set if the message is the recovery of a dead letter. The consumer uses the token to confirm that
             it has processed the message.
         preloaded: Data about that dead letter, loaded in advance. Only the transport that sends recoveries needs it.

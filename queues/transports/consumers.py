@@ -2,6 +2,8 @@
 
 `open_consumer` returns the `Consumer` for the broker. A message stays on the broker until it is acknowledged, so a
 crash between fetching and storing it loses nothing.
+
+A batch is limited by count (`tuning.RECEIVE_BATCH`) and by size (`tuning.CLAIM_BYTES`).
 """
 
 import base64
@@ -115,7 +117,7 @@ class AmqpConsumer:
         self._queue = queue
         self._buffer: list[IncomingMessage] = []
         channel.auto_decode = False  # Keep the original bytes, whichever encoding the sender declares.
-        channel.basic_qos(0, tuning.RECEIVE_BATCH, False)
+        channel.basic_qos(0, tuning.RECEIVE_BATCH, False)  # Limit unacknowledged messages by count, not by size.
         KombuConsumer(channel, [Queue(queue)], on_message=self._on_message, auto_declare=False).consume()
 
     def fetch(self, *, wait: float) -> list[IncomingMessage]:
@@ -193,7 +195,8 @@ class RedisConsumer:
         if not batch and wait > 0:
             # Wait for a message without removing it. BLMOVE blocks until the list has an item, and moving that item
             # from the right end to the right end of the same list changes nothing. The wait must end before
-            # the socket's timeout does, so it is limited to half of that timeout.
+            # the socket's timeout does, so it is limited to half of that timeout. Only the first priority list is
+            # watched. A message in another list is found after the wait.
             timeout = min(wait, conf().transport_timeout_seconds / 2)
             self._client.blmove(self._keys[0], self._keys[0], timeout, "RIGHT", "RIGHT")
             batch = self._peek()
@@ -203,7 +206,7 @@ class RedisConsumer:
         with self._client.pipeline(transaction=False) as pipeline:
             for message in batch:
                 key, item = message.tag
-                pipeline.lrem(key, -1, item)
+                pipeline.lrem(key, -1, item)  # -1 removes one match, searching from the oldest end of the list.
             pipeline.execute()
 
     def is_empty(self) -> bool:

@@ -90,7 +90,8 @@ class IncomingMessage:
     def get_id(self) -> UUID | None:
         """Return the UUID by which the inbox deduplicates the message, or None if the message has no usable ID.
 
-        If the sender's ID is not a UUID, a UUID is derived from that ID and the CloudEvents `source` attribute.
+        If the sender's ID is not a UUID, a UUID is derived from that ID and the CloudEvents `source` attribute. If the
+        sender gave no ID, `delivery_id` is used.
         """
         sender_id = self.message_id or self._get_attribute("id")
         if not sender_id:

@@ -88,7 +88,7 @@ class ConnectionErrors:
         self.latest: KafkaError | None = None
 
     def __call__(self, error: KafkaError) -> None:
-        if error.code() != KafkaError._ALL_BROKERS_DOWN:
+        if error.code() != KafkaError._ALL_BROKERS_DOWN:  # That error is a summary, and would hide the real cause.
             self.latest = error
 
     def describe(self, error: KafkaError) -> str:

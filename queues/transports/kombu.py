@@ -67,7 +67,8 @@ class KombuTransport:
             Unroutable: The exchange does not exist, or has no binding for the message.
             ExchangeRefused: A queue of the exchange has refused the message.
         """
-        if route_error := self.find_route_error():  # A worker can start without the system checks.
+        # Django's system checks report this too, but a worker can skip them.
+        if route_error := self.find_route_error():
             raise NotReady(route_error)
         if self.exchange:
             self._send_to_exchange(message)
@@ -87,7 +88,7 @@ class KombuTransport:
             raise Unroutable(reason) from None
         except NotReady as error:
             if not isinstance(error.__cause__, MessageNacked):
-                raise
+                raise  # A real outage. A nack, in contrast, means that the broker is up and has refused the message.
             raise ExchangeRefused(
                 f'A queue of the exchange "{self.exchange}" refused the message, and may be full. '
                 "Each attempt can give the other queues a copy."
@@ -109,7 +110,7 @@ class KombuTransport:
                 routing_key=routing_key,
                 headers=cloudevents.build_headers(message),
                 properties=properties,
-                must_be_declared=True,
+                must_be_declared=True,  # On Redis, fail if the queue has not been declared.
             )
 
 

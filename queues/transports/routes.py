@@ -50,7 +50,10 @@ def get_transport(destination: str | None) -> Transport:
 def has_route(destination: str) -> bool:
     """Return True if a destination has an entry in the ROUTES setting, or does not need an entry.
 
-    Destinations with a reserved prefix need no entry, because Deadletters provides their transport.
+    Two kinds of destination need no entry:
+
+    - Those with a prefix in RESERVED_PREFIXES, because Deadletters provides their transport.
+    - Those with REMOTE_PREFIX, because the workers of other services claim their messages over HTTP.
     """
     return destination.startswith((REMOTE_PREFIX, *RESERVED_PREFIXES)) or _find_route(destination) is not None
 

@@ -47,7 +47,7 @@ def log_warnings(sources: Collection[str], *, child_processes: int = 0) -> None:
 def _check_database_limit(sources: Collection[str], child_processes: int) -> None:
     """Warn if the worker could use more than half of the connections that PostgreSQL allows."""
     per_process = connections.count_reserved_connections()
-    if sources:
+    if sources:  # A worker without sources runs no handlers.
         per_process += connections.count_handler_connections()
     processes = max(child_processes, 1)
     for_main_process = 1 if child_processes else 0  # The parent of a pool normally needs one connection of its own.
@@ -63,6 +63,7 @@ def _check_database_limit(sources: Collection[str], child_processes: int) -> Non
     if not sources:
         remedy = "Run fewer processes, or raise that limit."
     elif connections.get_project_pool_size():
+        # The project has its own pool, whose size replaces the handlers' share of MAX_CONNECTIONS.
         remedy = f"Lower {POOL_SETTING}, or run fewer processes."
     elif suggested_max >= MIN_CONNECTIONS:
         remedy = f"Set {SETTING} to {suggested_max} or less, or run fewer processes."
@@ -89,6 +90,7 @@ def _check_concurrency(sources: Collection[str]) -> None:
 
     An atomic handler runs in a transaction, so each of its running messages needs a connection.
     """
+    # One message type cannot use the whole pool. Unless the pool has only one connection, one is kept for other types.
     reachable = connections.count_usable_by_one_type(connections.count_handler_connections(), is_running=False)
     setting = POOL_SETTING if connections.get_project_pool_size() else SETTING
     for handler in _list_handlers(sources):

@@ -6,7 +6,7 @@ the lease that a worker holds on its messages. So each purpose has connections o
 - The drain loop has one, on which it claims messages and renews their leases.
 - Short queries share one. These are polls, heartbeats and the lease renewals of periodic jobs.
 - Periodic jobs have two, or one if MAX_CONNECTIONS is low.
-- Handlers share the rest, in Django's connection pool.
+- Handlers share the rest, in Django's connection pool. If the project configures its own pool, that size applies.
 
 The connections for short queries and periodic jobs are closed after each use, and never come from a pool. That is
 because Celery's main process needs them too, and the processes that it forks must not inherit a pool.
@@ -223,7 +223,7 @@ def _close_and_wait(connection: Any) -> None:
         duplicate.settimeout(CLOSE_SECONDS)
         while duplicate.recv(1024):  # With TLS, the server first sends a closing message.
             pass
-    connection.close()
+    connection.close()  # The block above is skipped if the socket cannot be duplicated.
 
 
 def _duplicate_socket(connection: Any) -> socket.socket:

@@ -1,8 +1,12 @@
 """Report workers and their processes in `wh_service_instances`, and read what other workers have reported.
 
-Each process that drains (runs queued messages) has a row, which the function `beat` renews. That function is unrelated
-to Celery beat. A Celery worker also has a row of its own, which its main process renews even while the pool is idle,
-busy or being replaced.
+There are two kinds of row:
+
+- Each *process* that drains (runs queued messages) has a row, which the function `beat` renews.
+- Each *Celery worker* has a row too, which `CeleryWorker.beat` renews from the worker's main process. These heartbeats
+  continue while the worker's pool is idle, busy or being replaced.
+
+Here, `beat` means "save a heartbeat". It is unrelated to Celery beat.
 
 The `metadata` of a process is a JSON object:
 
@@ -19,7 +23,7 @@ The row of a Celery worker has these keys in place of `draining` and `sources`:
 
 - `name`: the worker's node name.
 - `celery_queues`: the queues of the CELERY_QUEUES setting that the worker consumes.
-- `drains`: whether the worker consumes the Celery queue of a source. If not, it reports no handlers.
+- `drains`: whether the worker consumes the Celery queue of a source. If not, the row has no `types` or `perspectives`.
 - `is_busy`: whether every pool process has a task.
 - `has_broker`: whether the worker is connected to the broker.
 """
@@ -92,7 +96,7 @@ class CeleryWorker(threading.Thread):
                     self.beat()
             except Exception as error:
                 log.warning("heartbeat_failed", error=str(error))
-        if self.get_queues():
+        if self.get_queues():  # A worker that consumes none of our Celery queues has no row.
             with suppress(Error), connect_for_short_queries():
                 workers.mark_stopped(self.id)
 
@@ -116,6 +120,7 @@ class CeleryWorker(threading.Thread):
         """Save a heartbeat for this Celery worker. A worker that consumes none of our Celery queues saves nothing."""
         if not (queues := self.get_queues()):
             return
+        # SHORT_NAMES gives the CELERY_QUEUES key of each source: "inbox", "outbox" and "perspectives".
         drains = any(conf().get_celery_queue(role) in queues for role in SHORT_NAMES.values())
         # With --autoscale, an idle pool can have no processes. It must not look busy, so also use its configured size.
         running_processes = self.controller.pool.num_processes
@@ -183,7 +188,7 @@ def _describe_handlers() -> dict[str, Any]:
 def get_recent_instances() -> QuerySet[ServiceInstance]:
     """Return the workers and processes that are live, or that may only be restarting.
 
-    These have sent a recent heartbeat. The limit is the longer of UNHANDLED_GRACE_SECONDS and INSTANCE_TIMEOUT_SECONDS.
+    Their last heartbeat is within UNHANDLED_GRACE_SECONDS or INSTANCE_TIMEOUT_SECONDS, whichever is longer.
     """
     window = timedelta(seconds=max(conf().unhandled_grace_seconds, conf().instance_timeout_seconds))
     return ServiceInstance.objects.filter(last_heartbeat_at__gt=Now() - window)
@@ -209,6 +214,7 @@ def get_live_builds() -> Sequence[Build]:
     ordered by service and name.
     """
     since = Now() - timedelta(seconds=conf().instance_timeout_seconds)
+    # Exclude only the rows that say `drains: false`. A process's row has no such key, and `metadata` can be NULL.
     drains = Q(metadata__isnull=True) | ~Q(metadata__contains={"drains": False})
     instances: Any = ServiceInstance.objects.filter(drains, last_heartbeat_at__gt=since)
     types: defaultdict[tuple[str, str | None], set[str]] = defaultdict(set)
@@ -223,6 +229,7 @@ def get_live_builds() -> Sequence[Build]:
 
 
 def delete_stale() -> None:
-    """Delete old heartbeats. A worker's row is kept for a day, and the row of a pool process for an hour."""
+    """Delete old heartbeats. The row of a pool process is kept for an hour, and any other row for a day."""
+    # Only the row of a pool process has the key "worker", which names its Celery worker.
     is_old_process = Q(metadata__has_key="worker", last_heartbeat_at__lt=Now() - timedelta(hours=1))
     ServiceInstance.objects.filter(is_old_process | Q(last_heartbeat_at__lt=Now() - timedelta(days=1))).delete()

@@ -29,12 +29,12 @@ from queues.conf import DEFAULT_CELERY_QUEUES, conf
 
 TICK_TASK = "queues.tick"
 QUEUE_HEADER = "configured_queue"
-"""The header in which a django-celery-beat row stores the queue that the CELERY_QUEUES setting gave it.
+"""A key in the `headers` of a django-celery-beat row. It remembers the queue that the row got from CELERY_QUEUES.
 
-If the row's queue differs from this value, an administrator has chosen that queue, and it is left alone.
+If the row now has another queue, an administrator has chosen that queue, so changes to the setting no longer apply.
 """
 ENTRY_HEADER = "configured_task"
-"""The header in which a django-celery-beat row stores its entry's task, so that an edited row can still be found."""
+"""A key in the `headers` of a django-celery-beat row. It stores the entry's task, to find the row after an edit."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -44,7 +44,7 @@ class Entry:
     name: str
     task: str
     role: str
-    """A key of CELERY_QUEUES."""
+    """The key of the CELERY_QUEUES setting that gives the task's Celery queue, such as "inbox"."""
     seconds: float | None = None
     """The interval, or None for POLL_INTERVAL_SECONDS."""
 
@@ -88,6 +88,7 @@ class Timetable:
             if isinstance(schedule, schedules.schedule):  # A fixed interval.
                 times.append(last_run_at + schedule.run_every if last_run_at else since)
                 continue
+            # A crontab, or a solar or clocked (single-run) schedule of django-celery-beat.
             start = last_run_at or since
             # A crontab compares the hour of `start` as given, so convert `start` to the schedule's time zone.
             time = now + schedule.remaining_estimate(start.astimezone(schedule.tz))
@@ -99,18 +100,14 @@ class Timetable:
 def get_timetable(entry: Entry) -> Timetable:
     """Return the schedules on which beat actually sends an entry's task.
 
-    The schedule can come from three places, each of which replaces those before it:
-
-    1. The entry's own interval.
-    2. An item in the project's `beat_schedule` setting.
-    3. The task's `PeriodicTask` rows, if django-celery-beat is installed.
+    The task's django-celery-beat rows take precedence, then the `beat_schedule` setting, then the entry's own interval.
 
     Makes at most one query, plus one for each row with a solar or clocked schedule.
     """
     overrides = _get_overrides(entry, current_app)
     intervals = [override["schedule"] for override in overrides.values()] or [entry.interval_seconds]
     configured = [schedules.maybe_schedule(interval) for interval in intervals]
-    # A project disables an entry by giving the entry's name to an item that runs another task.
+    # To disable an entry, a project adds a `beat_schedule` item with the entry's name but a different task.
     is_replaced_by_other_task = any(override["task"] != entry.task for override in overrides.values())
     if is_replaced_by_other_task:
         return Timetable(schedules=[])
@@ -118,8 +115,9 @@ def get_timetable(entry: Entry) -> Timetable:
         return Timetable(schedules=configured)
 
     rows = _get_active_rows(entry, override_names=list(overrides))
-    # Having django-celery-beat installed does not prove that beat uses its scheduler. A row that has run does prove it.
-    # Until then, trust the overrides, because every scheduler follows them.
+    # If there are both overrides and rows, the rows apply only if beat uses django-celery-beat's scheduler. Having the
+    # app installed does not prove that, but a row that has run does. Until a row has run, trust the overrides, because
+    # every scheduler follows them.
     has_run_a_row = any(row.last_run_at for row in rows)
     if overrides and rows and not has_run_a_row:
         return Timetable(schedules=configured)
@@ -187,6 +185,7 @@ def add_to_beat(sender: Service, **_: Any) -> None:
             scheduler.schedule_changed()
             create_database_entries()
             return
+    # Any other scheduler gets the entries directly, apart from those that the project overrides.
     scheduler.update_from_dict(
         {
             entry.name: {
@@ -269,6 +268,7 @@ def _update_row(row: Any, entry: Entry) -> None:
     except (ValueError, TypeError):
         return
     headers = {**stored, ENTRY_HEADER: entry.task}
+    # A row without QUEUE_HEADER is assumed to have started with the default queue.
     previously_configured_queue = headers.get(QUEUE_HEADER, DEFAULT_CELERY_QUEUES[entry.role])
     was_chosen_in_admin = row.queue != previously_configured_queue
     if row.queue != entry.queue and not was_chosen_in_admin:

@@ -60,6 +60,7 @@ def defer_sigterm() -> Iterator[None]:
     its own. If that report comes, the block continues. Otherwise the previous signal handler is called.
     """
     previous = signal.getsignal(signal.SIGTERM)
+    # Change nothing in the main process, or if there is no Python signal handler to fall back to.
     if current_process().name == "MainProcess" or not callable(previous):
         yield
         return

@@ -1,7 +1,8 @@
 """Wake-ups: Celery tasks that tell workers to look for new work in the database.
 
-A wake-up contains no message, and never expires. If it is lost, the work only waits for the next periodic poll. So
-wake-ups are published by a background thread, and a broker failure is logged without delaying or failing the caller.
+The messages stay in the database, so losing a wake-up only delays them until the next periodic poll. Wake-ups are
+therefore published by a background thread, and a broker failure is logged without delaying or failing the caller.
+A wake-up never expires.
 """
 
 import atexit

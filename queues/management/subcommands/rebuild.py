@@ -4,6 +4,9 @@ A whole rebuild empties the read model, and queues all of its events again as a 
 those events alongside any running workers, and shows a progress bar. If the command is interrupted, the workers finish
 the catch-up. With `--stream`, each named stream is instead rebuilt in one transaction.
 
+The project supplies the functions that empty its read model, as options of `@projects`. `reset` deletes all the data,
+and `rewind` deletes the data of one stream. A projection can have either, both or neither.
+
 The database work is in `queues.perspectives.rebuild` and `queues.perspectives.catch_up`.
 """
 
@@ -49,7 +52,9 @@ class Command(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         name = options["perspective"]
+        # Store this build's perspectives in the database, and load their primary keys into `perspective_keys`.
         subscribe()
+        # A perspective keeps its key when it is renamed, so a former name finds the projection too.
         stored = find_perspective(name)
         projection = registry.projection(stored.key if stored else name)
         if projection is None or projection.perspective not in registry.perspective_keys:
@@ -67,12 +72,15 @@ class Command(BaseCommand):
         """Rebuild the streams named by `--stream`, or else start or resume a rebuild of the whole perspective."""
         projection = self.projection
         perspective = self._wait_until_running()
+        # Raises RebuildError if this build's projection lacks an event type or option that another build has declared.
         rebuild.check_build(projection, perspective)
         can_be_emptied = projection.reset or projection.rewind
         if self.options["stream"]:
             self._rebuild_streams(perspective)
             return
-        # A read model that cannot be emptied cannot start over, but its current catch-up can still be finished.
+        # A read model that cannot be emptied cannot start over, so just apply the events that its catch-up still has
+        # queued (`catch_up_events`). That is not enough if `rebuild_reason` is set: the read model may then no longer
+        # match the events that it has already applied.
         if perspective.catch_up_events.exists() and not can_be_emptied and not perspective.rebuild_reason:
             self.stdout.write("The perspective is catching up. Nothing is reset.")
         elif not self._should_resume(perspective):
@@ -89,11 +97,13 @@ class Command(BaseCommand):
 
     def _should_resume(self, perspective: Perspective) -> bool:
         """Return True to continue an unfinished rebuild, or False to empty the read model and start over."""
+        # `reset_build` is the build that emptied the read model. It is set only during a rebuild.
         is_unfinished = bool(perspective.reset_build) and perspective.catch_up_events.exists()
         if self.options["resume"] and not is_unfinished:
             raise CommandError("There is no unfinished rebuild to resume.")
         if not is_unfinished or self.options["restart"]:
             return False
+        # `can_resume` is True if this build started the rebuild, and no reason for another rebuild has arisen since.
         if self.options["resume"] or rebuild.can_resume(perspective):
             self.stdout.write("Resuming an unfinished rebuild. Use --restart to start over.")
             return True
@@ -103,11 +113,15 @@ class Command(BaseCommand):
     def _wait_until_running(self) -> Perspective:
         """Queue the events that the perspective lacks, and return the perspective once its stage is RUNNING.
 
+        Drainers apply a perspective's events only in that stage.
+
         Raises:
-            CommandError: The perspective may be an undeclared rename, or it made no progress for `PATIENCE_SECONDS`.
+            CommandError: There was no progress for `PATIENCE_SECONDS`. Or the perspective is new and waits for an
+                operator, because it may be an existing perspective under a new name.
         """
         deadline = time.monotonic() + PATIENCE_SECONDS
         while True:
+            # Take one step of the catch-up. The result is True if another step can follow at once.
             if catch_up.advance(self.key):
                 # Queueing events creates `Arrival` rows, which announce new work to the drainers. A backlog of those
                 # rows would slow the polls of every queue, so process them after each step.
@@ -134,7 +148,9 @@ class Command(BaseCommand):
         """
         perspective = self._wait_until_running()
         total = remaining = perspective.catch_up_events.count()
-        blocks = perspective.catch_up_blocks  # A queryset of the dead letters' blocks. Each `exists()` queries again.
+        # Has a row for each stream that is blocked because an event of the catch-up has become a dead letter. This is a
+        # queryset, so each `exists()` queries again.
+        blocks = perspective.catch_up_blocks
         deadline = time.monotonic() + PATIENCE_SECONDS
         try:
             with tqdm(total=total, desc=perspective.name, unit="event", mininterval=1) as progress:
@@ -161,11 +177,14 @@ class Command(BaseCommand):
         if remaining:
             raise CommandError(f"{remaining:,} event(s) are left to the workers. The Queues page shows their progress.")
         self.stdout.write(f"{perspective.name} has caught up.")
+        # A rebuild skips the events that are marked by a `DeadEvent` row.
         if DeadEvent.objects.filter(perspective_name=self.key).exists():
             self.stderr.write("It lacks events that are dead-lettered or were given up. See the Queues page.")
 
     def _rebuild_streams(self, perspective: Perspective) -> None:
         """Rebuild each named stream, even after a failure. Raise CommandError at the end if any failed."""
+        # One stream cannot be rebuilt if the streams share data (`is_sequential`), or if the projection can only delete
+        # all of its data at once.
         if perspective.is_sequential or (self.projection.reset and not self.projection.rewind):
             raise CommandError(f"{self.projection.perspective} can only be rebuilt as a whole. Remove --stream.")
         rebuilt = applied = failed = 0

@@ -19,12 +19,13 @@ from queues.masking.secrets.values import is_empty, is_known_word, is_plain_word
 
 Span = tuple[int, int]
 
+# The alphabets of keys. Each matches one character.
 _ID = "[A-Za-z0-9]"
 _HEX = "[0-9a-f]"
 _URL64 = "[A-Za-z0-9_-]"
 _BASE64 = "[A-Za-z0-9+/=_-]"
-# The random part of a key, which must have a digit or a capital. That rules out ordinary lower-case names that happen
-# to start with a vendor's prefix.
+# The first 20 characters of the random part of a key. That part must have a digit or a capital, which rules out
+# ordinary lower-case names that happen to start with a vendor's prefix.
 _RANDOM = rf"(?=[a-z_-]{{0,30}}+[A-Z0-9]){_URL64}{{20}}"
 
 # Each pattern matches the start of a key, as its vendor publishes it. The rest of the word is masked with it, so a key
@@ -113,12 +114,12 @@ _CARD_START = re.compile(r"[2-6][0-9]{3}[ -]?[0-9]{4}")
 _MIN_KEY_LENGTH = 15
 _MAX_REMEMBERED_LENGTH = 200  # The longest word that `_has_key` caches.
 _LONG_WORD = re.compile(rf"[\w.~+/=:$%-]{{{_MIN_KEY_LENGTH},}}+", re.ASCII)
-# Almost every key has a capital, or 13 lower-case letters and digits in a row. The keys that may have neither contain
-# one of `_KEYS_WITH_SHORT_PARTS`.
+# A quick test of whether a word can be a key. Almost every key has a capital, or 13 lower-case letters and digits in a
+# row, and so matches `_KEY_PART`. The remaining keys contain one of the strings in `_KEYS_WITH_SHORT_PARTS`.
 _KEY_PART = re.compile(r"[^A-Z]*+[A-Z]|(?>[a-z0-9]{0,12}+[^a-z0-9])*+[a-z0-9]{13}")
 _KEYS_WITH_SHORT_PARTS = ("_live_", "_test_", "xox", "access-", "pat-", "amzn.")
 
-_QUOTED = r"""(?: '(?>[^'\n]|'')*+'? | "[^"\n]*+"? )"""
+_QUOTED = r"""(?: '(?>[^'\n]|'')*+'? | "[^"\n]*+"? )"""  # A quoted string, whose closing quote may be missing.
 _NEXT = r"""(?: [ ]++ | ['"],[ ]?['"] )"""  # Between the arguments of a command, as a string or as a list.
 _ARGUMENT = rf"""(?P<secret> {_QUOTED} | [^\s'"-][^\s'"]*+ )"""  # A command's argument, but not its next option.
 _SEGMENT = r"[\w@.~%=•-]"  # One character of a segment of a URL's path.
@@ -148,13 +149,16 @@ _SYNTAX_PATTERNS = {
                         [\w./+=$,:-]{20,}+ )""",
     "django-insecure-": r"""django-insecure- (?P<secret> [^\s'"]++ )""",
     "sha}": r"\{S?SHA\} (?P<secret> [\w+/=]{20,}+ )",
-    # Credentials in URLs and connection strings. First, the password or token before the "@" of a URL.
+    # Credentials in URLs and connection strings.
+    # The first line of the next pattern is for "://user:password@", and the second for "://token@", where the token has
+    # at least 20 characters. In a truncated URL, a truncation marker ("…") can take the place of the "@". A password
+    # can also run to the end of the text, but a port number, as in "://host:5432", is not masked.
     "://": r"""
         :// (?: [^\s:/\[]{0,200}+ : (?= [^\s/]{0,2000}@ | [^\s/…]{1,2000}+ \n?… | (?!\d{1,5}\W*+\Z) [^\s/]++ \Z )
               | (?= [^\s:/@]{20,}+ @ | [^\s:/@.…]++ \n?… ) )        # A token in the place of the user
         (?P<secret> [^\s/"]+ (?=@) | [^\s/]+ (?=@) | [^\s/…]++ )    # It may have been truncated before it was stored.
     """,
-    # The same, where the password contains a slash or the slashes are escaped
+    # A password in a URL, where the password contains a slash or the slashes of "://" are escaped
     "@": r"""(?: :// | :\\/\\/ ) [\w.%-]{0,100}+ : (?! \d{1,5}\b ) (?P<secret> [^\s@'"]{1,200}+ ) @ \w""",
     "@tcp(": r"""(?<![\w.-]) [\w.-]++ : (?P<secret> \S{1,200}? ) @tcp\(""",  # Go's MySQL driver
     "jdbc:oracle": r"jdbc:oracle:\w++:\w++/ (?P<secret> [^\s@]{1,200}+ ) @",
@@ -220,10 +224,11 @@ _BASIC = re.compile(r"\bbasic\s++•*+(?P<secret>[A-Za-z0-9+/]{6,}+)=*+", re.IGN
 # 1,234 characters)". The group `middle` matches if the middle was removed, so that more text follows.
 _CUT = re.compile(r"\n?… \(truncated, [\d,]++ characters\)(?P<middle> …\n)?")
 _MAX_CUT_WORD = 100
-# The word before a cut, or several groups of digits of a card number. Matches reversed text.
+# The last word before a cut, together with any preceding digit groups of a card number. Matches reversed text.
 _LAST_WORD = re.compile(r"[^\s•]++(?> \d{4,6}\b)*+")
 # The text after a cut, up to the next line that starts a stack frame or an exception. The limit of 4,000 characters is
-# enough for a private key.
+# enough for a private key. The first line of the pattern skips text that is already masked. The last line finishes a
+# word that the limit has split.
 _AFTER_CUT = re.compile(
     r"""
     (?! • )
@@ -246,7 +251,7 @@ def find_at_cuts(text: str) -> Iterator[Span]:
     """
     if "… (truncated" not in text:
         return
-    masked_until = 0
+    masked_until = 0  # Where the span after the previous marker ends. A marker inside that span starts no new one.
     for cut in _CUT.finditer(text):
         text_before = text[max(cut.start() - _MAX_CUT_WORD, 0) : cut.start()]
         word = _LAST_WORD.match(text_before[::-1])
@@ -271,8 +276,8 @@ def find_keys(text: str) -> Iterator[Span]:
         return
     for word in _LONG_WORD.finditer(text):
         start, end = word.span()
-        # `_has_key` is a cached shortcut that rules out most words. Very long words bypass it. So does a word after a
-        # backslash, because `_has_key` cannot see that its first letter belongs to an escape such as \n.
+        # The cached `_has_key` rules out most words. Skip that test for a word that is too long to cache. Also skip it
+        # after a backslash, where the word's first letter may belong to an escape such as \n.
         if end - start > _MAX_REMEMBERED_LENGTH or text[start - 1 : start] == "\\" or _has_key(word[0]):
             yield from (match.span() for match in _find_vendor_keys(text, start, end))
     if "dlr_" in text or "dls_" in text:
@@ -281,7 +286,7 @@ def find_keys(text: str) -> Iterator[Span]:
     if not _CARD_START.search(text):
         return
     for match in _CARD_NUMBER.finditer(text):
-        # The Luhn formula of ISO/IEC 7812-1.
+        # A real card number has a valid checksum, by the Luhn formula of ISO/IEC 7812-1.
         digits = [int(digit) for digit in reversed(match[0]) if digit.isdigit()]
         checksum = sum(digits[::2]) + sum(sum(divmod(2 * digit, 10)) for digit in digits[1::2])
         if checksum % 10 == 0:
@@ -310,8 +315,10 @@ def find_by_syntax(text: str, lowercase: str, triggers: Iterable[str]) -> Iterat
         triggers: The keys of `_SYNTAX_PATTERNS` that occur in the text, as returned by `count_triggers`.
     """
     for trigger in triggers:
+        # "$" is too common to be enough, so the pattern for password hashes also needs `_HASH_MARKER`.
         if trigger != "$" or _HASH_MARKER.search(lowercase):
             matches = _SYNTAX[trigger].finditer(text)
+            # `is_empty` excludes nulls and placeholders, such as "***" or "${PASSWORD}".
             yield from (match.span("secret") for match in matches if not is_empty(match["secret"]))
     if "bearer" in lowercase:
         yield from _find_bearer_tokens(text)
@@ -323,6 +330,8 @@ def _find_bearer_tokens(text: str) -> Iterator[Span]:
     """Yield the offsets of the token after each "Bearer", except in prose such as "Bearer tokens are required"."""
     for match in _BEARER.finditer(text):
         word = match["secret"].rstrip(".:")
+        # The match may be prose if a lower-case word follows, if "bearer" is in lower case, or if the supposed token is
+        # common in error messages, such as "invalid". Even then, mask it unless it looks like an ordinary word.
         is_prose = match["prose"] or match["scheme"].islower() or is_known_word(word)
         if not (is_prose and is_plain_word(word)):
             yield match.span("secret")

@@ -12,7 +12,7 @@ from functools import lru_cache
 from itertools import groupby
 
 MAX_NAME_LENGTH = 200
-"""Only the end of a longer name is read."""
+"""If a field name is longer than this, only its last characters are read."""
 
 
 class Kind(Enum):
@@ -81,6 +81,7 @@ _PUBLIC_TOKENS = to_set("""
 """)
 # For each key, the preceding words that give it a harmless meaning, as in `cache_key` or `boarding_pass`.
 _QUALIFIERS = {
+    # `previous_token` stays secret, like `old_token`.
     "token": _PUBLIC_TOKENS - {"previous"},
     "key": _PUBLIC_TOKENS | to_set("""
         public pub publishable site cache partition sort range hash shard row primary foreign unique natural business
@@ -136,14 +137,17 @@ class Names:
         kinds = {key: kind for kind, keys in _KEYS.items() for key in keys}
         kinds |= dict.fromkeys(extra, Kind.PASSWORD)
         # The longest key comes first, so that `api_key` is preferred to `key`.
+        # Keys are stored without underscores, so that `apikey` and `api_key` both match.
         self._kinds = {key.replace("_", ""): kinds[key] for key in sorted(kinds, key=len, reverse=True)}
         self._suffixes = tuple(key for key in self._kinds if len(key) >= _MIN_SUFFIX_LENGTH)
         # `_match_end` strips a plural "s" before it tests these endings, so "pass" is also listed as "pas".
         self._endings = (*self._kinds, *(key[:-1] for key in self._kinds if key.endswith("s")))
         self._extra = {key.replace("_", "") for key in extra}
-        # Build `fragment` from the last word of each key, not counting "id" and "no". Leave out a word that contains
-        # another: a search for "pass" also finds "password".
+
+        # Build `fragment` from the last word of each key: "key" for `api_key`. A final "id" or "no" is skipped, so
+        # `session_id` gives "session".
         words = {key.removesuffix("_id").removesuffix("_no").rpartition("_")[2] for key in kinds}
+        # Leave out a word that contains another, because a search for "pass" also finds "password".
         fragments = sorted(word for word in words if not any(other in word for other in words - {word}))
         # Grouping the fragments by their first letter makes the search several times faster.
         groups = (
@@ -169,16 +173,18 @@ class Names:
             return None
         words = split_name(name)
         if self._exempt:
+            # Exempting `token` also exempts a dotted name such as `user.token`.
             words_after_last_dot = split_name(name.rpartition(".")[2])
             if tuple(words) in self._exempt or tuple(words_after_last_dot) in self._exempt:
                 return None
-        return self._search_words(words[-12:])
+        return self._search_words(words[-12:])  # Only the last 12 words of a long name are read.
 
     def _search_words(self, words: list[str]) -> Kind | None:
         """Return the kind of secret that a field name indicates, or None. `words` is the name, split into words.
 
-        The method looks for a secret name, such as "password", at the end of `words`. It then drops the last word and
-        looks again. It gives up at a word such as "type", because `token_type` only describes a secret.
+        Look for a key, such as "password", at the end of the name. If that does not show the name to be secret, drop
+        the last word and look again: `db_password_old` becomes `db_password`. Stop after dropping a word such as
+        "type", because `token_type` only describes a secret.
         """
         result: Kind | None = None
         after: list[str] = []  # The words that have been dropped, which follow the key.
@@ -190,6 +196,7 @@ class Names:
             elif kind:
                 return kind
             word = words.pop()
+            # Strip the digits from "old2", but not from a known word such as "base64".
             word = word if word in _VARIANTS else word.rstrip("0123456789")
             if word in _FACTS:
                 break
@@ -203,28 +210,30 @@ class Names:
         The name is passed in three parts. For `db_password_old`, `before` is ["db"], `key` is "password" and `after` is
         ["old"].
         """
-        # A qualifier can be one word or two, as "clientrequest" is in `client_request_token`.
+        # The one or two words before the key can make it harmless, as in `cache_key` or `client_request_token`.
         preceding_words = {"".join(before[-1:]), "".join(before[-2:])}
         if preceding_words & _QUALIFIERS.get(key, set()):
             return None
         kind = self._kinds[key]
         ends_name = _VARIANTS.issuperset(after)  # Nothing follows the key, or only words such as "old".
         if kind is not Kind.POSSIBLE:
+            # A key from MASK_KEYS (`_extra`) is never treated as a flag.
             is_flag = bool(before) and before[0] in _FLAG_PREFIXES and key not in self._extra
-            if not is_flag and (ends_name or after[0] == "for"):  # As in `password_for_admin`
+            if not is_flag and (ends_name or after[0] == "for"):  # "for", as in `password_for_admin`
                 return kind
-        elif not ends_name:
+        elif not ends_name:  # An ambiguous key counts only at the end of a name, so `session_duration` is harmless.
             return None
-        # The name is ambiguous. But a field that is called only `key` is usually the key of a cache, a file or a
-        # Kafka record.
+        # The remaining names, such as `has_password`, `password_hint` and `mailer_key`, are ambiguous. But a field
+        # called just `key` is harmless, because it is usually the key of a cache, a file or a Kafka record.
         return Kind.POSSIBLE if before or key != "key" else None
 
     def _match_end(self, words: list[str]) -> tuple[str, list[str]]:
-        """Find the longest secret key, such as "apikey", at the end of a name's words.
+        """Find the longest key, such as "apikey", at the end of a name's words.
 
         Returns:
             (key, the words before it), or ("", words) if the name does not end with a key.
         """
+        # A quick test that spares most names the loops below.
         if not "".join(words).rstrip("0123456789").removesuffix("s").endswith(self._endings):
             return "", words
         for start in range(len(words)):

@@ -11,6 +11,8 @@ contain no secret. Start at `find_by_name`, which works in three steps:
 
 The `_find` functions return or yield spans, which are the (start, end) offsets of a secret. None means that there is no
 secret. Their `start` argument is the offset at which the value is expected.
+
+The first part of the module only defines patterns. Skip it, and look up each pattern when a function uses it.
 """
 
 import re
@@ -44,8 +46,10 @@ _QUOTE = r"""\\{0,8}["'`]"""  # Backslashes precede the quotes of JSON that is n
 # A string in single, double or escaped quotes. The closing quote may be missing.
 _STRING = r"""(?: "(?>[^"\\\n]++|\\.)*+"? | '(?>[^'\\\n]++|\\.|'')*+'? | \\{1,8}"[^"\n]*+"? | \\{1,8}'[^'\n]*+'? )"""
 _DELIMITER = r"""[,;&"'<>{}\])]"""
-# One character, or a few brackets, of an unquoted value. A delimiter belongs to the value if more of the value follows
-# it, rather than the next name or a tag.
+# One piece of an unquoted value. The three alternatives match:
+# - any character except white space or a delimiter;
+# - a comma, semicolon, ampersand or quote inside the value, such as the "&" in `a&b`, but not the one in `a&user=ann`;
+# - up to four brackets inside the value, such as the ")" in `a)b`, but not the start of a closing tag.
 _UNQUOTED = rf"""
     (?> [^\s,;&"'<>{{}}\])]
       | (?: [,;&] | ["'] (?!{_DELIMITER}) ) (?! [\s"'<] | \Z | [A-Za-z_][\w.%\[\]-]{{0,40}}+ (?:=|:\s) )
@@ -71,8 +75,10 @@ _VALUE = re.compile(
     """,
     _FLAGS,
 )
-# The operator after a name, such as `=`, `:`, `=>` or `: str = `. The group `closing` is the name's closing quote or
-# bracket. The value may start on the next line.
+# The text between a name and its assigned value. The three lines of the pattern match:
+# - the name's closing quote or bracket, if it has one;
+# - the operator, such as `=`, `:`, `=>` or `: str = `;
+# - an optional line break, before a value that starts with a quote or bracket, or that is a single indented word.
 _ASSIGN = rf"""
     (?P<closing> {_QUOTE} | \] ){{0,2}}
     (?P<operator> :[ ](?:str|string|bytes)[ ]=[ ] | [ \t]*+ (?: ===?[ ] | =>? | :(?!:)=? ) [ \t]*+ )
@@ -92,12 +98,13 @@ _AFTER_NAME = re.compile(
 # Reads leftwards from the middle of a name, by matching reversed text. From "key" in "bad api_key", the group `name`
 # covers "api_", and `word` covers "bad".
 _BEFORE_FRAGMENT = re.compile(r"(?P<name>[\w.-]*+)(?:[ ](?P<word>[A-Za-z2]++))?")
-# After these, the plain names "key" and "code" may be secret, as in "?key=x" or "invalid code: x".
+# The names "key" and "code" are normally harmless. After these prefixes they may be secret, as in "?key=x".
 _BEFORE_SECRET_KEY = ("?", "&", "invalid ", "incorrect ", "wrong ")
 # After these words, a token is not secret, as in "page token: x".
 _BEFORE_PUBLIC_TOKEN = ("page", "continuation", "pagination", "idempotency", "unexpected")
-# The text before the name, and the value, in `("name", "x")`. No further string may follow the value.
+# The `("` before the name in a pair such as `("name", "x")`.
 _PAIR_START = re.compile(rf"[\[(]\s*+b?{_QUOTE}\Z")
+# The `"x"` in that pair. It does not match if another string follows, as in a longer list.
 _PAIR_END = re.compile(rf"b?(?P<value>{_STRING}|\d++)(?!,[ ]?['\"])", _FLAGS)
 # The text before the name in `<name>` or `<prefix:name>`, and the content of that element.
 _TAG_START = re.compile(r"<(?:[\w.-]++:)?\Z")
@@ -156,7 +163,7 @@ _ERROR_START = re.compile(
 _NOT_A_TOKEN = re.compile(r"""['"]?[^\w\s\[{(|>'"]{0,3}|[45]\d\d""")  # Punctuation, or an HTTP status
 
 # The following patterns recognise source code in a traceback.
-# The text from the `", line 12` of a Python frame to an offset in its source code that is outside any string.
+# A Python frame, from its `", line 12` into its indented source code. The text must end outside any string literal.
 _SOURCE_LINE = re.compile(r"""", line \d++[^\n]*+(?:\n {4}[^\n]*+)*?\n {4}(?>[^"'\n]|"[^"\n]*+"|'[^'\n]*+')*+\Z""")
 _VARIABLE = re.compile(r"[A-Za-z_]++(?>\.[A-Za-z_]\w*+)*+(?![^\s,:)}])")  # token, or user.token
 # An expression, such as `await fetch`, `settings.API_KEY`, `get_token(user)` or `config["token"]`.
@@ -245,7 +252,7 @@ def find_by_name(text: str, lowercase: str, names: Names) -> Iterator[Span]:
         if kind and (span := _find_value(text, field, kind, separator)):
             _start, previous_end = span
             yield span
-    if has_secret_name:
+    if has_secret_name:  # Step 3 needs a secret name somewhere in the text.
         yield from _find_in_objects(text, names)
         yield from _find_in_columns(text, lowercase, names)
 
@@ -277,10 +284,11 @@ def _get_kind_in_context(field: _Field, kind: Kind | None, separator: re.Match[s
     """
     if word := field.previous_word:
         phrase = f"{word}_{field.name}"
+        # Two words can form one secret name, as in "API key". A previous word that is itself a secret name is ignored.
         if kind in (None, Kind.POSSIBLE) and not names.is_secret(word) and names.is_secret(phrase):
             return names.get_kind(phrase)
-        # "page token: x" is public. In "page token=x", the previous word probably belongs to the surrounding sentence
-        # rather than to the name, so it is ignored.
+        # "page token: x" is not secret. But in "page token=x", the word "page" probably belongs to the surrounding
+        # sentence rather than to the name, so the token stays secret.
         if kind and "=" not in separator[0] and word.lower() in _BEFORE_PUBLIC_TOKEN:
             kind = names.get_kind(phrase)
     if kind is None and field.name in ("key", "code") and field.before.lower().endswith(_BEFORE_SECRET_KEY):
@@ -291,6 +299,7 @@ def _get_kind_in_context(field: _Field, kind: Kind | None, separator: re.Match[s
 def _find_value(text: str, field: _Field, kind: Kind, separator: re.Match[str]) -> Span | None:
     """Return the offsets of the secret after a name, if there is one. The separator tells which syntax to expect."""
     if operator := separator["operator"]:
+        # A label has a bare name. With a closing quote, as in `"name": x`, the colon is an assignment.
         if operator.strip() == ":" and not separator["closing"]:
             return _find_after_label(text, field, kind, separator)
         return _find_in_assignment(text, field, kind, separator)
@@ -301,9 +310,9 @@ def _find_value(text: str, field: _Field, kind: Kind, separator: re.Match[str]) 
             return _find_in_element(text, field.name, kind, start)
         start = separator.start() + 1  # The name is not in a tag, so ignore the ">".
     is_option = field.name.startswith("-") and not field.name.startswith("--no-")
-    if not is_option and not separator["comma"]:
+    if not is_option and not separator["comma"]:  # As in "the token is x"
         return _find_in_prose(text, field.name, kind, start)
-    if is_option or _is_pair(text, field, start):
+    if is_option or _is_pair(text, field, start):  # `--token x` or `("token", "x")`
         return _find_in_next_item(text, field.name, kind, start)
     return None
 
@@ -318,18 +327,21 @@ def _find_after_label(text: str, field: _Field, kind: Kind, separator: re.Match[
     has_space = separator["operator"] != ":"
     if field.before.endswith("//"):
         return None  # A host or a user in a URL
-    ends_path = field.before.endswith("/")
-    is_part_of_key = not has_space and field.before.endswith(":")  # Such as an ARN
+    ends_path = field.before.endswith("/")  # As in "POST /oauth/token: x"
+    is_part_of_key = not has_space and field.before.endswith(":")  # As in the AWS ARN "arn:...:secret:x"
+    # In these three cases the name is weak evidence, so mask the value only if it looks generated.
     if kind is Kind.POSSIBLE or ends_path or is_part_of_key:
         return _find_generated(text, field.name, start)
 
     line = _read_line(text, start)
     if _is_source_code(text, field, separator, line):
         return None
-    # An error message may still quote the secret later in its sentence, so search the message as prose.
+    # If an error message follows the colon, it may still quote the secret later on, so search it as prose. Pass
+    # `Kind.TOKEN` to turn off the rules for passwords and codes, which would also mask more ordinary words.
     if has_space and _is_message(field, kind, line):
         return _find_in_prose(text, field.name, Kind.TOKEN, start)
     if has_space and (error := _match_error(field, kind, line)):
+        # An error code, such as "invalid_grant", follows the colon. Search only the words after the code.
         has_more_words = error[0].endswith(" ")
         return _find_in_prose(text, field.name, Kind.TOKEN, start + error.end()) if has_more_words else None
     if _is_list_of_errors(line):
@@ -376,8 +388,10 @@ def _is_source_code(text: str, field: _Field, separator: re.Match[str], line: st
     start = separator.end()
     # Include the previous character, because the pattern looks behind for a space.
     if _EXPRESSION.match(text[start - 1 : start + _CONTEXT], 1):
+        # A statement (`token = f()`) fills the line. A keyword argument (`token=f(), user="ann"`) ends at the next one.
         is_statement = separator["operator"].startswith(" ")
         expression = line if is_statement else _NEXT_KEYWORD_ARGUMENT.split(line)[0]
+        # Ignore harmless literals, as in `env("API_KEY")`. Any other literal could be the secret.
         return not _LITERAL.search(_LITERAL_NAME.sub("", expression))
 
     variable = _VARIABLE.match(line)
@@ -407,24 +421,29 @@ def _is_message(field: _Field, kind: Kind, line: str) -> bool:
     if kind is Kind.PASSWORD:  # A password can consist of ordinary words, so more evidence is needed.
         if _SENTENCE.match(line) and _FAILED_ACTION.search(field.before):
             return True
+        # As in "secret: db-login not found", where the first word is the name of a stored secret.
         return field.name.lower() == "secret" and rest.startswith(("not found", "does not exist"))
 
+    # Tokens and codes are not ordinary words, so weaker signs of prose are enough.
     if _SENTENCE.match(line) or is_known_word(first_word):
         return True
     if kind is Kind.TOKEN and _NOT_A_TOKEN.fullmatch(first_word):
         return True
+    # In "bad token: garbled", one plain word is a message. A number could be a code, such as a PIN.
     return _is_in_sentence(field) and is_plain_word(first_word) and not first_word.isdigit()
 
 
 def _match_error(field: _Field, kind: Kind, line: str) -> re.Match[str] | None:
     """Return a match if `line` starts with an error code or another program's error message, and otherwise None.
 
-    `line` is the text after a secret name and a colon. In "cannot refresh token: invalid_grant", it is the last word.
+    `line` follows a secret name and a colon. For "cannot refresh token: invalid_grant", it is "invalid_grant".
     """
     name = field.name.lower()
-    if name.endswith("cookie"):
+    if name.endswith("cookie"):  # The value of a cookie never counts as an error, even if it looks like one.
         return None
-    if kind is Kind.PASSWORD:  # "Cannot read secret" is about a secret store, which has error codes of its own.
+    # `is_expected` means that the text before the name announces an error, which makes `is_error_code` less strict.
+    if kind is Kind.PASSWORD:
+        # Expect an error only after a phrase such as "cannot read secret", which is about a secret store.
         is_expected = name in ("secret", "secrets") and bool(_FAILED_ACTION.search(field.before))
     else:
         is_expected = bool(_FAILED_ACTION.search(field.before)) or _is_in_sentence(field)
@@ -457,12 +476,13 @@ def _find_whole_value(text: str, field: _Field, kind: Kind, start: int, *, is_la
     value = _VALUE.match(text, start)
     if not value or not is_secret_string(field.name, kind, _unquote(value)):
         return None
-    is_odbc_password = kind is Kind.PASSWORD and "{" in value[0]  # ODBC quotes with braces.
-    if _TEMPLATE.fullmatch(value[0]) and not is_odbc_password:
+    is_odbc_password = kind is Kind.PASSWORD and "{" in value[0]  # In ODBC, `PWD={x}` is a quoted password.
+    if _TEMPLATE.fullmatch(value[0]) and not is_odbc_password:  # A placeholder, such as `{token}`
         return None
     if not value["word"]:  # Quotes, brackets or indentation show where the value ends.
         return value.span()
     if is_label and field.name.lower().endswith(("cookie", "authorization", "-signature")):
+        # These HTTP headers can have several parts, as in "Cookie: a=1; b=2". Mask them all.
         header = _HEADER_VALUE.match(text, start)
         return (start, max(header.end(), value.end())) if header else None
     if kind is Kind.PASSWORD and (end := _find_end_of_passphrase(text, field, value.end(), is_label=is_label)):
@@ -482,6 +502,7 @@ def _find_end_of_passphrase(text: str, field: _Field, first_word_end: int, *, is
     words = _MORE_WORDS.match(text, first_word_end)
     if not words:
         return None
+    # The further words are not part of the password if they have a command-line option or continue a sentence.
     has_option = " -" in words[0]
     is_sentence = words[0].split()[0] in ("is", "was", "does", "must")
     return None if has_option or is_sentence else words.end()
@@ -526,6 +547,7 @@ def _find_in_prose(text: str, name: str, kind: Kind, start: int) -> Span | None:
         start = words.end()
     value = _VALUE.match(text, start, start + 2 * _CONTEXT)
     if value and _is_scalar(value) and _is_secret_in_prose(name, kind, value):
+        # Only the beginning of the value has been tested. Match again without the limit to find its end.
         whole_value = _VALUE.match(text, start) or value
         return whole_value.span()
     return None
@@ -540,9 +562,10 @@ def _is_secret_in_prose(name: str, kind: Kind, value: re.Match[str]) -> bool:
         return True
     # `secret "x"` usually names a stored secret, whereas `PASSWORD 'x'` is the password.
     is_password = kind is Kind.PASSWORD and name.lower() not in ("secret", "secrets", "pass")
-    if is_password and (_QUOTED_PASSWORD.match(value[0]) or name in ("requirepass", "masterauth")):  # Redis
+    # Redis's configuration needs no quotes: `requirepass x`.
+    if is_password and (_QUOTED_PASSWORD.match(value[0]) or name in ("requirepass", "masterauth")):
         return True
-    if (is_password or name == "AUTH") and _LIKE_PASSWORD.match(content):
+    if (is_password or name == "AUTH") and _LIKE_PASSWORD.match(content):  # Redis's `AUTH x` takes a password.
         return True
     if kind is Kind.CODE and content.isdigit() and len(content) >= 3:
         return True
@@ -569,7 +592,7 @@ def _find_value_fields(text: str, names: Names) -> Iterator[int]:
     for match in _NAME_OR_VALUE_FIELD.finditer(text):
         if match["object_boundary"]:
             offsets, has_secret_name = [], False
-        elif not match["name"]:
+        elif not match["name"]:  # A value field
             offsets.append(match.end())
         elif names.is_secret(match["name"]):
             has_secret_name = True

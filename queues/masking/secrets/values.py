@@ -53,7 +53,8 @@ _ERROR_CLASS = re.compile(r"(?>[a-z_\d]++\.)*+(?!\w*\d{4})[A-Z][A-Za-z\d]{2,60}(
 # A name and a value that count tokens, as in {"max_tokens": "4,096"} or {"tokens": "100/min"}.
 _COUNT_NAME = re.compile(r"tokens\W*+\Z", re.IGNORECASE)
 _COUNT = re.compile(r"\d[\d,.]{0,11}(?:/\w{1,9})?")
-# A change between a letter and a digit, or from lower to upper case other than at a camel-case word.
+# A change between a letter and a digit ("a1", "1a"), or from lower to upper case ("aB"). The start of a camel-case
+# word, as in "userName", does not count.
 _CHANGE_OF_CLASS = re.compile(r"[A-Za-z](?=\d)|\d(?=[A-Za-z])|[a-z](?=[A-Z](?![a-z]{2}))")
 # Signs of an ordinary value: white space, a URL, `name=value`, a date, an AWS ARN or a file extension.
 _NOT_GENERATED = re.compile(r"\s|://|\A[a-z_]++=[^=]|\A\d{4}-?\d\d-?\d\d(?:T|\Z)|\Aarn:|\.[a-z]{2,4}\Z")
@@ -115,7 +116,7 @@ def looks_generated(text: str) -> bool:
 
     Such text has at least 12 characters, and switches often between letters and digits or between lower and upper case.
     """
-    text = text[:200].lstrip("•")
+    text = text[:200].lstrip("•")  # The text may start with a mask.
     if len(text) < 12 or _NOT_GENERATED.search(text):
         return False
     return bool(_GROUPS.fullmatch(text)) or len(_CHANGE_OF_CLASS.findall(text)) >= max(3, len(text) // 8)
@@ -124,7 +125,8 @@ def looks_generated(text: str) -> bool:
 def is_secret_string(name: str, kind: Kind, text: str) -> bool:
     """Return True if a string must be masked as the value of the field `name`."""
     if kind is Kind.POSSIBLE:
-        # A UUID counts as a secret only if the name ends with "id", as `secret_id` does.
+        # The name is ambiguous, so the value must look generated. A UUID counts only if the name ends with "id", as
+        # `secret_id` does.
         return looks_generated(text) and (name.lower().endswith("id") or not _UUID.search(text[:200]))
     # The environment variable PWD is the working directory.
     if is_empty(text) or (name == "PWD" and text.startswith("/") and len(text) < 200):
@@ -133,8 +135,10 @@ def is_secret_string(name: str, kind: Kind, text: str) -> bool:
         return False
     words = text[:200].split()
     if len(words) == 1:
-        # A single word such as "expired" or "basic" is shown in place of a token. But it could be someone's password.
+        # In a token's field, a word such as "expired" or "basic" stays visible. In a password's field, every word is
+        # masked, because a user may have chosen it.
         return kind is Kind.PASSWORD or not (text.lower() in _DIAGNOSES or text.lower() in _SCHEMES)
+    # Several words are masked unless they form an error message, such as "This field is required."
     is_sentence = len(text) <= 200 and all(is_plain_word(word.strip(".,:;!()")) for word in words)
     return not (is_sentence and is_diagnosis(text))
 
@@ -144,14 +148,14 @@ def is_secret_value(name: str, kind: Kind, value: Any) -> bool:
     if value is None or isinstance(value, bool):
         return False
     if isinstance(value, Mapping | list | tuple):
-        if kind is Kind.POSSIBLE:
+        if kind is Kind.POSSIBLE:  # An ambiguous name, such as `session`, is no reason to mask a whole collection.
             return False
         if isinstance(value, Mapping) and not _COUNT_NAME.search(name[-MAX_NAME_LENGTH:]):
-            return bool(value)
+            return bool(value)  # Mask the whole object, unless it is empty.
         # This is a list, or an object that may count tokens, such as {"tokens": {"input": 12}}. Judge it by its items,
-        # so that counts and validation errors are shown.
+        # so that counts and validation errors are shown. A nested collection always counts as a secret.
         items = value.values() if isinstance(value, Mapping) else value
         return any(isinstance(item, Mapping | list | tuple) or is_secret_value(name, kind, item) for item in items)
-    # A `RawJSON` number keeps its exact digits in `text`.
+    # A number may be wrapped in a `RawJSON` object, whose attribute `text` has the exact digits.
     text = value if isinstance(value, str) else str(getattr(value, "text", value))
     return is_secret_string(name, kind, text)
