@@ -47,7 +47,7 @@ def move_failed(messages: Sequence[FailedMessage]) -> dict[UUID, UUID]:
         Letter ids by message id. A message is omitted if it has left the queue, or if the worker has lost its lease.
 
     Raises:
-        ValueError: The messages have an empty `source` or `generation`.
+        ValueError: The messages have an empty `source` or `generation` (the worker's build).
     """
     if not messages:
         return {}
@@ -69,7 +69,7 @@ def move_failed(messages: Sequence[FailedMessage]) -> dict[UUID, UUID]:
     letter_ids = dict(rows)
     scan.apply_on_arrival(list(letter_ids.values()))  # Adds the subjects that subject rules find.
     # Each move proposed a new letter id. If another id came back, the message already had a letter, so this is a failed
-    # recovery. Wake the dispatcher, because a recovery run may be waiting for that outcome.
+    # recovery. Wake the dispatcher, the job that advances recovery runs, because a run may be waiting for that outcome.
     new_letter_ids = {move["dead_letter_id"] for move in moves}
     if any(str(letter_id) not in new_letter_ids for letter_id in letter_ids.values()):
         wakeups.wake_dispatcher()
@@ -144,6 +144,8 @@ def _serialize_failed(message: FailedMessage, load_secrets: Callable[[], Mapping
         text = failure.text
         detail = failure.structure()
         custom_key = failure.detail.get(CUSTOM_KEY)
+        # The outbox also sends the recoveries of imported letters back to their systems. If such a message fails,
+        # `summary` is recorded as the reason why the recovery was refused.
         if message.source == OUTBOX:
             summary = failure.message.removeprefix("Terminal: ")
     fingerprint = compute_fingerprint(
@@ -178,8 +180,9 @@ def _get_source_reason(message: FailedMessage) -> str | None:
 
     The default policies do not recover a letter with this mark. For any other message, the result is None.
     """
+    # `runs_once` means that the handler is not atomic and has only one attempt, so it is not safe to repeat.
     if message.runs_once and message.reason is FailureReason.LEASE_EXPIRED:
-        return SourceReason.TASK_INTERRUPTED  # The outcome is unknown, so the letter also gets a warning.
+        return SourceReason.TASK_INTERRUPTED  # The attempt may have succeeded, so the letter also gets a warning.
     if message.runs_once and message.cause is Cause.ATTEMPTS_EXHAUSTED:
         return RUNS_ONCE
     if message.is_retry_forbidden:

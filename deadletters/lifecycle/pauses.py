@@ -32,11 +32,15 @@ The signal is sent in the transaction that returns the messages, and its argumen
 
 def get_recovery_pauses() -> QuerySet[SourcePause]:
     """Return the pauses of recovery that have not been resumed, oldest first."""
+    # `SourcePause.objects` has only the pauses of queues. The manager `with_recovery` has every row.
     return SourcePause.with_recovery.filter(source=RECOVERY, until=None).order_by("paused_at", "value")
 
 
 def get_paused_sources() -> AllowedSources:
-    """Return the sources whose recovery is paused. The result is falsy if there are none."""
+    """Return the sources whose recovery is paused. The result is falsy if there are none.
+
+    `AllowedSources` serves here only as a set of sources, in which None stands for every source.
+    """
     names = frozenset(get_recovery_pauses().values_list("value", flat=True))
     return AllowedSources(None if ALL_SOURCES in names else names)
 

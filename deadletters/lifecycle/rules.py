@@ -7,6 +7,14 @@
 
 These values are substituted into the SQL templates in `sql/`, where `rules/lifecycle.sql` enforces the transitions.
 Some tables in `docs/reference/lifecycle.md` are also generated from them.
+
+Terms:
+
+- A *hold* stops the automatic recovery of a letter. An operator or the system can place it.
+- A *warning* says why recovering a letter may do harm, for example by repeating work.
+- A *receipt* is another system's report that it has processed a recovery successfully.
+- A *build* is a deployed version of a service. A *build retry* sends a letter again after a deploy.
+- A *call* is a task with its arguments. The broker may deliver the same call more than once.
 """
 
 from collections.abc import Mapping
@@ -26,12 +34,12 @@ GIVEN_UP = RecoveryStatus.PERMANENTLY_FAILED
 REDELIVERED = RecoveryStatus.REDELIVERED
 
 OUTCOME_TIMEOUT = timedelta(hours=1)
-"""How long to wait for the result of a message that is due, before the wait times out.
+"""How long to wait for a message's outcome, counted from the time at which the message is due to run.
 
 For a letter in a recovery run, the run's own timeout takes precedence.
 """
 MAX_RETRY_DELAY = timedelta(days=31)
-"""The limit on how far one reported retry can postpone `OUTCOME_TIMEOUT`."""
+"""A consumer's report that it will retry a message later postpones `OUTCOME_TIMEOUT` by at most this long."""
 MAX_HANDLER_RECOVERIES = 3
 """The most times that a letter is sent automatically because its missing handler has appeared.
 
@@ -48,15 +56,15 @@ MAX_WAIT = timedelta(days=1)
 RUNS_ONCE = "runs_once"
 """The `source_reason` of a letter whose handler may run only once. No default policy matches such a letter.
 
-This applies to a handler that is limited to one attempt, if the handler is non-atomic or is a `django.tasks` function.
+A handler may run only once if it is limited to one attempt, and is either non-atomic or a `django.tasks` function.
 
-Each member of `SourceReason` implies one `FailureReason`. This value is not a member, so that the letter keeps its real
-`FailureReason`. A custom policy can then match the letter by that reason, for example to recover it after an outage.
+This value is not in the enum `SourceReason`, whose members determine a letter's `failure_reason`. So the letter keeps
+its real reason, such as "throttled", and a custom policy can match that reason to recover it after an outage.
 """
 ORDINARY_CAUSES = (Cause.ATTEMPTS_EXHAUSTED, Cause.IMPORTED)
-"""The causes that an automatic policy matches if its `cause` is empty.
+"""An automatic policy with an empty `cause` matches only the letters that have one of these causes.
 
-A letter with any other cause would fail again, or crash a worker.
+A letter with any other cause is likely to fail again, or to crash a worker.
 """
 
 
@@ -135,7 +143,7 @@ TRANSITIONS = (
 
 
 def get_statuses(*events: Event, to: RecoveryStatus | None = None) -> tuple[RecoveryStatus, ...]:
-    """Return the statuses in which a letter accepts at least one of `events`, according to `TRANSITIONS`.
+    """Return the statuses from which `TRANSITIONS` allows at least one of `events`.
 
     If `to` is given, only the transitions that lead to that status count.
     """
@@ -199,8 +207,7 @@ class WarningRule(NamedTuple):
         meaning: A description of the warning, for the reference documentation.
         ends_with: A description of the event that removes the warning, if there is one.
         after_timeout: The class that applies instead once `OUTCOME_TIMEOUT` has passed. None if it does not change.
-        with_receipts: The class that applies instead if the source's consumers confirm the recoveries that they
-            process. None if that makes no difference.
+        with_receipts: The class that applies instead if the letter's source sends receipts. None if it does not change.
     """
 
     warning_class: WarningClass
@@ -256,9 +263,11 @@ HOLD_DECISIONS = {
 """Maps the reason for a hold by the system to the `Decision` that tells an operator what to do about the letter."""
 
 NEEDS_BUILD_REFUSALS = ("signature_changed", "unregistered_task", "unreadable")
-"""The codes with which a worker refuses a recovery that a later build may be able to run.
+"""The refusal codes which mean that the worker's build cannot run a recovery, but a later build may.
 
-After such a refusal, the letter is held with `HoldReason.NEEDS_BUILD`, and a deploy can end that hold. Any other code
-leads to `HoldReason.REFUSED`. A changed signature also leads to `HoldReason.REFUSED` if an operator must choose between
-passing the arguments by name and by position.
+If a worker refuses a recovery with one of these codes, the letter is held with `HoldReason.NEEDS_BUILD`, which a deploy
+can end. With any other code, the hold is `HoldReason.REFUSED`.
+
+There is one exception. If a task's signature has changed, an operator may have to choose whether its arguments are
+passed by name or by position. The hold is then `HoldReason.REFUSED`.
 """

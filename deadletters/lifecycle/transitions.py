@@ -4,7 +4,8 @@ The functions do not check permissions or write audit entries, and their locks l
 
 Cancelling a recovery has two steps: `Event.CANCEL` marks the letter, and then its message is *withdrawn*, which means
 removed from its queue. If the message can no longer be withdrawn, the cancellation is *too late*. A *call* is a task
-with its arguments, so two letters with identical calls would do the same work.
+with its arguments, so two letters with identical calls would do the same work. A *stream* is a sequence of messages
+that must run in order. While a letter *blocks* its stream, the later messages wait.
 """
 
 from collections.abc import Iterable, Sequence
@@ -36,8 +37,8 @@ _HOLDS_AFTER_RESTORE: dict[str | None, HoldReason] = {
 }
 """The holds that `hold_restored` gives instead of `HoldReason.RESTORED`, as {current hold: new hold}.
 
-These letters were held for another reason already. If they got `RESTORED`, releasing the holds of the restore would
-release them too. So each gets a hold that only an operator can end.
+A letter with one of these current holds was held for a reason other than the restore. If it got `RESTORED`, releasing
+the holds of the restore would release it too. So it gets `INSPECT` or `REFUSED`, which only an operator can end.
 """
 
 
@@ -115,6 +116,8 @@ class Cancellation:
 def apply_event(dead_letter_ids: Iterable[UUID], event: Event, hold_reason: HoldReason | None = None) -> list[UUID]:
     """Change the status of letters as `rules.TRANSITIONS` defines for `event`. The caller must have locked them.
 
+    Pass `hold_reason` if the system is holding the letters.
+
     Returns:
         The IDs of the letters whose status allowed the event.
     """
@@ -158,7 +161,7 @@ def hold_restored(dead_letter_ids: Sequence[UUID]) -> Cancellation:
     """
     letters = DeadLetter.objects.filter(pk__in=dead_letter_ids)
     cancellation = cancel_recoveries(letters)
-    # These letters stay recovering, so they cannot be held yet. Store the hold reason on them for later.
+    # If its cancellation came too late, a letter stays recovering and cannot be held yet. Store its hold for later.
     apply_event(cancellation.too_late, Event.CANCEL, HoldReason.RESTORED)
     # Group the letters by their current hold reason, which determines their new one.
     sql = """
@@ -221,7 +224,7 @@ def is_call_in_run(dead_letter_id: UUID) -> bool:
     if not call_id:
         return False
     items = RecoveryItem.objects.filter(call_id=call_id).exclude(dead_letter_id=dead_letter_id)
-    # If another transaction holds the lock, it may be sending one of the waiting items and not have committed yet.
+    # If `lock_calls` fails, another transaction may be sending one of the waiting items and not have committed yet.
     may_be_sending = not lock_calls() and items.filter(state=ItemState.WAITING, run__state=RunState.RUNNING).exists()
     return may_be_sending or items.filter(state=ItemState.SENT).exists()
 

@@ -7,6 +7,6 @@ policies of a new database.
 Terms:
 
 - A policy's *selectors* are the fields by which it matches letters, such as the source and the message type.
-- A policy's *scope* (`queries.PolicyScope`) is the subset of its selectors that is used to search for the letters which
+- A policy's *scope* (`queries.PolicyScope`) is a subset of its selectors. Searching by the scope finds the letters that
   the policy may match.
 """

@@ -27,7 +27,7 @@ from deadletters.models import DeadLetter, PolicyUpdateJob
 from queues.db import execute, fetch_value
 
 BATCH_ROWS = 1_000
-"""Letters per transaction."""
+"""The most letters that one batch updates."""
 NEW_LETTER_WINDOW = timedelta(minutes=15)
 """How far back to search for new letters that lack the hold of their group.
 
@@ -48,7 +48,8 @@ def lock_policies() -> None:
 def try_share_policies() -> bool:
     """Try to take the shared lock that keeps the policies and the recovery schedule from changing.
 
-    The lock lasts until the transaction ends. Returns False, without waiting, if another transaction is changing them.
+    The lock lasts until the transaction ends. Returns False, without waiting, if another transaction has called
+    `lock_policies`.
     """
     return bool(fetch_value("SELECT pg_try_advisory_xact_lock_shared(hashtext('deadletters.policies'))"))
 

@@ -45,7 +45,8 @@ class LetterDecision(NamedTuple):
     Attributes:
         decision: Why the letter waits.
         kind: Whether an operator needs to act.
-        may_send: The run `run_id` may send the letter when its turn comes.
+        may_send: A run may send the letter when its turn comes. The decision is then either `IN_RUN`, or `SCHEDULED`
+            with a delay that has ended.
         hold_reason: The `HoldReason` if the system holds the letter, and otherwise None.
         waits_until: When the wait ends by itself, if that is known.
         run_id: The run that will send the letter, if there is one yet.
@@ -54,9 +55,9 @@ class LetterDecision(NamedTuple):
         max_recoveries: The most times that the letter may be sent automatically. None if only an operator or a deploy
             can send it.
         sends_left: How many of `max_recoveries` remain.
-        is_near_max_wait: The letter has less than `MAX_DELAY` left of its time limit (`MAX_WAIT`), or has passed that
-            limit. This only selects the explanation that users see. The hold itself is decided in `decide.sql`.
-        deploy_retry: Whether the deploy of another build sends the letter, even if it has no sends left.
+        is_near_max_wait: A letter is held once it has waited `MAX_WAIT` for automatic recovery. True if that time is at
+            most `MAX_DELAY` away, or has passed. This only selects the explanation that users see.
+        deploy_retry: Whether the next deploy sends the letter and, if not, why not. This ignores `sends_left`.
     """
 
     letter_id: UUID
@@ -169,6 +170,7 @@ def decide(
             policy_name=row.policy_name,
             max_recoveries=row.max_recoveries,
             sends_left=row.sends_left,
+            # `MAX_WAIT` counts from `due_since`, when the letter was added to its policy's run.
             is_near_max_wait=row.due_since is not None and row.due_since <= now + MAX_DELAY - MAX_WAIT,
             deploy_retry=DeployRetry(row.deploy_retry),
         )

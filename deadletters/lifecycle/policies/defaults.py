@@ -12,8 +12,8 @@ from queues.core.outcomes import Cause, FailureReason
 
 _POLICIES: Sequence[Mapping[str, Any]] = (
     {"name": "throttled", "failure_reason": FailureReason.THROTTLED},
-    # Unlike a throttled or refused request, a request that failed in transit may have taken effect. It gets
-    # fewer recoveries for that reason.
+    # A request that failed in transit may have taken effect, unlike one that was throttled or refused. So this policy
+    # allows fewer recoveries than "throttled" and "transport not ready".
     {
         "name": "transport failed",
         "failure_reason": FailureReason.TRANSPORT_EXCEPTION,

@@ -3,6 +3,10 @@
 There can be very many, so the `scan_*` functions return them in batches, newest first, using keyset pagination. Their
 queries return every row that they read, with a column `is_match`, instead of filtering in the WHERE clause. This limits
 the work for each batch, and lets the cursor advance even if no row matches.
+
+A *group* collects the letters with the same error. A letter belongs to a group through its *fingerprint*, a hash of
+its error, and one group can have several fingerprints. When an operator holds a group, the hold is copied to each
+letter's `operator_disposition`, and the letter's `held_by_group` records the group's ID.
 """
 
 from collections.abc import Sequence
@@ -68,8 +72,11 @@ class LetterBatch:
 
 _UNRESOLVED = f"{RecoveryStatus.PENDING}, {RecoveryStatus.RECOVERING}, {RecoveryStatus.HELD}"
 
-# A letter with linked tasks (such as the next steps of a Celery chain) matches any message type, because its recovery
-# also depends on the policies of those tasks.
+# Scans the open (`PENDING`) letters. In `is_match`:
+# - The scope's cause is compared with two values: the stored `cause`, and the cause that policies see
+#   (`deadletters_get_cause`). The two differ if, for example, the letter's source has reported the failure as terminal.
+# - A letter with linked tasks (such as the next steps of a Celery chain) matches any message type, because its recovery
+#   also depends on the policies of those tasks.
 _BY_SCOPE_SQL = f"""
 SELECT dead_lettered_at, dead_letter_id,
        (%(cause)s = '' OR %(cause)s IN (cause, deadletters_get_cause(cause, failure_reason, source_reason)))
@@ -82,7 +89,7 @@ SELECT dead_lettered_at, dead_letter_id,
  ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %(scan_limit)s
 """  # noqa: S608 - built from constants
 
-# A group can have several fingerprints. Read the newest letters of each from the index, then merge the results.
+# Scans a group. Reads the newest letters of each of its fingerprints from the index, then merges the results.
 _BY_GROUP_SQL = f"""
 SELECT l.* FROM deadletters_group_fingerprints f
  CROSS JOIN LATERAL (
@@ -95,7 +102,8 @@ SELECT l.* FROM deadletters_group_fingerprints f
  ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT %(scan_limit)s
 """  # noqa: S608 - built from constants
 
-# Finds the recent letters that have no hold, although the hold of their group covers them.
+# Finds the recent letters that have not yet inherited their group's hold. Such a letter has no `operator_disposition`,
+# although `holding_group` says that a group's hold covers it. `g` lists the held groups that have failed recently.
 _NEW_IN_HELD_GROUPS_SQL = f"""
 SELECT l.dead_letter_id
   FROM (SELECT group_id FROM deadletters_failure_groups
@@ -154,6 +162,7 @@ def select_held_recoveries(group_id: UUID) -> DeadLetterQuerySet:
     )
     letters = DeadLetter.objects.filter(Exists(fingerprints), recovery_status=RecoveryStatus.RECOVERING)
     letters = letters.exclude(last_recovery_at__gt=group.held_at)
+    # A hold can be limited to the letters of some sources. None means that it covers all sources.
     return letters if group.held_sources is None else letters.filter(source_table__in=group.held_sources)
 
 

@@ -30,6 +30,7 @@ BATCH_ROWS = 500
 MAX_COUNTED = 10_000
 """A simulation stops after finding this many affected letters."""
 SAMPLE_SIZE = 3
+"""The most letters in `Simulation.samples`."""
 SENDING = (Decision.SCHEDULED, Decision.STREAM_BLOCKED, Decision.DUPLICATE)
 """The decisions which mean that a policy will send the letter. For `DUPLICATE`, it sends an identical call instead."""
 
@@ -102,7 +103,7 @@ class Simulation:
     Attributes:
         decisions: Counts the letters that the changed policy will apply to, by their new decision. This includes the
             letters for which nothing changes.
-        letter_ids: The IDs of the affected letters, by effect.
+        letter_ids: The IDs of the letters whose `Effect` differs before and after the change, by their new effect.
         samples: The IDs of a few letters that the changed policy will send.
         automated: The number of letters that need an operator now, and will be recovered automatically after the
             change.
@@ -230,6 +231,7 @@ def apply_change(change: PolicyChange) -> Cancellation:
 
 
 def _get_effect(row: LetterDecision) -> Effect:
+    # For a `SCHEDULED` letter, `may_send` means that its delay has ended.
     if row.decision is Decision.SCHEDULED and row.may_send:
         return Effect.DUE
     return _EFFECT_BY_DECISION.get(get_preview_decision(row), Effect.LATER)

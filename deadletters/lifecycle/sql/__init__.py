@@ -157,6 +157,8 @@ CONSTANTS = {
     **QUEUE_CONSTANTS,
     **name_constants(RecoveryStatus, Disposition),
     "wait_key": WAIT_KEY_SQL,
+    # The *facts* are the columns by which a policy matches a letter. `facts` lists them as arguments for
+    # `jsonb_build_object`, and `fact_columns` as column definitions.
     "facts": ", ".join(f"'{name}', p_letter.{name}" for name in LetterFacts._fields),
     "fact_columns": ", ".join(map(_define_column, LetterFacts._fields)),
     "default_outage_minutes": str(DEFAULT_OUTAGE_MINUTES),
@@ -219,8 +221,20 @@ def _build_snapshot_sql(columns: list[str]) -> str:
 _MESSAGE_STATUS = InboxMessage._meta.get_field("status").db_default
 _EVENT_STATUS = PerspectiveEvent._meta.get_field("status").db_default
 
-# The placeholders that the inbox and the outbox share. In these SQL fragments, `g` is the failed message's row, `l` is
-# the letter, `r` is the row that is rebuilt from the snapshot, and `s` is the request to recover the letter.
+# `_TABLE_PLACEHOLDERS` defines the placeholders that differ between the queue tables. The inbox and the outbox start
+# from the values in `_MESSAGE_PLACEHOLDERS` and `_MESSAGE_BODY`.
+#
+# These placeholders turn a failed message into a letter. `g` is the message's row, and `b` a perspective's event.
+# - `message_type`, `destination`, `perspective_name`, `envelope`, `metadata`, `envelope_raw`: the values of the
+#   letter's columns with those names. `envelope_raw` is the message's original bytes.
+# - `from_event`: the join that provides `b`. Empty for the inbox and the outbox.
+# - `blocks_stream`: whether a letter blocks its stream by default.
+#
+# These placeholders turn a letter back into a message. `l` is the letter, `r` is the row that is rebuilt from the
+# snapshot, and `s` is the request to recover the letter.
+# - `body`, `body_values`: the columns that hold the message's content, and their values.
+# - `restore_raw`: the new message's `envelope_raw`. NULL for a perspective, whose bytes stay with the stored event.
+# - `defaults`: column names and values, for the columns that the snapshot may lack.
 _MESSAGE_PLACEHOLDERS = {
     "message_type": "g.message_type",
     "destination": "NULL::text",
@@ -293,6 +307,7 @@ SNAPSHOTS: Mapping[str, Mapping[str, str]] = {
         **names,
         **_TABLE_PLACEHOLDERS[table],
         "snapshot": _build_snapshot_sql(SNAPSHOT_COLUMNS[table]),
+        # The columns that a recovery copies unchanged from the snapshot, and their values.
         "restored": _list_restored_columns(SNAPSHOT_COLUMNS[table]),
         "restored_values": _list_restored_columns(SNAPSHOT_COLUMNS[table], "r."),
     }

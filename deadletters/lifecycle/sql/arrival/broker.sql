@@ -7,6 +7,7 @@
 --     failure_reason, error_text, failure_detail, cause, fingerprint, fingerprint_version, error_class, error_code}.
 --     event_data and metadata are JSON text.
 -- p_bodies: the exact bytes of each message, in the same order.
+-- p_instance_id, p_generation: the worker and the build that rejected the messages.
 -- Returns the number of letters created. A message that already has a letter is ignored.
 -- Locks: as deadletters_record_failures.
 CREATE FUNCTION deadletters_store_broker_letters(

@@ -8,11 +8,26 @@
 --   - A *token* (RecoveryToken) identifies one recovery. The message carries it, so that a later failure can be matched
 --     with the letter. To *reopen* a letter is to record such a failure on it.
 --   - A *remote source* is another service whose workers report and fetch recoveries over HTTP.
+--   - A *sighting* is one of two reports of the same failure, one from a Celery worker and one from its broker.
+--   - A message is *dequeued* once it has left its queue for good, so that the broker will not deliver it again.
+--
+-- These keys of `origin` are used here:
+--     side: 'worker' if a worker made the report, as opposed to a broker's connector.
+--     imported_from: the worker or queue from which the report came.
+--     digest: a hash by which copies of the same message are recognised.
+--     route: the facts that decide to which queue the letter is sent; see deadletters_choose_destination.
+--     sightings: which of the letter's failures the worker and the broker have each reported.
 --
 -- ../__init__.py explains the placeholders, the lock order and the planner workarounds.
 
 -- Adds the warnings p_new of a report to a letter's warnings p_old, and returns the result without duplicates.
--- rules/warnings.sql describes the keys of a warning.
+--
+-- A warning is a JSON object with these keys, which rules/warnings.sql describes further:
+--     code, text: its type and wording.
+--     delivery: the delivery of the message that it is about, if any. Duplicates have the same code, text and delivery.
+--     failed_at: when that delivery failed. Only for 'in_flight', the warning that the message may still be queued.
+--     since: when the letter gained the warning, or when the warning's timeout last started.
+--     has_receipts: the source confirms successful recoveries. Kept only if every duplicate says so.
 --
 -- To bound the size, the warnings after the first 20 are combined into one for each code. A combined warning names no
 -- delivery, so a later report about a delivery cannot clear it.
@@ -21,7 +36,8 @@ LANGUAGE sql STABLE AS $$
     WITH distinct_warnings AS (
         SELECT w.code, w.text, w.delivery, bool_and(w.has_receipts IS TRUE) AS has_receipts,
                max(coalesce(w.failed_at, p_now)) FILTER (WHERE w.code = 'in_flight') AS failed_at,
-               -- A warning of the class 'wait' restarts its timeout with each report. Any other keeps its first time.
+               -- A warning of the class 'wait' blocks automatic recovery until a timeout, which each report restarts.
+               -- Any other warning keeps its first time.
                CASE WHEN w.code IN (SELECT r.code FROM (VALUES {{warning_rules}}) AS r(code, class) WHERE r.class = 'wait')
                     THEN max(coalesce(w.since, p_now)) ELSE min(coalesce(w.since, p_now)) END AS since,
                row_number() OVER (ORDER BY min(e.number)) AS number
@@ -40,7 +56,8 @@ $$;
 
 -- Sets dequeued_at on the token of each report whose message the broker will not deliver again.
 --
--- p_reports: see p_messages of deadletters_import. Locks: the tokens.
+-- p_reports: see p_messages of deadletters_import.
+-- Locks: the tokens.
 CREATE FUNCTION deadletters_dequeue_tokens(p_reports jsonb, p_now timestamptz) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
     UPDATE deadletters_recovery_tokens t SET dequeued_at = greatest(t.dequeued_at, coalesce(r.reported_at, p_now))
@@ -58,8 +75,10 @@ $$;
 -- omitted if it is unknown. common/calls.py describes them.
 --
 -- `parameters` has the names of the task's parameters, which decide the arguments that are masked. The letter keeps its
--- first names, because a later build's names may not fit the body and would then unmask it. If the two reports hide
--- different arguments, both args and kwargs are hidden.
+-- first names, because a later build's names may not fit the body and would then unmask it.
+--
+-- `hidden_arguments` says which arguments the task's sender has hidden from logs. If the letter and the report
+-- disagree, the result is "args kwargs", which hides all arguments.
 --
 -- p_old, p_new: the metadata of the letter and of the report.
 -- p_is_same_type: false if the report is about a task that replaced the letter's task. Its names are then ignored.
@@ -121,10 +140,12 @@ END $$;
 --     is_new: the letter does not exist yet.
 --     keeps_message: a reopened letter also keeps its original headers and destination.
 --     token_id, token_cycle: the token by which the letter was matched, if any.
---     ends_recovery: the failure proves that the recovery of token_id has failed. Without a token, it refers to the
---         letter's latest recovery.
+--     ends_recovery: the report proves that a recovery has failed. That is the recovery of token_id, or the letter's
+--         latest recovery if there is no token.
 --     item_id, recovered_number: the run item that sent the message, and the occurrence that it was recovering.
---     reported_at: the time of the failure on the consumer's own clock.
+--     failed_at: the time of the failure according to the source. It becomes the letter's dead_lettered_at.
+--     reported_at: the time of the failure on the consumer's own clock. NULL in a broker's report, because a broker's
+--         time can be that of an earlier failure. It is used for last_failed_at and dequeued_at.
 --     is_dequeued: the broker will not deliver the message again.
 -- p_bodies: the bytes of each message, in the same order.
 -- Locks: as deadletters_record_failures. The caller has locked the existing letters.
@@ -132,17 +153,20 @@ CREATE FUNCTION deadletters_import(
     p_connector text, p_messages jsonb, p_bodies bytea[], p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS void LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
 DECLARE
+    -- {letter id: the time of its first automatic recovery}, for the new letters that a policy will recover.
     v_due_times jsonb := deadletters_get_first_due_times(
         p_messages, jsonb_build_object('source_table', p_connector, 'cause', 'imported'), p_now);
     v_failures jsonb;
 BEGIN
-    -- 1. Record each failure on the token that it carried, or else on the letter's latest token.
+    -- 1. Record each failure on the token that it carried, or else on the letter's latest token. The token's failed_at
+    --    is set if the recovery itself has failed. If the failure may be that of another copy of the message,
+    --    copy_failed_at is set instead.
     UPDATE deadletters_recovery_tokens t
        SET failed_at = greatest(t.failed_at, CASE WHEN f.ends_recovery THEN f.failed_at END),
            copy_failed_at = greatest(t.copy_failed_at, CASE WHEN f.ends_recovery IS NOT TRUE THEN f.failed_at END)
       FROM (SELECT token.id, m.ends_recovery,
-                   -- RabbitMQ reports the time of the first failure for later failures too. Trust the reported time
-                   -- only if it is later than that.
+                   -- RabbitMQ reports the time of the first failure for later failures too. So trust m.failed_at
+                   -- only if it is later than the letter's first failure.
                    CASE WHEN m.failed_at > l.first_dead_lettered_at THEN m.failed_at ELSE p_now END AS failed_at
               FROM jsonb_to_recordset(p_messages) AS m(
                    dead_letter_id uuid, is_new boolean, token_id bigint, ends_recovery boolean, failed_at timestamptz)
@@ -160,9 +184,12 @@ BEGIN
     -- 3. Insert the new letters ("created"), and update the existing ones ("reopened").
     WITH messages AS MATERIALIZED (
         SELECT m.*, least(m.failed_at, p_now) AS dead_lettered_at, jsonb_build_object('imported_at', p_now) AS stamp,
+               -- The letter's dequeued_at is about the original message, which has no token. For the message of a
+               -- recovery, step 1 has set dequeued_at on the token.
                CASE WHEN m.is_dequeued AND m.token_id IS NULL THEN coalesce(m.reported_at, p_now) END AS dequeued_at,
-               -- A new letter may be a failed recovery that has lost its token, and then inherits the earlier count of
-               -- sends. A periodic call starts at 0, because it comes from Celery beat and not from a recovery.
+               -- `sends` is a new letter's initial recovery_attempts. The message may be a recovery that has lost its
+               -- token, so the letter inherits the count of earlier letters with the same digest. A periodic call
+               -- starts at 0, because it comes from Celery beat and not from a recovery.
                CASE WHEN m.is_new AND NOT m.origin ? 'is_periodic'
                     THEN deadletters_get_inherited_count(p_connector, m.origin ->> 'digest', p_now) ELSE 0 END AS sends
           FROM ROWS FROM (jsonb_to_recordset(p_messages) AS (
@@ -190,6 +217,8 @@ BEGIN
                deadletters_error_line(m.error_text), m.failure_detail, 'imported', m.attempts, 0, m.dead_lettered_at,
                m.dead_lettered_at, m.generation,
                m.fingerprint, m.fingerprint_version, m.source_reason, m.sends,
+               -- next_recovery_at: v_due_times has only the first delay. For a letter that has inherited sends,
+               -- deadletters_record_failures computes the time.
                CASE WHEN m.sends = 0 THEN (v_due_times ->> m.dead_letter_id::text)::timestamptz END,
                CASE WHEN m.warnings IS NOT NULL THEN deadletters_merge_warnings(NULL, m.warnings, p_now) END,
                coalesce(m.reported_at, p_now), m.dequeued_at, m.error_class, m.error_code
@@ -198,6 +227,8 @@ BEGIN
     ), reopened AS (
         UPDATE wh_dead_letters l
            SET envelope = deadletters_set_decoded(l.envelope, m.decoded),
+               -- Take the report's metadata, or the letter's if keeps_message is set. In both cases, merge in the
+               -- other's workflow header and parameter names.
                metadata = CASE WHEN NOT m.keeps_message THEN deadletters_merge_workflow_sent(m.metadata, l.metadata)
                                ELSE deadletters_merge_workflow_sent(l.metadata, m.metadata) END
                           || deadletters_merge_parameters(l.metadata, m.metadata, l.message_type = m.message_type),
@@ -224,8 +255,8 @@ BEGIN
                                        THEN m.dead_lettered_at ELSE p_now END,
                dead_lettered_by = NULL, error_fingerprint = m.fingerprint,
                error_fingerprint_version = m.fingerprint_version, fingerprint_checked_at = NULL,
-               -- If the failure arrives before the outbox has recorded the send, advance the cycle here.
-               -- deadletters_settle_redelivered then leaves the letter's status alone.
+               -- When the outbox records a send, deadletters_settle_redelivered sets redelivered_at. If the failure
+               -- arrives before that, add 1 to the cycle here. That function then leaves the letter's status alone.
                cycle = l.cycle + (l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NULL)::integer,
                occurrence_count = l.occurrence_count + 1, row_version = l.row_version + 1,
                (recovery_status, hold_reason) = (SELECT * FROM deadletters_get_state_after_failure(
@@ -242,6 +273,7 @@ BEGIN
             SELECT dead_letter_id, is_new, failure_detail, import_key, token_cycle, NULL, NULL FROM messages WHERE is_new) f;
     PERFORM deadletters_record_failures(v_failures, p_now);
     -- 4. Reports can arrive out of order. Mark a letter as recovered again if it has a receipt for a later success.
+    --    deadletters_closes_letter checks that the letter has not failed or been changed by an operator since.
     PERFORM deadletters_apply_event(array_agg(m.dead_letter_id), 'succeed', p_now)
        FROM jsonb_to_recordset(p_messages) AS m(dead_letter_id uuid, is_new boolean)
       WHERE CASE WHEN NOT m.is_new THEN EXISTS (
@@ -254,10 +286,12 @@ END $$;
 -- queue is reported twice, by the worker and by the broker's connector, in either order. Each report is a *sighting*;
 -- see connectors/importing/sightings.py.
 --
--- A worker's report replaces the stored error, because a broker knows no traceback. The letter's status changes only if
--- its policy says so.
+-- A worker's report replaces the stored error, because a broker knows no traceback. The policies are then applied
+-- again, which is the only way in which the letter's status can change here.
 --
--- p_reports: like p_messages of deadletters_import, with is_from_worker and the `number` of the occurrence.
+-- p_reports: like p_messages of deadletters_import, with two more keys:
+--     is_from_worker: true for the worker's report, and false for the broker's.
+--     number: the number of the occurrence that the first report has stored.
 -- Locks: occurrences, subjects, then items. The caller has locked the letters.
 CREATE FUNCTION deadletters_pair_sightings(p_reports jsonb, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS void LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
@@ -271,13 +305,16 @@ BEGIN
                     || deadletters_get_worker(r.origin),
            warnings = deadletters_merge_warnings(l.warnings, r.warnings, p_now),
            last_failed_at = greatest(coalesce(l.last_failed_at, l.dead_lettered_at), r.reported_at),
+           -- As in deadletters_import, only the original message, which has no token, sets the letter's dequeued_at.
            dequeued_at = greatest(
                l.dequeued_at, CASE WHEN r.is_dequeued AND r.token_id IS NULL THEN coalesce(r.reported_at, p_now) END),
            metadata = l.metadata || deadletters_merge_parameters(l.metadata, r.metadata, l.message_type = r.message_type),
            envelope = deadletters_set_decoded(l.envelope, r.decoded),
-           -- Add 1, which makes open pages stale, if the warnings, the masking or the decoded body may have changed. An
-           -- operator must see a new warning before recovering, and new parameter names renumber the masks in the
-           -- payload editor.
+           -- Add 1 to row_version, so that a page which an operator has already loaded counts as stale, if:
+           --   - The warnings have changed. An operator must see a new warning before recovering.
+           --   - The masking may have changed, which renumbers the masks in the payload editor. It depends on
+           --     `parameters`, on `hidden_arguments`, and on whether a worker has reported the task as unregistered.
+           --   - The decoded body has changed.
            row_version = l.row_version + (deadletters_merge_warnings(l.warnings, r.warnings, p_now)
                                               IS DISTINCT FROM deadletters_merge_warnings(l.warnings, NULL, p_now)
                                           OR (r.metadata ? 'parameters' AND NOT l.metadata ? 'parameters')
@@ -316,7 +353,7 @@ BEGIN
     PERFORM deadletters_apply_policies(v_ids, p_now);
 
     -- 3. The outcome of the preceding recovery was based on the broker's error. Compute it again from the worker's
-    --    error.
+    --    error. The outcome is stored on the preceding occurrence, b, and on the run's item.
     WITH judged AS (
         UPDATE deadletters_occurrences b
            SET outcome = CASE WHEN deadletters_failed_again(b, 'imported', r.error_text, r.fingerprint, r.fingerprint_version)
@@ -331,29 +368,33 @@ BEGIN
       FROM judged j WHERE i.item_id = j.recovery_item_id AND i.state IN ('failed_again', 'failed_differently');
 END $$;
 
--- Returns true if RabbitMQ would redeliver a letter with its original routing key, instead of the queue name
--- p_destination. That is the case if the key is neither p_destination nor the queue that the letter was imported with.
+-- Returns true if a letter that is sent to the RabbitMQ queue p_destination would keep its original routing key.
+--
+-- The key is kept unless it is just a queue name: either p_destination, or the letter's destination at its import.
 -- The result is false for a Celery task, and can be NULL if no routing key is known.
 CREATE FUNCTION deadletters_keeps_routing_key(p_metadata jsonb, p_origin jsonb, p_destination text) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$
     SELECT p_origin ->> 'message_format' IS DISTINCT FROM 'celery'
+           -- The original key is in the message's properties. Failing that, use the key in the route, unless it is just
+           -- the name of the queue from which the letter was imported.
            AND coalesce(p_metadata #>> '{properties, routing_keys, 0}',
                         nullif(p_origin #>> '{route, routing_key}', p_origin ->> 'imported_from'))
                NOT IN (p_destination, coalesce(p_origin #>> '{route, imported}', p_destination))
 $$;
 
 -- Returns true if a letter's Celery task may have positional arguments whose names are unknown. Masking needs the names
--- to recognise secrets. They are stored in the metadata as `parameters`, such as "user, password, *rest"; see
--- common/calls.py.
+-- to recognise secrets. They are stored in the metadata as `parameters`, such as "user, password, *rest". The patterns
+-- below stop at a ";", after which come the names of other tasks; see common/calls.py.
 --
--- The first two cases save reading the body of most letters. The function has no subquery, so that PostgreSQL inlines
--- it.
+-- The first two WHEN branches save reading the body of most letters. The function has no subquery, so that PostgreSQL
+-- inlines it.
 CREATE FUNCTION deadletters_has_unnamed_arguments(p_metadata jsonb, p_origin jsonb, p_envelope jsonb) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE WHEN p_origin ->> 'message_format' IS DISTINCT FROM 'celery' THEN false
                 -- The names are known, and there is no "*", as in "user, password".
                 WHEN p_metadata ->> 'parameters' ~ '^[^;*]+(;|$)' THEN false
-                -- The body lists its arguments. Are there more of them than names before the "*"?
+                -- The body lists its positional arguments, as its first element (Celery's protocol 2) or as `args`
+                -- (protocol 1). Are there more of them than names before the "*"?
                 WHEN jsonb_typeof(coalesce(p_envelope #> '{event_data, 0}', p_envelope #> '{event_data, args}')) = 'array'
                 THEN jsonb_array_length(coalesce(p_envelope #> '{event_data, 0}', p_envelope #> '{event_data, args}'))
                      > cardinality(string_to_array(
@@ -362,9 +403,13 @@ LANGUAGE sql IMMUTABLE AS $$
                 ELSE coalesce(p_metadata ->> 'parameters' ~ '^[^;]*[*]', false) END
 $$;
 
--- Gives letters the destination that an operator has chosen for their run. See Route in connectors/base.py.
+-- Gives letters the destination that an operator has chosen for their run.
 --
--- p_messages: the eligible rows of deadletters_check_requests. The caller has locked the letters.
+-- The choice is also stored as `chosen` in the letter's route (Route in connectors/base.py). If the letter has no
+-- route, one is created. It saves the old destination under two keys: `failed_in` (the queue where the message failed)
+-- and `imported` (the destination at the time of the import).
+--
+-- p_messages: array of {dead_letter_id}, the letters to be sent. The caller has locked the letters.
 CREATE FUNCTION deadletters_choose_destination(p_messages jsonb, p_destination text) RETURNS void
 LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
@@ -380,16 +425,18 @@ END $$;
 -- Inserts an outbox message for each imported letter, which sends the letter back through its connector. The body stays
 -- in the letter. The message of a remote source waits for a worker of that source; see recovery/remote.sql.
 --
--- The message's stream keeps two drainers from reordering the letters. A letter with its own stream keeps that stream.
--- The other letters that a run sends to one destination share a stream. Tasks that a worker has reported need no shared
--- stream, because workers run them in parallel.
+-- The message's stream keeps two drainers from reordering the letters. The first rule that fits chooses the stream:
+--   - The message of a remote source gets no stream, and neither does a task with an ETA (see below).
+--   - A letter with its own stream keeps that stream.
+--   - A task that a worker has reported gets no stream, because workers run tasks in parallel.
+--   - The other letters that a run sends to one destination share a stream.
 --
 -- A task with an ETA (a scheduled time) stays in the outbox until then, and differs in three ways:
 --   - Its created_at is the ETA, because waiting times are measured from created_at.
 --   - It gets no stream, because it would hold up the stream's later messages.
 --   - If the ETA is more than OUTCOME_TIMEOUT away, any build may claim it, because p_generation may be gone by then.
 --
--- p_messages: as for deadletters_emit_wh_outbox. Only those whose source is 'connector' are used.
+-- p_messages: array of {dead_letter_id, item_id, source}. Only those whose source is 'connector' are used.
 -- p_generation: the build, for a retry after a deploy. If a worker of the remote source runs that build, only such
 --     workers may claim the message.
 -- Returns the ids of the letters. The caller has locked them.
@@ -400,6 +447,7 @@ LANGUAGE sql AS $$
     SELECT gen_random_uuid(), l.message_type, coalesce('{{remote_prefix}}' || remote.name, 'connector:' || l.source_table),
            jsonb_strip_nulls(jsonb_build_object(
                'dead_letter_id', l.dead_letter_id, 'destination', l.destination,
+               -- For a remote source, also pass on the broker that the letter's report has named.
                'broker', CASE WHEN remote.name IS NOT NULL THEN l.metadata #>> '{properties, deadletters, broker}' END)),
            -- stream_id
            CASE WHEN remote.name IS NULL AND task.eta IS NULL THEN coalesce(

@@ -26,7 +26,7 @@ CREATE TRIGGER deadletters_record_dead_event AFTER INSERT OR UPDATE OF occurrenc
 --
 -- The row usually exists already. It is missing after this sequence: the perspective is retired, which deletes its
 -- rows, and an operator then reopens the letter and gives it up again. If the perspective is back in use and has since
--- queued or passed the event, the event is not missing, so no row is added.
+-- queued the event (is_queued) or moved its cursor past the event (is_passed), no row is added.
 CREATE FUNCTION deadletters_record_given_up_event() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO queues_dead_events (perspective_name, event_id)
@@ -50,7 +50,8 @@ $$;
 -- Returns the id of the stream to which a letter's message was originally sent. Takes no locks.
 --
 -- p_letter, p_stream: the letter's id and stream_id. The result is normally p_stream. However, a sequential perspective
---     queues every event under the one id ALL_STREAMS, so the stream of its letter is read from the event store.
+--     keeps all events in one order, by queueing them under the one stream id ALL_STREAMS. For its letters, the real
+--     stream is read from the event store.
 CREATE FUNCTION deadletters_get_own_stream(p_letter uuid, p_stream uuid) RETURNS uuid LANGUAGE plpgsql STABLE AS $$
 BEGIN
     -- queues_queue_stream(true, ...) returns ALL_STREAMS.
@@ -84,9 +85,11 @@ BEGIN
                SELECT jsonb_build_object('stream_id', queues_queue_stream(p.is_sequential, e.stream_id),
                                          'position', queues_catch_up_position(e.position)) AS place
                  FROM wh_event_store e
+                -- end_position is the last event that the catch-up covers. Later events keep their place.
                 WHERE e.event_id = deadletters_get_event_id(l) AND e.position <= p.end_position LIMIT 1) e
          WHERE l.source_table = 'wh_perspective_events' AND l.perspective_name = p_key
            AND left(l.perspective_name, 200) = p_key  -- Matches the index.
+           -- A letter is already in its place if its snapshot (source_row) has the new stream and position.
            AND l.recovery_status <> {{RecoveryStatus.RECOVERED}} AND (l.source_row @> e.place) IS NOT TRUE
          LIMIT p_limit) m;
     IF v_ids IS NULL THEN

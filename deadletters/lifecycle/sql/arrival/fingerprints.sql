@@ -34,9 +34,10 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
                'cause:' || coalesce(p_cause, '') || ':' || coalesce(p_reason, {{FailureReason.UNKNOWN}}), 'UTF8')), 'hex'), 16)
 $$;
 
--- Returns true if Python is about to replace a letter's fingerprint. That applies to version 1 until Python has checked
--- the letter (p_checked_at), and to version 2 while the letter has no error text. Must match `HAS_OUTDATED_FINGERPRINT`
--- in Python.
+-- Returns true if Python is about to replace a letter's fingerprint, which it does in two cases:
+--   - The version is 1, and Python has not checked the letter yet (p_checked_at is NULL).
+--   - The version is 2, and the letter has no error text.
+-- Must match `HAS_OUTDATED_FINGERPRINT` in Python.
 CREATE FUNCTION deadletters_is_outdated(p_version smallint, p_checked_at timestamptz, p_error text) RETURNS boolean
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT p_version = 1 AND p_checked_at IS NULL OR p_version = 2 AND (p_error IS NULL OR p_error ~ '^\s*$')

@@ -12,6 +12,7 @@
 CREATE FUNCTION deadletters_get_incident_rules(p_source text, p_message_type text) RETURNS TABLE (rule_id bigint)
 LANGUAGE sql STABLE AS $$
     SELECT r.id FROM deadletters_alert_rules r
+     -- A rule with an empty source covers every source. A rule's message_type is a prefix.
      WHERE r.kind = 'incident' AND r.is_enabled AND r.source IN ('', p_source)
        AND starts_with(p_message_type, r.message_type) AND (p_source, p_message_type) <> ('wh_outbox', {{alert_type}})
 $$;
@@ -52,6 +53,7 @@ END $$;
 CREATE TRIGGER deadletters_note_changed_letter AFTER UPDATE OF occurrence_count, recovery_status ON wh_dead_letters
     FOR EACH ROW
     WHEN (NEW.occurrence_count > OLD.occurrence_count
+          -- Only a hold by the system has a hold_reason.
           OR NEW.recovery_status = {{RecoveryStatus.HELD}} AND NEW.hold_reason IS NOT NULL
              AND OLD.recovery_status NOT IN ({{RecoveryStatus.HELD}}, {{RecoveryStatus.RECOVERED}},
                                              {{RecoveryStatus.PERMANENTLY_FAILED}}))

@@ -3,14 +3,21 @@
 -- A "move" is a JSON object that names one message and describes its failure. To "reopen" a letter is to record a new
 -- failure on the existing letter of a message, instead of creating a second letter.
 --
+-- Names that recur:
+--   - source_id is a message's id. An *instance* (instance_id) is a worker.
+--   - In queries, m is a move, w or g is the message's row in the queue, and l is a letter.
+--   - A message has a dead_letter_id only if a recovery has queued it. That is the letter being recovered.
+--   - A letter has an `origin` only if it was imported from another system.
+--
 -- ../__init__.py explains the terms, the placeholders, the lock order and the planner workarounds.
 -- A connection may cache a plan while the tables are empty, and a plain join would then read a whole table for each
 -- move. So every row is looked up by its key: either with "= ANY (array)" or with "LATERAL (... LIMIT 1)".
 
--- Locks the letters that the messages may reopen, and any letter that already has one of p_proposed_ids, the ids that
--- the caller proposes for new letters.
+-- Locks the existing letters that matter to a batch of moves:
+--   - The letters that the messages were recovered from, or that have the same message ids. These may be reopened.
+--   - The letters whose ids are in p_proposed_ids. The caller proposes those ids for new letters, but they are taken.
 --
--- Returns their ids. Locks: letters in id order.
+-- Returns the ids of the locked letters. Locks: letters in id order.
 CREATE FUNCTION deadletters_lock_letters_{{work}}(p_message_ids uuid[], p_proposed_ids uuid[]) RETURNS uuid[]
 LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
@@ -26,7 +33,7 @@ BEGIN
                SELECT l.dead_letter_id FROM wh_dead_letters l WHERE l.dead_letter_id = candidate.id LIMIT 1 FOR UPDATE) l);
 END $$;
 
--- Locks the streams that the moves will block, and returns the ids of the messages that block them.
+-- Locks the streams that the moves will block, and returns the ids of the messages whose letters will block them.
 --
 -- The key blocks_stream of a move says whether to block. If that key is NULL, the stream is blocked in two cases: the
 -- table blocks by default (only wh_perspective_events does), or the stream is already blocked.
@@ -106,11 +113,13 @@ BEGIN
                m.is_held IS TRUE AS is_held,
                CASE WHEN m.include_stored_error THEN deadletters_join_errors(m.error_text, w.error)
                     ELSE m.error_text END AS error_text,
+               -- w.failure_detail is from earlier attempts, and m.failure_detail from this failure. Merging keeps
+               -- this failure's detail, and adds the earlier subjects to it.
                CASE WHEN w.failure_detail IS NULL THEN m.failure_detail
                     WHEN m.failure_detail IS NULL AND m.include_stored_error THEN w.failure_detail
                     ELSE queues_merge_details(w.failure_detail, m.failure_detail, true) END AS failure_detail,
                w.recovery_item_id AS item_id, existing.id IS NULL AS is_new, w.letter_type AS message_type,
-               -- `existing` covers cases 1 and 2 above. The other arguments are cases 3 to 5.
+               -- Choose the letter. `existing` is cases 1 and 2 above, and the other arguments are cases 3 to 5.
                coalesce(existing.id, w.dead_letter_id,
                         CASE WHEN m.dead_letter_id <> ALL (p_letters) THEN m.dead_letter_id END,
                         gen_random_uuid()) AS dead_letter_id
@@ -122,7 +131,9 @@ BEGIN
                SELECT g.*, {{message_type}} AS letter_type FROM {{work}} g{{from_event}}
                 WHERE g.{{id}} = m.source_id LIMIT 1) w
          CROSS JOIN LATERAL (
+               -- Case 1. A purged letter is not in p_letters.
                SELECT CASE WHEN w.dead_letter_id = ANY (p_letters) THEN w.dead_letter_id
+                           -- Case 2. If no letter was locked, there is none to find.
                            WHEN cardinality(p_letters) > 0
                            THEN (SELECT f.dead_letter_id FROM deadletters_find_letters('{{work}}', ARRAY[m.source_id]) f)
                       END AS id
@@ -140,6 +151,7 @@ CREATE FUNCTION deadletters_create_letters_{{work}}(
     p_moves jsonb, p_instance_id uuid, p_generation text, p_now timestamptz
 ) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
+    -- {letter id: the time of its first automatic recovery}, for the letters that a policy will recover.
     v_due_times jsonb := deadletters_get_first_due_times(p_moves, jsonb_build_object('source_table', '{{work}}'), p_now);
 BEGIN
     INSERT INTO wh_dead_letters (
@@ -210,8 +222,10 @@ BEGIN
     END IF;
 END $$;
 
--- Blocks the streams of the messages in p_blocking, unless their letter was given up. A recovered message does not
--- block its stream again: either the block still exists, or an operator has removed it.
+-- Blocks the streams of the messages in p_blocking, with two exceptions:
+--   - A message that a recovery has queued (it has a dead_letter_id). Either its letter still blocks the stream, or an
+--     operator has removed that block.
+--   - A message whose letter has been given up.
 --
 -- p_moves: completed moves. The caller has locked the streams.
 CREATE FUNCTION deadletters_block_streams_{{work}}(p_moves jsonb, p_blocking uuid[], p_lease_token uuid) RETURNS void
@@ -252,17 +266,18 @@ BEGIN
     RETURN coalesce(v_letters, '{}');
 END $$;
 
--- Dead-letters messages of {{work}} in the caller's transaction. Each message is replaced by a letter. A message that
--- already has a letter reopens it, which ends any recovery as failed. The exception is an outbox row that was sending
--- an imported letter; see deadletters_refuse_{{work}}.
+-- Dead-letters messages of {{work}} in the caller's transaction. Each message is deleted from the queue, and:
+--   - A message without a letter gets a new letter.
+--   - A message that has a letter reopens it, which ends any recovery as failed.
+--   - An outbox row that was sending an imported letter counts as a refusal instead; see deadletters_refuse_{{work}}.
 --
 -- p_moves: array of objects with these keys:
 --     source_id, failure_reason, error_text, failure_detail, cause, last_reported_error, fingerprint,
 --     fingerprint_version, source_reason, error_class, error_code: the message and its failure.
---     summary: the error without its traceback, in case it becomes the refusal of an imported letter.
+--     summary: the error without its traceback. Used only as the text of a refusal, in step 2.
 --     dead_letter_id: the id for a new letter. Another is generated if it is in use.
---     attempts: the total number of attempts. Defaults to the row's.
---     include_stored_error: add the error and detail that the row has stored.
+--     attempts: the total number of attempts. Defaults to the message's `attempts` column.
+--     include_stored_error: also use the error and detail that earlier attempts have stored on the message.
 --     is_held: a new letter starts as held by an operator.
 --     blocks_stream: block the message's stream. Defaults to {{blocks_stream}}, or true if it is already blocked.
 -- p_lease_token: move only the messages that are leased with this token, directly or through their stream.
@@ -284,7 +299,8 @@ DECLARE
 BEGIN
     SELECT array_agg(m.source_id), array_agg(m.dead_letter_id) INTO v_message_ids, v_proposed_ids
       FROM jsonb_to_recordset(p_moves) AS m(source_id uuid, dead_letter_id uuid);
-    -- 1. Take the locks, and keep only the messages that the caller may move.
+    -- 1. Take the locks, and keep only the messages that the caller may move. v_letters has the existing letters.
+    --    It is empty if every message is failing for the first time, and then nothing can be refused or reopened.
     v_letters := deadletters_lock_letters_{{work}}(v_message_ids, v_proposed_ids);
     v_blocking := deadletters_lock_streams_{{work}}(p_moves);
     v_message_ids := deadletters_lock_messages_{{work}}(v_message_ids, p_instance_id, p_lease_token, p_force, p_now);

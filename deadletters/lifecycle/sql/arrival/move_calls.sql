@@ -20,8 +20,8 @@ $$;
 
 -- Returns true if a new failure has the same cause and fingerprint as the occurrence p_previous.
 --
--- If the fingerprints have different versions, both errors are hashed again with version 1. A message that never
--- reached its handler always counts as failing differently.
+-- If the fingerprints have different versions, both errors are hashed again with version 1. The result is false for
+-- the causes 'no_handler' and 'unreadable', with which the message never reached its handler.
 CREATE FUNCTION deadletters_failed_again(
     p_previous deadletters_occurrences, p_cause text, p_error text, p_fingerprint varchar, p_version smallint
 ) RETURNS boolean LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
@@ -51,13 +51,11 @@ END $$;
 -- Returns the ids of the letters in p_failures that deadletters_apply_policies may have to change. This saves deciding
 -- every letter of a large batch.
 --
--- A new letter is inserted as open, with next_recovery_at at the end of its first delay, so it usually needs no change.
--- New letters get the same decision if they have the same fingerprint, wait key and ETA. The *wait key* joins the other
--- columns that affect a decision.
---
--- So the query divides the letters into such sets, and decides only the first letter of each. If that letter would
--- change, the whole set is returned. Each reopened letter forms a set of its own, and a set of one letter is returned
--- without a check.
+-- A new letter is inserted with its first recovery already scheduled, so it usually needs no change. To check that:
+--   1. Divide the new letters into sets that get the same decision: those with the same fingerprint, ETA and *wait
+--      key*. That key joins the other columns that affect a decision. Each reopened letter is a set of its own.
+--   2. Decide only the first letter of each set. If that letter would change, return the whole set.
+-- A set of one letter is returned without a check.
 CREATE FUNCTION deadletters_find_undecided(p_failures jsonb, p_now timestamptz) RETURNS uuid[]
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
@@ -72,6 +70,7 @@ BEGIN
                  GROUP BY l.error_fingerprint, l.error_fingerprint_version, l.key, l.eta,
                           CASE WHEN NOT f.is_new THEN f.dead_letter_id END) similar_letters
          WHERE CASE WHEN cardinality(similar_letters.ids) = 1 THEN true
+                    -- `changes` is NULL if applying the policies would leave the set's first letter as it is.
                     ELSE (SELECT d.changes IS NOT NULL
                             FROM deadletters_decide(similar_letters.ids[1:1], p_now, p_is_saving => true) d) END);
 END $$;
@@ -85,6 +84,8 @@ BEGIN
            error_text, failure_detail, error_fingerprint, error_fingerprint_version, attempts, delays,
            last_reported_error, import_key, source_reason)
     SELECT l.dead_letter_id, l.occurrence_count, l.dead_lettered_at, l.dead_lettered_by, l.generation,
+           -- A failure can be reported late, after another recovery has advanced the letter's cycle. token_cycle is
+           -- then the cycle that failed. least() ignores it if it is NULL.
            least(f.token_cycle, l.cycle), l.cause, l.failure_reason, l.error_text, l.failure_detail, l.error_fingerprint,
            l.error_fingerprint_version, l.attempts_when_dlq, l.delays_when_dlq, f.last_reported_error, f.import_key,
            l.source_reason
@@ -111,7 +112,8 @@ DECLARE
     v_item_outcomes jsonb;
 BEGIN
     -- 1. Compute the outcome of each item. Here, "previous" is always the occurrence just before the latest. If it has
-    --    been purged, the new failure is compared with the fingerprint that the item has stored.
+    --    been purged, the new failure is compared with the fingerprint that the item has stored. As in
+    --    deadletters_failed_again, the causes 'no_handler' and 'unreadable' never count as the same failure.
     SELECT jsonb_agg(jsonb_build_object('item_id', m.item_id, 'state', CASE
                WHEN CASE WHEN previous.id IS NULL
                          THEN latest.cause NOT IN ('no_handler', 'unreadable')
@@ -152,7 +154,7 @@ BEGIN
              CROSS JOIN LATERAL (
                    SELECT * FROM deadletters_occurrences e
                     WHERE e.dead_letter_id = m.dead_letter_id AND e.number = l.occurrence_count LIMIT 1) latest
-             -- The occurrence has had a recovery, whose outcome is missing or is one that a failure overrides.
+             -- The occurrence must have had a recovery, and its outcome must be NULL or one of these four.
              WHERE previous.recovery_sent_at IS NOT NULL
                AND coalesce(previous.outcome, 'timed_out') IN ('timed_out', 'redelivered', 'refused', 'withdrawn')) v
      WHERE e.id = v.id;
@@ -179,6 +181,7 @@ DECLARE
     v_letters uuid[];
     v_recoveries jsonb;
 BEGIN
+    -- v_recoveries has the failures that may end a recovery: the letter already existed, or a run sent the message.
     SELECT array_agg(f.dead_letter_id), jsonb_agg(f) FILTER (WHERE NOT f.is_new OR f.item_id IS NOT NULL)
       INTO v_letters, v_recoveries
       FROM jsonb_to_recordset(p_failures) AS f(

@@ -11,7 +11,8 @@
 --     a version and '!'   These rules failed on the letter. The scan does not try them again.
 --     '0'                 The letter has changed since the rules saw it, or was left for the scan.
 
--- Returns the version of the current subject rules: a hash of all of them, or '' if there are none. Takes no locks.
+-- Returns the version of the current subject rules: a hash of the rules and p_digest. The version is '' if there are no
+-- rules and p_subject_types is empty. Takes no locks.
 --
 -- p_digest, p_subject_types: the columns of deadletters_subject_settings.
 CREATE FUNCTION deadletters_rules_version(p_digest text, p_subject_types text[]) RETURNS text
@@ -48,21 +49,27 @@ BEGIN
       FROM unnest(p_letters) AS p(id)
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = p.id LIMIT 1) l
       LEFT JOIN LATERAL (
+           -- payload_start: the raw bytes if the letter has them, and otherwise the JSON.
            SELECT coalesce(substr(l.envelope_raw, 1, p_length), convert_to(
                       deadletters_json_start(coalesce(l.envelope -> 'event_data', l.envelope), p_length), 'UTF8')),
                   deadletters_json_start(l.metadata, p_length),
-                  -- The names of the task's parameters, for masking. common/calls.py explains the separators.
+                  -- The names of the task's parameters, for masking. common/calls.py explains the separators. The CASE
+                  -- adds what workers have reported about the parameters of later builds. It skips that lookup for a
+                  -- letter that cannot have such reports.
                   concat(left(l.metadata ->> 'parameters', p_length), ';;!' || left(l.metadata ->> 'hidden_arguments', {{max_hidden_length}}),
                          CASE WHEN l.recoveries_total > 0 OR l.occurrence_count > 1 OR l.source_reason = 'unregistered_task'
                               THEN deadletters_get_later_parameters(l.dead_letter_id) END),
+                  -- worker_view: the decoded body, for a payload that is stored as raw bytes.
                   CASE WHEN l.envelope_raw IS NOT NULL THEN left(l.envelope ->> 'decoded', p_length) END
             WHERE pg_column_size(l.envelope) + pg_column_size(l.metadata) < p_length OFFSET 0) contents ON true;
 END $$;
 
--- Stores the subjects that failures name, up to 1,000 for each failure. They follow the subjects of the letter's
--- earlier failures, without duplicates.
+-- Stores the subjects that failures name, up to 1,000 for each failure. They are positioned after the subjects of the
+-- letter's earlier failures. A subject that the letter already has is not stored twice.
 --
--- p_failures: array of {dead_letter_id, is_new, failure_detail}, one per letter. Locks: the subjects.
+-- p_failures: array of {dead_letter_id, is_new, failure_detail}, one per letter. is_new is true if the failure has
+-- created the letter, which therefore has no subjects yet.
+-- Locks: the subjects.
 CREATE FUNCTION deadletters_write_subjects(p_failures jsonb) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
     v_existing uuid[] := ARRAY(
@@ -100,7 +107,8 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
      WHERE s.number <= 1000 AND s.subject ->> 'type' IS NOT NULL AND s.subject ->> 'id' IS NOT NULL
 $$;
 
--- Returns true if a subject is under a legal hold. Takes no locks.
+-- Returns true if a subject is under a *legal hold*, which protects the subject's letters from deletion. Takes no
+-- locks.
 CREATE FUNCTION deadletters_is_subject_held(p_type text, p_id text) RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT EXISTS (SELECT FROM deadletters_legal_holds h
                     WHERE h.lifted_at IS NULL AND h.subject_type = p_type AND h.subject_id = p_id)

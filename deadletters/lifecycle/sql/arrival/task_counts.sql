@@ -4,7 +4,8 @@
 -- Adds the counts of one heartbeat to the hour in which the worker began to count them. This is a function so that
 -- PostgreSQL caches the plan, because planning the statement takes longer than running it.
 --
--- p_rows: array of {task, succeeded, failed, logged_error, failed_attempts}.
+-- p_rows: array of {task, succeeded, failed, logged_error, failed_attempts}. logged_error counts the executions that
+-- logged an error, but returned normally. failed_attempts also counts the attempts that were retried.
 -- p_age: how long ago the worker began to count.
 -- p_limit: the maximum number of tasks for one source and hour. Further tasks are dropped.
 -- p_reserved: how many of those places are kept for tasks that have logged an error.
@@ -34,7 +35,8 @@ BEGIN
            0, CASE WHEN failed > 0 THEN statement_timestamp() END, CASE WHEN logged_error > 0 THEN now() END,
            failed_attempts, CASE WHEN succeeded + logged_error > 0 THEN statement_timestamp() END
       FROM numbered, batch
-     -- Always update a stored task. Add a new task only if there is room.
+     -- Always update a stored task. Add a new task only if there is room. A task that has logged no error may not take
+     -- one of the p_reserved places.
      WHERE is_stored
         OR (SELECT count(*) FROM stored) + number <= p_limit - CASE WHEN logged_error > 0 THEN 0 ELSE p_reserved END
      ORDER BY task

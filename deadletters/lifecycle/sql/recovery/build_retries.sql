@@ -11,9 +11,6 @@
 -- Such a letter is not selected again, for two reasons. If a run stops because its canaries have failed, its other
 -- letters should wait for the next deploy. And a letter that cannot be sent must not start one run after another.
 --
--- A letter that the run has skipped gets another chance if its stream was blocked, or if the letter has changed since.
--- There is no other chance if the run was stopped, or if the recovery was cancelled.
---
 -- p_letter, p_row_version: the letter's id and current row_version.
 -- p_build: the id of the build's row.
 CREATE FUNCTION deadletters_was_offered(p_letter uuid, p_row_version integer, p_build bigint) RETURNS boolean
@@ -24,7 +21,11 @@ BEGIN
          CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_runs r WHERE r.run_id = i.run_id LIMIT 1) r
           JOIN deadletters_generations b ON b.id = p_build AND (b.build, b.source) = (r.generation, r.generation_source)
          WHERE r.kind = 'build_retry'
+           -- i is the letter's item in the run r. The letter has had its chance if the run was stopped, the item was
+           -- not skipped, or the recovery was cancelled ('withdrawn').
            AND (r.stop_reason <> '' OR i.state <> 'skipped' OR i.reason = 'withdrawn'
+                -- After any other skip, the letter gets another chance if its stream was blocked, or if the letter has
+                -- changed since. So the skip counts only if neither is true.
                 OR i.reason <> 'stream_blocked' AND i.row_version = p_row_version)
            -- The service has run no other build since the run was created.
            AND NOT EXISTS (SELECT FROM deadletters_generations o
@@ -49,6 +50,7 @@ BEGIN
     IF p_failed_on IN ('', 'unversioned') THEN  -- The failure may have happened on p_build itself.
         RETURN false;
     END IF;
+    -- The letter failed after the deploy, but on another build. Find the services that have run that other build.
     v_services := ARRAY(SELECT g.service FROM deadletters_generations g WHERE g.source = p_build.source AND g.build = p_failed_on);
     IF v_services = '{}' OR p_build.service = ANY (v_services) THEN  -- A rollback, or a late failure of an old worker.
         RETURN true;
@@ -61,10 +63,11 @@ BEGIN
 END $$;
 
 -- Returns the letters that are eligible for a retry on the build named p_build. All of these must be true:
---   - The letter is open, or is held because its policy is exhausted. No operator has held it or its group.
+--   - The letter is open, or is held only because it has used all of its policy's recoveries. No operator has held the
+--     letter or its group.
 --   - No warning blocks it, and any follow-up tasks, such as the rest of a chain, have automatic policies.
 --   - It has not been retried on this build, and the build has changed since its latest failure.
---   - Any earlier failure on this build was an outage, which says nothing about the build's code.
+--   - If the letter has ever failed on this build, the cause was an outage, which says nothing about the build's code.
 --   - It is not older than p_max_age_days; see deadletters_is_too_old.
 --   - The build handles its type or perspective. An outbox letter has no handler, so it belongs to the service whose
 --     build dead-lettered it, or to any service if that build is unknown.
@@ -88,15 +91,18 @@ CREATE FUNCTION deadletters_build_retry_candidates(
      CROSS JOIN LATERAL deadletters_get_facts(l) AS letter(facts)
      WHERE l.recovery_status + 0 IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
        AND l.generation IS DISTINCT FROM p_build AND NOT l.retried_on_generations @> ARRAY[p_build]
+       -- A source's build retries only that source's letters.
        AND p_source IN ('', l.source_table)
        AND NOT deadletters_is_too_old(l.first_dead_lettered_at, p_max_age_days, p_now)
-       -- Each check of the builds reads the open letters, so the cheaper conditions come first.
+       -- The remaining conditions are costly, so they come last. b is the build's row.
        AND (SELECT true FROM deadletters_generations b
              WHERE b.build = p_build AND b.source = p_source
                AND CASE
-                   -- Does the build handle this letter?
+                   -- Does the build handle this letter? An imported letter needs a destination, and a source with
+                   -- workers.
                    WHEN l.origin IS NOT NULL THEN l.destination IS NOT NULL AND deadletters_workers_since(p_source) IS NOT NULL
                    WHEN l.source_table = 'wh_perspective_events' THEN b.perspectives @> ARRAY[l.perspective_name]
+                   -- An outbox letter must have failed on an unknown build, or on a build of b's service.
                    WHEN l.source_table = 'wh_outbox' THEN
                        NOT EXISTS (SELECT FROM deadletters_generations o WHERE o.build = l.generation AND o.source = '')
                        OR EXISTS (SELECT FROM deadletters_generations o
@@ -110,6 +116,8 @@ CREATE FUNCTION deadletters_build_retry_candidates(
                         AND NOT EXISTS (SELECT FROM deadletters_occurrences e
                                          WHERE e.dead_letter_id = l.dead_letter_id AND e.generation = p_build
                                            AND e.failure_reason NOT IN ({{outage_reasons}}))
+                        -- A *restriction* is a hold, warning or other bar to automatic recovery. A deploy overrides
+                        -- only 'exhausted', which means that the policy's limit has been reached.
                         AND (SELECT nullif(r.restriction, 'exhausted')
                                FROM deadletters_get_restriction(l.dead_letter_id, p_now, p_policies) r) IS NULL END
              LIMIT 1)
@@ -132,12 +140,13 @@ CREATE FUNCTION deadletters_build_retry_groups(
     p_build text, p_source text, p_max_age_days integer, p_after uuid, p_limit integer, p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS TABLE (group_id uuid, is_due boolean) LANGUAGE sql STABLE SET jit = off AS $$
     SELECT g.group_id,
-           -- Only a build retry has a generation. Naming the kind lets the planner use a partial index.
+           -- No build retry of this group and build is under way. The test of the kind is redundant, but lets the
+           -- planner use a partial index.
            NOT EXISTS (SELECT FROM deadletters_recovery_runs r
                         WHERE r.group_id = g.group_id AND r.generation = p_build AND r.kind = 'build_retry'
                           AND r.generation_source = p_source
-                          -- A run that was stopped before it selected its letters counts too. It has no items, so
-                          -- deadletters_was_offered cannot find it.
+                          -- A run that was stopped before it selected its letters (no snapshot_at) also prevents a new
+                          -- run. It has no items, so deadletters_was_offered cannot find it.
                           AND (r.finished_at IS NULL OR r.state = 'stopped' AND r.snapshot_at IS NULL))
            AND EXISTS (SELECT FROM deadletters_build_retry_candidates(p_build, p_source, p_max_age_days, p_now) c
                         WHERE c.group_id = g.group_id AND c.can_start OFFSET 0)

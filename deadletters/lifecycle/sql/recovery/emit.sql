@@ -6,20 +6,22 @@
 -- Inserts the messages of dead letters into {{work}}, at their original positions and in a new delivery cycle.
 --
 -- A letter without a source_row (written by another system) gets the column defaults and a new position.
--- An item with is_canary gets a single attempt, so that its run learns the outcome without waiting for retries.
+-- A canary (a run's test letter) gets a single attempt, so that the run learns the outcome without waiting for retries.
 --
--- p_messages: array of {dead_letter_id, item_id, message_id, original_id, source}. Other sources are ignored.
---     original_id is the message id before the payload was edited. The caller has locked the letters.
+-- p_messages: array of {dead_letter_id, item_id, message_id, original_id, source}. Only those whose source is {{work}}
+--     are used. original_id is the message id before the payload was edited. The caller has locked the letters.
 -- p_generation: the only build that may handle the messages, or NULL for any.
 -- Returns the ids of the letters whose message was inserted. A letter is omitted if its message is already queued.
 CREATE FUNCTION deadletters_emit_{{work}}(p_messages jsonb, p_generation text, p_now timestamptz)
 RETURNS SETOF uuid LANGUAGE sql AS $$
     -- s is the request to send the letter l, and r is the message's rebuilt row. The placeholder `restored` lists the
     -- columns that are copied from r, and `body` lists those that say what to deliver, such as the payload.
+    -- `restore_raw` is the letter's exact payload bytes, or NULL for a perspective.
     INSERT INTO {{work}} AS w (
            {{restored}}, {{id}}, {{body}}, envelope_raw, envelope_bytes, stream_id, position, cycle,
            scheduled_for, dead_letter_id, recovery_item_id, only_generation, failure_reason)
     SELECT {{restored_values}}, s.message_id, {{body_values}}, {{restore_raw}}, l.envelope_bytes,
+           -- An all-zero stream id means that the message has no stream.
            nullif(r.stream_id, '00000000-0000-0000-0000-000000000000'),
            coalesce(r.position, nextval(pg_get_serial_sequence('{{work}}', 'position'))), l.cycle + 1,
            p_now, l.dead_letter_id, s.item_id, p_generation, {{FailureReason.UNKNOWN}}
@@ -45,10 +47,14 @@ $$;
 -- for a while. The row with the highest cycle, which is the newest, is returned.
 CREATE FUNCTION deadletters_queued_message_{{work}}(p_letter uuid)
 RETURNS TABLE (cycle integer, attempts integer, scheduled_for timestamptz, error text, is_idle boolean) LANGUAGE sql STABLE AS $$
+    -- `releases` is the number of attempts in which the message was not at fault. They do not count towards its limit.
     SELECT w.cycle, w.attempts - w.releases, w.scheduled_for, w.error,
-           -- is_idle: neither the message nor its stream is leased, and no crash or expired lease has interrupted it.
+           -- is_idle has three conditions.
+           -- 1. The message is not leased, and no worker's crash (suspect) or expired lease has interrupted it.
            w.lease_token IS NULL AND NOT w.suspect AND w.failure_reason IS DISTINCT FROM {{FailureReason.LEASE_EXPIRED}}
-           AND NOT (starts_with({{lane}}, '{{remote_prefix}}') AND w.attempts > 0)  -- A worker had claimed it.
+           -- 2. If the message is for another service, no worker of that service has ever claimed it over HTTP.
+           AND NOT (starts_with({{lane}}, '{{remote_prefix}}') AND w.attempts > 0)
+           -- 3. The message's stream is not leased.
            AND (SELECT s.lease_token FROM wh_streams s WHERE s.queue = {{queue}} AND s.stream_id = w.stream_id) IS NULL
       FROM {{work}} w WHERE w.dead_letter_id = p_letter AND w.processed_at IS NULL ORDER BY w.cycle DESC LIMIT 1
 $$;
@@ -72,6 +78,9 @@ BEGIN
      ORDER BY 1, 2
         ON CONFLICT DO NOTHING;
 
+    -- `unleased` has each letter's newest message, unless a drainer has leased it. `idle` locks those messages whose
+    -- stream is not leased either.
+    --
     -- MATERIALIZED checks the messages first. Otherwise the planner could evaluate the locking EXISTS before the other
     -- conditions, and lock the streams of unrelated messages. The array then looks up the chosen messages by key.
     WITH unleased AS MATERIALIZED (
@@ -92,7 +101,8 @@ BEGIN
     )
     SELECT array_agg(dead_letter_id) INTO v_deleted FROM deleted;
     IF v_deleted IS NOT NULL THEN
-        -- The queue's triggers have counted these messages as returned and then as removed. Undo both counts.
+        -- The queue's statistics have counted these messages as `returned` (put back by a recovery), and now as
+        -- `removed`. Undo both counts.
         INSERT INTO queues_counter_deltas (source, returned, removed)
         VALUES ('{{work}}', -cardinality(v_deleted), -cardinality(v_deleted));
     END IF;

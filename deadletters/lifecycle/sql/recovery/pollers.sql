@@ -16,7 +16,8 @@ $$;
 -- Ranks the worker with the row id p_worker in the pool p_pool. A lower id is an older worker. Takes no locks.
 --
 -- Returns one row:
---     is_needed: fewer than p_each_end live pollers are older than this worker, or fewer than p_each_end are newer.
+--     is_needed: the worker is one of the pool's p_each_end oldest or p_each_end newest pollers, or would be if it
+--         polled. Only live workers whose polls_until has not passed are counted.
 --     is_shared: the pool has another live worker.
 CREATE FUNCTION deadletters_rank_poller(p_pool bigint, p_worker bigint, p_each_end integer)
 RETURNS TABLE (is_needed boolean, is_shared boolean) LANGUAGE sql STABLE AS $$
@@ -25,6 +26,7 @@ RETURNS TABLE (is_needed boolean, is_shared boolean) LANGUAGE sql STABLE AS $$
            count(*) > 0
       FROM deadletters_pollers p
      WHERE p.pool = p_pool AND p.worker_id <> p_worker
+       -- The other worker is live: it has not stopped, and its heartbeat is not overdue.
        AND (SELECT NOT k.is_stopped AND k.last_seen_at + k.heartbeat_delay > statement_timestamp() - {{worker_timeout}}
               FROM deadletters_source_workers k WHERE k.id = p.worker_id)
 $$;
@@ -42,6 +44,7 @@ DECLARE
 BEGIN
     -- 1. One pool for each of the worker's queues. The queues that Celery creates for a single worker, for
     --    worker_direct (.dq2) and for broadcasts (bcast.), have no pools.
+    --    A worker that is needed in a shared pool polls. If it is alone in all of its pools, step 2 decides.
     SELECT coalesce(array_agg(pool), '{}'), coalesce(bool_or(r.is_shared), false) INTO pools, is_poller
       FROM unnest(p_worker.destinations) AS queue,
            deadletters_pool_id(p_worker.source, queue, v_brokers, p_worker.build) AS pool,
@@ -89,7 +92,8 @@ BEGIN
     IF FOUND AND p_has_broker THEN
         SELECT * INTO v_pools, v_is_poller FROM deadletters_choose_pools(v_worker);
     END IF;
-    -- Rewrite the rows if the pools or the choice have changed, or if the worker's place is about to expire.
+    -- Rewrite the rows if the pools or the choice have changed, or if a poller's rows expire within p_grace. A worker
+    -- that does not poll gets rows that have already expired, so that it does not count as a poller.
     IF (SELECT coalesce(array_agg(p.pool ORDER BY p.pool), '{}') <> v_pools
                OR bool_or(p.polls_until > statement_timestamp() + p_grace) <> v_is_poller
           FROM deadletters_pollers p WHERE p.worker_id = v_worker.id) THEN
@@ -123,8 +127,8 @@ END $$;
 
 -- Stores and returns a worker's heartbeat_delay: the extra time that it may wait before its next heartbeat.
 --
--- The delay is that of the source's row in deadletters_receptions. It is zero if p_may_wait is false. It is also zero
--- for a worker with a place in a pool, because that may be the only worker that can take a recovery.
+-- The delay is set for the whole source, in deadletters_receptions. It is zero if p_may_wait is false. It is also zero
+-- for a worker that has a row in a pool, because that may be the only worker that can take a recovery.
 --
 -- Locks: only the worker's row, which the caller's heartbeat has already locked.
 CREATE FUNCTION deadletters_delay_heartbeat(p_source text, p_worker uuid, p_may_wait boolean)

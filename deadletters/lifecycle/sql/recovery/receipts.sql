@@ -10,6 +10,15 @@
 --   - An *occurrence* is one failure of a letter, and an *item* is a letter's row in a run. Both record the outcome of
 --     a recovery.
 --
+-- A recovery to another system usually takes these steps:
+--   1. deadletters_issue_tokens: the message is in the outbox. The letter is RECOVERING, with no redelivered_at.
+--   2. deadletters_settle_redelivered: the other system has accepted the message. This sets the token's sent_at and the
+--      letter's redelivered_at. If no receipt is expected, the letter becomes REDELIVERED.
+--   3. deadletters_confirm: a receipt has arrived. This sets the token's confirmed_at, and the letter is RECOVERED.
+--
+-- Instead of a receipt, a failure (the token's failed_at) or a consumer's refusal (refused_at) can arrive. Reports can
+-- arrive late or out of order, so the functions check what has happened to the letter since the token was issued.
+--
 -- ../__init__.py explains the placeholders, the lock order and the planner workarounds, such as "IS TRUE".
 
 -- Creates a token for each of p_letters that is imported or belongs to the outbox, just after its message has been
@@ -58,9 +67,10 @@ END $$;
 
 -- Returns the token whose refusal explains why a letter is not recovered, or no row. Takes no locks.
 --
--- A refusal by the sender means that the message could not be sent. It is ignored once the message has failed or
--- succeeded, because the message must have been sent after all. A refusal by a consumer (refused_at) still counts in
--- that case, because the failure or success may belong to another delivery of the message.
+-- If the message has also failed or succeeded, the result depends on who refused it:
+--   - The *sender*, which is the drainer or worker that publishes the message. Its refusal is ignored, because the
+--     message must have been sent after all.
+--   - A consumer (refused_at is set). Its refusal counts, because the outcome may belong to another delivery.
 CREATE FUNCTION deadletters_get_refusal(p_letter uuid) RETURNS SETOF deadletters_recovery_tokens LANGUAGE sql STABLE AS $$
     SELECT t.* FROM wh_dead_letters l, deadletters_get_token(l.dead_letter_id, l.cycle) t
      WHERE l.dead_letter_id = p_letter AND t.refusal_code IS NOT NULL
@@ -108,7 +118,8 @@ BEGIN
     )
     SELECT array_agg(a.dead_letter_id), array_agg(a.current_item_id) INTO v_redelivered, v_items
       FROM accepted a WHERE a.state = 'redelivered';
-    -- A letter that has already failed again may now have the warning 'in_flight'. If so, unschedule it.
+    -- A letter may already be open or held again. If it now has the warning 'in_flight' (a sent recovery has no outcome
+    -- yet), cancel its next automatic recovery.
     UPDATE wh_dead_letters l SET next_recovery_at = NULL, row_version = l.row_version + 1
      WHERE l.dead_letter_id = ANY (v_letters)
        AND CASE WHEN l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
@@ -142,6 +153,7 @@ RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
     v_tokens bigint[] := ARRAY(SELECT r.token_id FROM jsonb_to_recordset(p_refusals) AS r(token_id bigint));
     v_letters uuid[] := ARRAY(SELECT t.dead_letter_id FROM deadletters_recovery_tokens t WHERE t.id = ANY (v_tokens));
+    -- The sources of the refusals that name no build.
     v_unnamed text[] := ARRAY(SELECT DISTINCT r.source FROM jsonb_to_recordset(p_refusals) AS r(source text, build text)
                                WHERE r.build IS NULL AND r.source IS NOT NULL);
     v_builds jsonb;
@@ -152,8 +164,8 @@ DECLARE
     v_hold_reason text;
 BEGIN
     PERFORM FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_letters) ORDER BY l.dead_letter_id FOR UPDATE;
-    -- For the sources whose refusals name no build, read the two most recent builds. Two are enough to tell whether the
-    -- source has run only one build since a token was issued.
+    -- Step 1 infers a missing build from v_builds. For each source in v_unnamed, it has the two most recent builds, and
+    -- the time until which each had a live worker. Two are enough to tell whether more than one build was running.
     SELECT jsonb_agg(b) INTO v_builds FROM unnest(v_unnamed) AS s(name), LATERAL (
         SELECT s.name AS source, w.build,
                max(w.last_seen_at + CASE WHEN w.is_stopped THEN interval '0' ELSE {{worker_timeout}} + w.heartbeat_delay END) AS live_until
@@ -171,6 +183,8 @@ BEGIN
                     WHERE w.source = v_refusal ->> 'source' AND w.live_until > t.issued_at
                    HAVING min(w.build) = max(w.build))),
                refused_at = CASE WHEN p_is_from_consumer THEN p_now END
+         -- Never replace a consumer's refusal. Ignore the sender's refusal if the message has failed, succeeded or been
+         -- retried at a consumer, because it was then sent after all.
          WHERE t.id = (v_refusal ->> 'token_id')::bigint AND t.refused_at IS NULL
            AND (p_is_from_consumer OR num_nonnulls(t.failed_at, t.confirmed_at, t.retry_error) = 0)
         RETURNING * INTO v_token;
@@ -183,6 +197,8 @@ BEGIN
         END IF;
 
         -- 2. End the run's item. A crash of the sender says nothing about the message, so it counts as a timeout.
+        --    An item has the cycle that its letter had before the send. If that is not below the token's cycle, the
+        --    item has since been reset for a newer recovery, and is left alone.
         v_is_lost := NOT p_is_from_consumer AND v_token.refusal_code = 'worker_lost';
         UPDATE deadletters_recovery_items i
            SET state = CASE WHEN v_is_lost THEN 'timed_out' ELSE 'failed_differently' END,
@@ -190,13 +206,17 @@ BEGIN
          WHERE i.item_id = v_token.item_id
            AND (i.state IN ('sent', 'timed_out', 'redelivered') AND i.cycle < v_token.cycle) IS TRUE;
 
-        -- 3. Choose the hold reason and the event. The reason is NULL if the sender only ran out of attempts or delays.
-        --    The letter then returns to its policy.
+        -- 3. Choose the hold reason and the event.
         v_hold_reason := CASE
+            -- The task's signature has changed, and an operator must choose how to pass the arguments.
             WHEN v_token.refusal_parameters IS NOT NULL THEN 'refused'
+            -- A later build may be able to run the message, for example if the task is not registered yet.
             WHEN p_is_from_consumer AND v_token.refusal_code IN ({{needs_build_refusals}}) THEN 'needs_build'
             WHEN p_is_from_consumer THEN 'refused'
+            -- The sender gave up, but one of its attempts may have delivered the message.
             WHEN v_token.sent_at IS NOT NULL THEN 'no_outcome'
+            -- If the sender only ran out of attempts or delays, the reason is NULL, and the letter returns to its
+            -- policy.
             WHEN v_token.refusal_code NOT IN ('attempts_exhausted', 'delay_cap') THEN 'refused' END;
         v_event := CASE WHEN v_hold_reason IS NULL THEN 'withdraw' WHEN v_hold_reason = 'no_outcome' THEN 'time_out'
                         ELSE 'refuse' END;
@@ -209,6 +229,7 @@ BEGIN
            AND NOT deadletters_predates_reopening(v_token.issued_at, l.reopened_at)
            AND v_token.cycle >= l.cycle + (l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NULL)::integer;
         CONTINUE WHEN NOT FOUND;
+        -- If the message has also failed or succeeded, the occurrence keeps that outcome.
         UPDATE deadletters_occurrences o SET outcome = 'refused', recovery_ended_at = p_now
          WHERE o.dead_letter_id = v_token.dead_letter_id AND o.number = v_token.occurrence_number
            AND o.recovery_sent_at IS NOT NULL AND num_nonnulls(v_token.failed_at, v_token.confirmed_at) = 0;
@@ -218,15 +239,16 @@ BEGIN
     PERFORM deadletters_apply_policies(v_letters, p_now);  -- A letter whose status stays may have lost a warning.
 END $$;
 
--- Records failures that carry one letter's token, but have been stored as another letter.
+-- Records failures that carry the token of one letter (the *token's letter*), but have been stored as a different
+-- letter (the *other letter*).
 --
 -- Either the consumer has changed the recovered message, or it has copied the headers to a message of its own. There is
 -- no way to tell which, so the function does the following:
 --   - The run's item counts as failed, whatever else is reported.
 --   - The token's letter keeps its status. So only one of the two letters is open, and a receipt can still close the
 --     token's letter.
---   - The other letter gets a warning. It has used none of its automatic recoveries, so without the warning, policies
---     could send the message in a loop.
+--   - The other letter gets a warning. That letter has used none of its automatic recoveries, so without the warning,
+--     policies could send the message in a loop.
 --
 -- p_failures: array of {token_id, dead_letter_id}, where dead_letter_id is the other letter.
 -- Locks: tokens, then items. The caller has locked both letters of each failure.
@@ -250,7 +272,8 @@ BEGIN
          WHERE i.item_id = v_token.item_id AND (i.state NOT IN ('waiting', 'skipped') AND i.cycle < v_token.cycle) IS TRUE;
         UPDATE wh_dead_letters l SET warnings = coalesce(l.warnings, '[]') || v_warning, row_version = l.row_version + 1
          WHERE l.dead_letter_id = v_failure.dead_letter_id AND (l.warnings @> v_warning) IS NOT TRUE;
-        -- The token's letter gains a warning too; see deadletters_get_warnings.
+        -- If the token still has no outcome, its letter gains a warning too. deadletters_get_warnings computes that
+        -- warning, so only row_version changes here.
         UPDATE wh_dead_letters l SET row_version = l.row_version + 1
          WHERE l.dead_letter_id = v_token.dead_letter_id AND deadletters_awaits_outcome(v_token);
         v_letters := v_letters || v_failure.dead_letter_id;
@@ -261,7 +284,8 @@ END $$;
 -- Returns true if a letter's message has failed after the success that p_token confirms. Takes no locks.
 --
 -- The times of the failure and the success are compared. If the receipt has no time, only the failure of a later token
--- counts as coming after the success.
+-- counts as coming after the success. A token records two failures: failed_at for its own message, and copy_failed_at
+-- for a copy of that message without a token.
 --
 -- p_is_outbox: the letter belongs to the outbox. Its message can have several consumers, and the success of one does
 --     not cancel the failure of another. So any failure of this token or a later one counts.
@@ -286,7 +310,7 @@ BEGIN
               FROM wh_dead_letters l WHERE l.dead_letter_id = p_token.dead_letter_id);
 END $$;
 
--- Records receipts, and marks their letters as recovered, whatever their status.
+-- Records receipts, and *closes* their letters, which marks them as recovered, even if they were held or given up.
 --
 -- If a letter has since been edited or reopened, or has failed again, the receipt only gives it a warning; see
 -- deadletters_get_warnings. A repeated receipt changes nothing, unless it has a later time or a logged warning.
@@ -308,7 +332,8 @@ DECLARE
     v_count integer;
 BEGIN
     PERFORM FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_letters) ORDER BY l.dead_letter_id FOR UPDATE;
-    -- Two deliveries of one message can log different warnings. least() keeps the same one in any order of arrival.
+    -- Store the warning that the consumer has logged. Two deliveries of one message can log different warnings, and
+    -- least() keeps the same one in any order of arrival.
     IF p_receipts @? '$[*] ? (@.logged_warning != null)' THEN
         UPDATE deadletters_recovery_tokens t SET logged_warning = least(t.logged_warning, r.logged_warning COLLATE "C")
           FROM jsonb_to_recordset(p_receipts) AS r(id bigint, logged_warning text)
@@ -324,11 +349,15 @@ BEGIN
     )
     SELECT array_agg(c.id), array_agg(c.dead_letter_id) INTO v_confirmed_tokens, v_confirmed_letters FROM confirmed c;
 
-    -- 2. Choose what to mark as recovered:
-    --      - The letter, if the receipt closes it (closes_letter).
-    --      - The item, if its own message has not failed since the success (has_succeeded).
-    --      - The occurrence, if the receipt closes the letter. An occurrence records only its latest recovery, so
-    --        has_succeeded is also enough if this token's recovery is that latest one.
+    -- 2. Choose what to mark as recovered. Each token has two flags:
+    --      - closes_letter: its receipt closes the letter.
+    --      - has_succeeded: its own message has not failed, or no failure counts as coming after the success.
+    --    These flags select:
+    --      - v_closed: the token's letter, if closes_letter.
+    --      - v_items: the token's item, if has_succeeded.
+    --      - v_occurrences: the token's occurrence, if closes_letter. Also if has_succeeded, provided that the
+    --        occurrence has recorded no newer recovery.
+    --    v_current_items has the closed letters' latest items, which may belong to newer runs. See step 5.
     SELECT coalesce(array_agg(t.dead_letter_id) FILTER (WHERE r.closes_letter), '{}'),
            array_agg(o.id) FILTER (WHERE r.closes_letter OR r.has_succeeded AND o.recovery_sent_at <= t.issued_at),
            array_agg(t.item_id) FILTER (WHERE r.has_succeeded), array_agg(r.current_item_id) FILTER (WHERE r.closes_letter)
@@ -354,8 +383,8 @@ BEGIN
      WHERE l.dead_letter_id = ANY (ARRAY(SELECT unnest(v_confirmed_letters) EXCEPT SELECT unnest(v_closed)));
     IF FOUND THEN
         -- 4. If the receipt does not close its letter, cancel any newer recovery, which was started without knowing
-        --    that this one had done the work. "confirmed_at = p_now" selects the tokens whose first receipt this is.
-        --    The condition on t.id only lets the query use the primary key.
+        --    that this one had done the work. A reopened letter is exempt, because its operator wants the work to be
+        --    repeated. "confirmed_at = p_now" selects the tokens that have just got their first receipt.
         PERFORM deadletters_withdraw_cancelled(deadletters_apply_event(ARRAY(
             SELECT t.dead_letter_id FROM deadletters_recovery_tokens t
              WHERE t.id = ANY (v_confirmed_tokens) AND t.confirmed_at = p_now AND NOT deadletters_predates_reopening(
@@ -372,7 +401,8 @@ BEGIN
      WHERE o.id = ANY (v_occurrences || deadletters_latest_occurrences(v_closed))
        AND o.recovery_sent_at IS NOT NULL AND o.outcome IS DISTINCT FROM 'recovered';
 
-    -- If a later run has sent a closed letter again, skip its item, because the work was already done.
+    -- The items in v_items are recovered. If a newer run has sent a closed letter again, that run's item is skipped,
+    -- because the work was already done. An item that deadletters_record_other_letters has failed stays failed.
     UPDATE deadletters_recovery_items i
        SET state = CASE WHEN i.item_id = ANY (v_items) THEN 'recovered' ELSE 'skipped' END,
            reason = CASE WHEN i.item_id = ANY (v_items) THEN '' ELSE 'recovered_earlier' END,
@@ -413,6 +443,7 @@ BEGIN
         RETURN;
     END IF;
 
+    -- Hold the letter for a review ('inspect') if the published payload is outdated, or has failed at a consumer.
     IF v_letter.edited_version IS DISTINCT FROM v_token.edited_version OR deadletters_failed_after(v_token, true) THEN
         PERFORM deadletters_apply_event(ARRAY[v_id], 'hold', p_now, 'inspect');
         RETURN;

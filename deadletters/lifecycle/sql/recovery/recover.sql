@@ -97,7 +97,8 @@ BEGIN
     -- 2. Insert the messages of the eligible letters into their queues.
     IF 'wh_inbox' = ANY (v_sources) THEN
         v_sent := ARRAY(SELECT deadletters_emit_wh_inbox(v_eligible, p_generation, p_now));
-        -- A broker letter has never been in the inbox, so it counts as a new message.
+        -- A letter with the source 'broker' was rejected on receipt, and has never been in the inbox. In the queue's
+        -- statistics, count its message as new (`sent`) instead of as put back (`returned`).
         INSERT INTO queues_counter_deltas (source, sent, returned)
         SELECT 'wh_inbox', count(*), -count(*) FROM wh_dead_letters l
          WHERE l.dead_letter_id = ANY (v_sent) AND l.source_table = 'broker' HAVING count(*) > 0;
@@ -108,6 +109,8 @@ BEGIN
     IF 'wh_perspective_events' = ANY (v_sources) THEN
         v_sent := v_sent || ARRAY(SELECT deadletters_emit_wh_perspective_events(v_eligible, p_generation, p_now));
     END IF;
+    -- Imported letters leave through the outbox. A batch belongs to one run, so the first request has the destination
+    -- that was chosen for all of them.
     IF 'connector' = ANY (v_sources) THEN
         IF p_requests -> 0 ->> 'destination' <> '' THEN
             PERFORM deadletters_choose_destination(v_eligible, p_requests -> 0 ->> 'destination');
@@ -150,6 +153,7 @@ BEGIN
            WHEN l.dead_letter_id IS NULL THEN 'gone'
            WHEN letter_check.rejection IS NOT NULL THEN letter_check.rejection
            WHEN (SELECT p.is_paused FROM deadletters_get_recovery_pause(l.source_table) p) THEN 'recovery_paused'
+           -- An imported letter needs only a destination: its own, or the run's. The later checks do not apply to it.
            WHEN l.origin IS NOT NULL THEN CASE WHEN coalesce(l.destination, r.destination, '') = '' THEN 'no_destination' END
            WHEN l.source_table NOT IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')
                THEN 'unsupported'
@@ -174,20 +178,22 @@ BEGIN
            r.dead_letter_id, r.cycle, r.row_version, r.include_held, r.confirmed_at, p_kind, r.run_id, p_now
            ) letter_check ON true
       LEFT JOIN LATERAL (
+           -- For an edited letter: the message id of its current payload version. Version 1 is the original.
            SELECT v.message_id, nullif(original.message_id, v.message_id) AS original_id
              FROM deadletters_payload_versions v
              JOIN deadletters_payload_versions original
                ON original.dead_letter_id = v.dead_letter_id AND original.version = 1
             WHERE v.dead_letter_id = l.dead_letter_id AND v.version = l.edited_version LIMIT 1) edit
-           -- An imported letter keeps its source id, by which later failures find it.
+           -- `edit` is NULL for an imported letter. That letter keeps its source id, by which later failures find it.
            ON l.edited_version IS NOT NULL AND l.origin IS NULL;
 END $$;
 
 -- Marks the letters p_sent as recovering, and records the send on their latest occurrences. The caller has locked the
 -- letters.
 --
--- v_counted has the letters whose recovery counts against their policy's limit: those that the schedule sends, apart
--- from an operator's "Retry now".
+-- recoveries_total counts every recovery. recovery_attempts counts only those that count against the policy's limit.
+-- v_counted has the letters of the second kind: those that the schedule sends, unless an operator asked for "Retry
+-- now".
 --
 -- p_messages: rows of deadletters_check_requests.
 CREATE FUNCTION deadletters_mark_recovering(
@@ -208,6 +214,7 @@ BEGIN
            current_item_id = e.item_id, source_id = e.message_id, original_id = e.original_id,
            retried_on_generations = CASE WHEN p_kind = 'build_retry' AND NOT l.retried_on_generations @> ARRAY[p_generation]
                THEN l.retried_on_generations || p_generation ELSE l.retried_on_generations END,
+           -- "Retry now" applies only once.
            operator_disposition = CASE l.operator_disposition WHEN {{Disposition.RETRY_NOW}} THEN {{Disposition.NONE}}
                                        ELSE l.operator_disposition END
       FROM jsonb_to_recordset(p_messages) AS e(dead_letter_id uuid, item_id uuid, message_id uuid, original_id uuid)
@@ -215,6 +222,7 @@ BEGIN
     UPDATE deadletters_occurrences o
        SET recovery_sent_at = p_now, recovery_actor = p_actor, outcome = NULL, recovery_ended_at = NULL,
            is_recovery_counted = o.dead_letter_id = ANY (v_counted),
+           -- Record the policy only if the recovery is automatic.
            recovery_policy_id = CASE WHEN o.dead_letter_id = ANY (v_counted) OR p_kind = 'build_retry' THEN (
                SELECT p.policy_id FROM wh_dead_letters l, deadletters_evaluate_policy(deadletters_get_facts(l)) p
                 WHERE l.dead_letter_id = o.dead_letter_id) END,
@@ -261,10 +269,12 @@ BEGIN
             PERFORM deadletters_apply_event(ARRAY[v_letter], 'skip', p_now, 'inspect');
         END IF;
         UPDATE deadletters_occurrences o
+           -- This outcome can be late, so it also replaces a timeout or an unconfirmed redelivery.
            SET outcome = CASE WHEN v_skip_reason IS NULL THEN 'recovered' ELSE 'skipped' END,
                skip_reason = v_skip_reason, recovery_ended_at = p_now
          WHERE o.dead_letter_id = v_letter AND o.number = v_number
            AND o.recovery_sent_at IS NOT NULL AND (o.outcome IS NULL OR o.outcome IN ('timed_out', 'redelivered'));
+        -- End the sent item. An item that has timed out or is unconfirmed is updated only if it is the letter's latest.
         -- IS TRUE keeps the planner from scanning a partial index on the state, instead of looking up the letter's
         -- items.
         UPDATE deadletters_recovery_items i

@@ -9,7 +9,8 @@
 -- request finds the recoveries that the first request has leased.
 --
 -- Returns:
---     is_described: the worker's row already has p_destinations, and p_brokers if given. NULL if the worker has no row.
+--     is_described: the worker's row in deadletters_source_workers already lists the queues p_destinations and, if they
+--         are given, the brokers p_brokers. NULL if the worker has no row.
 --     is_recent: that row was written within p_interval.
 --     is_repeated: this claim has already leased recoveries.
 -- Locks: an advisory lock for the worker. Locking the worker's row instead would cause a write for every claim.
@@ -36,6 +37,7 @@ END $$;
 -- p_limit, p_max_bytes: limits on the number and total size of the results. The first recovery can have any size.
 -- p_lease: the duration of a lease, so that lease_expiry - p_lease is the time of a claim.
 -- p_silence: a claim expires once its worker has been silent for this long, plus that worker's heartbeat_delay.
+--     *Silent* means that the worker has not contacted the dashboard (last_seen_at).
 -- p_patience: a claim expires after this long, even if its worker is not silent.
 --
 -- A worker is *established* once it has been in contact for p_silence. Only an established worker gets expired claims.
@@ -65,29 +67,31 @@ DECLARE
            -- The due messages of this source, written as a range so that the planner uses the index.
            AND (coalesce(w.destination, ''), w.scheduled_for) >= (v_lane, '-infinity')
            AND (coalesce(w.destination, ''), w.scheduled_for) <= (v_lane, p_now)
-           -- Leave a claim alone if the dashboard may have been unable to receive its acknowledgement. heard_until is
-           -- the time up to which the dashboard was reachable; see connectors/celery/reception.py.
+           -- An acknowledgement cannot arrive while the dashboard is down. heard_until is the time until which the
+           -- dashboard is known to have been reachable (connectors/celery/reception.py). Skip a claimed message while
+           -- that time is earlier than lease_expiry + p_lease.
            AND (w.lease_token IS NULL OR NOT EXISTS (
                 SELECT FROM deadletters_receptions r WHERE r.source = p_source AND r.heard_until < w.lease_expiry + p_lease))
            -- The worker has the message's queue and, if the message requires one, its build.
            AND w.event_data ->> 'destination' = ANY (p_destinations)
            AND (w.only_generation IS NULL OR w.only_generation = v_build)
-           -- The message is unclaimed, or its claim has expired. A claim has expired if it is p_silence old and its
-           -- worker is silent, or if it is p_patience old.
+           -- The message is unclaimed, or its claim has expired and this worker is established. A claim has expired if
+           -- it is at least p_silence old, and either is p_patience old or belongs to a silent worker.
            AND (w.lease_token IS NULL OR v_is_established AND w.lease_expiry - p_lease <= p_now - p_silence AND (
                 w.lease_expiry - p_lease <= p_now - p_patience OR NOT EXISTS (
                 SELECT FROM deadletters_source_workers k
                  WHERE k.source = p_source AND k.worker_id = w.instance_id
                    AND k.last_seen_at + k.heartbeat_delay > p_now - p_silence)))
-           -- The worker has the message's broker, or no other worker lists it. An established worker ignores the
-           -- workers that have been silent for p_patience.
+           -- The message names no broker, or names one that this worker has.
            AND (w.event_data ->> 'broker' IS NULL OR w.event_data ->> 'broker' = ANY (p_brokers)
+                -- Or no worker of the source has that broker, so any worker may take the message. If this worker is
+                -- established, the workers that have been silent for p_patience do not count.
                 OR w.event_data ->> 'broker' NOT IN (
                    SELECT unnest(k.brokers) FROM deadletters_source_workers k
                     WHERE k.source = p_source AND (k.last_seen_at > p_now - p_patience OR NOT v_is_established)))
          ORDER BY coalesce(w.destination, ''), w.scheduled_for, w.position;
 BEGIN
-    -- Return nothing if the outbox allows no claims for this destination at present.
+    -- Return nothing if this destination is paused, or its circuit breaker is open.
     IF queues_claim_limit_wh_outbox(v_lane, p_limit, p_lease) = 0 THEN
         RETURN;
     END IF;

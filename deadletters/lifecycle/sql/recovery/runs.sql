@@ -4,7 +4,8 @@
 -- ../__init__.py explains the other terms, the placeholders, the lock order and the planner workarounds. A function
 -- takes no locks unless its comment says so.
 
--- Records the outcomes of sent items. A late outcome replaces only a timeout or an unconfirmed redelivery.
+-- Records the outcomes of sent items. An item that has already ended keeps its state, unless that state is only
+-- 'timed_out' or 'redelivered' (sent, but unconfirmed).
 --
 -- p_outcomes: array of {item_id, state}.
 -- Locks: the items. The caller has locked their letters.
@@ -36,9 +37,11 @@ CREATE FUNCTION deadletters_get_call_id(p_letter wh_dead_letters, p_destination 
 LANGUAGE sql STABLE AS $$
     SELECT md5(CASE
            WHEN p_letter.stream_id IS NOT NULL THEN NULL
+           -- An imported task. `call` is a hash of the task's name and its original arguments.
            WHEN p_letter.origin ? 'call' THEN ROW(
                 p_letter.source_table, p_destination, p_letter.origin ->> 'call',
-                -- A task that has already continued its workflow does not do so again, so it makes a different call.
+                -- The task has later steps (linked_tasks), and Celery has already started them. A recovery then skips
+                -- those steps, so it makes a different call.
                 p_letter.origin ? 'linked_tasks' AND p_letter.metadata -> 'headers' ? 'deadletters-workflow-sent',
                 CASE WHEN p_letter.edited_version IS NOT NULL THEN deadletters_hash_edit(p_letter.dead_letter_id) END)::text
                 -- Calls that are scheduled for different times must neither replace nor wait for each other.
@@ -115,7 +118,8 @@ DECLARE
                  ORDER BY i.is_canary DESC, i.position LIMIT p_limit) i
          CROSS JOIN LATERAL deadletters_get_rejection(
                i.dead_letter_id, i.cycle, i.row_version, p_include_held, v_run.confirmed_at, v_run.kind, p_run, p_now) c
-         -- These two rejections are temporary: this run may be about to send the blocking letter, and a pause ends.
+         -- Keep the items with these two rejections waiting. Both are temporary: this run may be about to send the
+         -- letter that blocks the stream, and a pause ends.
          WHERE c.rejection NOT IN ('stream_blocked', 'recovery_paused'));
 BEGIN
     PERFORM deadletters_skip_items(v_skipped, p_now);
@@ -184,6 +188,7 @@ DECLARE
     v_count integer;
 BEGIN
     UPDATE deadletters_recovery_items i
+       -- A message with an error waits for a retry. A message without an error has only been delayed.
        SET delayed_until = m.scheduled_for, is_retrying = m.error IS NOT NULL,
            deadline_at = m.scheduled_for + deadletters_get_run_timeout(i.run_id)
       FROM unnest(p_letters) AS letter(id), LATERAL (SELECT * FROM deadletters_queued_message(letter.id) LIMIT 1) m

@@ -14,7 +14,8 @@ CREATE FUNCTION deadletters_due_letters(
       FROM wh_dead_letters l
      WHERE l.recovery_status = {{RecoveryStatus.PENDING}} AND l.next_recovery_at <= p_now
        AND (NOT p_requested_only OR l.operator_disposition = {{Disposition.RETRY_NOW}})
-       -- This condition is evaluated once. If all sources are paused, it saves reading and rejecting every due letter.
+       -- The source '' means a pause of all sources. This first test is evaluated only once, so during such a pause it
+       -- saves reading and rejecting every due letter.
        AND NOT (SELECT p.is_paused FROM deadletters_get_recovery_pause('') p)
        AND NOT (SELECT p.is_paused FROM deadletters_get_recovery_pause(l.source_table) p)
      ORDER BY l.next_recovery_at, l.dead_letter_id
@@ -31,8 +32,8 @@ CREATE FUNCTION deadletters_lock_newly_handled(
     WITH workers AS (
         SELECT metadata, last_heartbeat_at FROM wh_service_instances WHERE last_heartbeat_at > p_now - p_worker_timeout
     ), handlers AS MATERIALIZED (
-        -- The types that live workers handle. MATERIALIZED computes this list once, apart from the join with the
-        -- letters.
+        -- The types that live workers handle, from the workers' metadata. `perspective` is '' for an inbox handler.
+        -- MATERIALIZED computes this list once, apart from the join with the letters.
         SELECT h.perspective, h.type #>> '{}' AS type, max(w.last_heartbeat_at) AS reported_at
           FROM workers w
          CROSS JOIN LATERAL (
@@ -49,6 +50,7 @@ CREATE FUNCTION deadletters_lock_newly_handled(
             ON left(l.message_type, 200) = left(h.type, 200)  -- The expression in wh_dead_letters_no_handler.
            AND l.message_type = h.type AND coalesce(l.perspective_name, '') = h.perspective
          WHERE l.cause = 'no_handler' AND l.recovery_status = {{RecoveryStatus.PENDING}} AND l.next_recovery_at IS NULL
+           -- A worker must have reported the handler after the letter failed.
            AND l.source_table IN ('wh_inbox', 'wh_perspective_events') AND l.dead_lettered_at < h.reported_at
          ORDER BY l.dead_lettered_at, l.dead_letter_id
     )
@@ -59,6 +61,7 @@ CREATE FUNCTION deadletters_lock_newly_handled(
     SELECT l.dead_letter_id FROM wh_dead_letters l
      WHERE l.dead_letter_id = ANY (ARRAY(
            SELECT c.dead_letter_id FROM candidates c
+            -- 'awaits_handler' means that the letter waits for nothing but its handler.
             WHERE (SELECT d.decision FROM deadletters_decide(ARRAY[c.dead_letter_id], p_now) d) = 'awaits_handler' LIMIT p_limit))
        AND (l.recovery_status = {{RecoveryStatus.PENDING}}) IS TRUE
      ORDER BY l.dead_lettered_at, l.dead_letter_id FOR UPDATE SKIP LOCKED

@@ -8,11 +8,16 @@
 --     deadletters_hold_lost_letters       The message has disappeared from its queue.
 --     deadletters_time_out_receipts       The consumer has not confirmed the message with a receipt.
 --
--- They skip locked rows, and leave them for the next call. An *item* is a letter's row in a run, and an *occurrence* is
--- one failure of a letter. To *withdraw* a recovery is to remove its message from the queue; see withdraw.sql.
+-- These functions leave any letter that another transaction has locked for their next call.
+--
+-- Terms:
+--   - An *item* is a letter's row in a run. It is 'waiting' until the run sends it, and 'sent' until it has an outcome.
+--   - An *occurrence* is one failure of a letter, and records the outcome of the recovery that followed.
+--   - A *token* records a recovery that goes to another system.
+--   - To *withdraw* a recovery is to remove its message from the queue. See withdraw.sql.
 
--- Cancels up to p_limit sent items that wait behind an unresolved letter, usually one that has just failed again.
--- The items are skipped, and the recovery does not count against their letters.
+-- Withdraws up to p_limit sent items whose stream is blocked by another letter, usually one that has just failed again.
+-- The items end in the state 'skipped'. See deadletters_withdraw_unsent.
 --
 -- p_run: the run to check, or NULL for all. Returns the number of items.
 -- Locks: letters, streams, messages, then occurrences and items.
@@ -22,7 +27,8 @@ CREATE FUNCTION deadletters_withdraw_blocked_items(
 DECLARE
     v_streams uuid[];
 BEGIN
-    -- A cheap check first, because the dispatcher calls this function often.
+    -- A cheap check first, because this function is called often. Find the streams of sent items that are blocked by a
+    -- letter that is not being recovered.
     v_streams := ARRAY(
         SELECT s.stream_id FROM wh_streams s
          WHERE s.held_by IS NOT NULL
@@ -42,8 +48,8 @@ BEGIN
          LIMIT p_limit FOR UPDATE SKIP LOCKED), p_now, 'stream_blocked'));
 END $$;
 
--- Withdraws up to p_limit recoveries that were cancelled while a drainer had their message, and whose message is idle
--- again. Returns their number.
+-- Withdraws up to p_limit recoveries that were cancelled while a drainer had their message, and whose message is back
+-- in its queue. Returns their number.
 --
 -- Locks: letters, streams, messages, then occurrences and items.
 CREATE FUNCTION deadletters_sweep_cancelled(p_limit integer) RETURNS integer LANGUAGE sql AS $$
@@ -65,8 +71,8 @@ LANGUAGE sql AS $$
      WHERE dead_letter_id = ANY (p_letters) AND state = 'sent';
 $$;
 
--- Skips the items that wait behind the letters p_letters, whose sent items are about to time out. An item waits behind
--- a letter if it is in the same run and stream.
+-- Skips the waiting items that are in the same run and stream as a sent item of p_letters. Call it before those sent
+-- items time out.
 --
 -- Locks: items.
 CREATE FUNCTION deadletters_skip_successors(p_letters uuid[], p_now timestamptz) RETURNS void LANGUAGE plpgsql AS $$
@@ -88,9 +94,9 @@ BEGIN
 END $$;
 
 -- Times out up to p_limit items that are past their deadline, and skips the unsent items of the same streams.
--- The messages stay queued, no longer restricted to one build, and a late outcome is still recorded.
+-- The messages stay queued, and a late outcome is still recorded.
 --
--- Returns the number of items timed out. Locks: letters, then messages, then items and occurrences.
+-- Returns the number of items timed out. Locks: letters, the overdue items, messages, then other items and occurrences.
 CREATE FUNCTION deadletters_end_overdue_items(p_limit integer, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS integer LANGUAGE plpgsql AS $$
 DECLARE
@@ -106,6 +112,7 @@ BEGIN
     IF cardinality(v_letters) = 0 THEN
         RETURN 0;
     END IF;
+    -- A retry after a deploy reserves its messages for one build (only_generation). Let any build take them now.
     UPDATE wh_inbox SET only_generation = NULL
      WHERE dead_letter_id = ANY (v_letters) AND processed_at IS NULL AND only_generation IS NOT NULL;
     UPDATE wh_outbox SET only_generation = NULL
@@ -124,8 +131,9 @@ END $$;
 -- Returns the number of letters. Locks: tokens, streams, then occurrences and items. The caller has locked the letters.
 CREATE FUNCTION deadletters_hold_timed_out(p_letters uuid[], p_now timestamptz, p_reason text DEFAULT 'message_lost')
 RETURNS integer LANGUAGE sql AS $$
-    -- Treat the message of an imported letter as sent, because a drainer may have crashed after handing it to a
-    -- connector.
+    -- An imported letter (origin) may have been sent although no send is recorded (redelivered_at). A drainer may have
+    -- crashed just after handing the message to a connector. So mark the token as sent. The letter's cycle (its number
+    -- of deliveries) does not include this send yet, so the token has the next cycle.
     UPDATE deadletters_recovery_tokens SET sent_at = p_now
      WHERE id = ANY (ARRAY(
            SELECT t.id FROM wh_dead_letters l, deadletters_get_token(l.dead_letter_id, l.cycle + 1) t
@@ -135,7 +143,9 @@ RETURNS integer LANGUAGE sql AS $$
     SELECT cardinality(p_letters);
 $$;
 
--- Times out up to p_limit items of a run that were sent by p_sent_by, oldest first, because an operator asked for that.
+-- Times out up to p_limit items of a run, oldest first, because an operator asked for that. Only the items that were
+-- sent at or before the time p_sent_by are affected.
+--
 -- Queued messages stay queued. Letters that wait for a receipt are held. A late outcome is still recorded.
 --
 -- Returns the number of items. Locks: letters, streams, then items and occurrences. The caller has locked the run.
@@ -154,8 +164,7 @@ BEGIN
          WHERE i.run_id = p_run AND i.state = 'sent' AND i.dead_letter_id = ANY (v_letters)
            FOR UPDATE SKIP LOCKED);
     PERFORM deadletters_skip_successors(v_letters, p_now);
-    -- Hold the letters that wait for a receipt. The test of the status only saves work, because the event 'time_out'
-    -- ignores a letter that is no longer recovering.
+    -- Hold the letters that wait for a receipt: another system has accepted their message (redelivered_at).
     PERFORM deadletters_hold_timed_out(ARRAY(
         SELECT l.dead_letter_id FROM wh_dead_letters l
          WHERE l.dead_letter_id = ANY (v_letters) AND l.recovery_status = {{RecoveryStatus.RECOVERING}}
@@ -167,8 +176,8 @@ END $$;
 -- Times out up to p_limit recoveries whose message has waited longer than p_timeout for a drainer, and removes those
 -- messages from their queues. In a run, p_timeout starts when the item times out.
 --
--- If the message was certainly never sent, the letter returns to its policy, but the recovery still counts against the
--- policy's limit. Any other letter is held.
+-- If the message has certainly not reached another system, the letter's policy decides what happens next. The recovery
+-- still counts against the policy's limit. If the message may have reached another system, the letter is held.
 --
 -- Returns the number of letters. Locks: letters, streams, messages, then occurrences.
 CREATE FUNCTION deadletters_time_out_unclaimed(
@@ -179,10 +188,13 @@ DECLARE
     v_letters uuid[] := ARRAY(
         SELECT l.dead_letter_id FROM wh_dead_letters l
          WHERE l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.last_recovery_at < v_cutoff
-           -- An ETA, a retry or a delay restarts the timeout.
+           -- If the message has an ETA, the timeout starts at that time.
            AND NOT EXISTS (SELECT FROM deadletters_get_latest_token(l.dead_letter_id) t WHERE t.due_at >= v_cutoff)
+           -- The message is still queued, and is due. If it has had an attempt, the timeout starts again when its next
+           -- attempt is due.
            AND EXISTS (SELECT FROM deadletters_queued_message(l.dead_letter_id) m
                         WHERE m.scheduled_for <= CASE m.attempts WHEN 0 THEN p_now ELSE v_cutoff END)
+           -- In a run, the item must have ended more than p_timeout ago.
            AND NOT EXISTS (SELECT FROM deadletters_recovery_items i
                             WHERE i.item_id = l.current_item_id AND (i.state = 'sent' OR i.ended_at >= v_cutoff))
          LIMIT p_limit FOR UPDATE SKIP LOCKED);
@@ -207,12 +219,13 @@ CREATE FUNCTION deadletters_hold_lost_letters(
     SELECT deadletters_hold_timed_out(ARRAY(
         SELECT l.dead_letter_id FROM wh_dead_letters l
          WHERE l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.last_recovery_at < p_now - p_grace
+           -- A message that another system has accepted (redelivered_at) has left its queue normally.
            AND l.redelivered_at IS NULL AND NOT EXISTS (SELECT FROM deadletters_queued_message(l.dead_letter_id))
          LIMIT p_limit FOR UPDATE SKIP LOCKED), p_now)
 $$;
 
--- Times out up to p_limit redelivered letters whose receipt is overdue. See deadletters_get_receipt_deadline for
--- p_timeout. A late receipt is still recorded.
+-- Times out up to p_limit recoveries whose message another system has accepted, but whose receipt is overdue. See
+-- deadletters_get_receipt_deadline for p_timeout. A late receipt is still recorded.
 --
 -- Returns the number of letters. Locks: letters, streams, then occurrences and items.
 CREATE FUNCTION deadletters_time_out_receipts(

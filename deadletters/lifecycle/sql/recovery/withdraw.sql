@@ -4,8 +4,9 @@
 -- follows once the message has been removed from its queue, and makes the letter open or held again.
 --
 -- An *item* is a letter's row in a run, an *occurrence* is one failure of a letter, and a *token* records a recovery
--- that goes to another system. Functions that change letters expect the caller to have locked them, unless their
--- comment lists the letters among their own locks.
+-- that goes to another system. A *cycle* is the number of a message's delivery, which each recovery increments.
+--
+-- The caller must lock the letters that a function changes, except where the function's "Locks" lists the letters.
 
 -- Returns the queued message of a letter's recovery, from whichever queue has it, or no row. Takes no locks.
 --
@@ -71,6 +72,9 @@ BEGIN
     v_items := ARRAY(SELECT l.current_item_id FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_letters));
 
     -- 2. Refund the recoveries.
+    --      - recoveries_total counts all recoveries. It is reduced only if the message was never attempted.
+    --      - recovery_attempts counts against the policy's limit. It is reduced if this recovery was counted there.
+    --      - retried_on_generations loses the run's build, if this recovery was a retry after a deploy.
     UPDATE wh_dead_letters l
        SET recoveries_total = greatest(l.recoveries_total - (l.dead_letter_id = ANY (v_untried))::integer, 0), current_item_id = NULL,
            recovery_attempts = greatest(l.recovery_attempts - (
@@ -80,17 +84,19 @@ BEGIN
                SELECT r.generation FROM deadletters_recovery_runs r
                 WHERE r.run_id = (SELECT i.run_id FROM deadletters_recovery_items i WHERE i.item_id = l.current_item_id)))
      WHERE l.dead_letter_id = ANY (CASE WHEN p_refunds_all THEN v_letters ELSE v_untried END);
+    -- An attempted message has used up its cycle number. If there was no attempt, the next recovery reuses the number.
     UPDATE wh_dead_letters l SET cycle = l.cycle + 1 WHERE l.dead_letter_id = ANY (v_tried);
 
-    -- 3. Update the history. Erase a recovery that was never attempted from its occurrence. If a token shows that the
-    --    occurrence had an earlier recovery, keep the record, because a late outcome may still arrive for that
-    --    recovery. Mark the records that remain as withdrawn, and skip the items.
+    -- 3. Update the history. If the message was never attempted, erase the recovery from its occurrence. NOT EXISTS
+    --    spares an occurrence that already had another recovery which was sent, failed or refused. A late outcome may
+    --    still arrive for that other recovery.
     UPDATE deadletters_occurrences o SET recovery_sent_at = NULL, recovery_actor = NULL, recovery_item_id = NULL,
                                          outcome = NULL, recovery_ended_at = NULL
      WHERE o.id = ANY (deadletters_latest_occurrences(v_untried))
        AND NOT EXISTS (SELECT FROM deadletters_recovery_tokens t
                         WHERE t.dead_letter_id = o.dead_letter_id AND t.occurrence_number = o.number
                           AND num_nonnulls(t.sent_at, t.failed_at, t.refusal_code) > 0 OFFSET 0);
+    -- Mark the recoveries that were not erased as withdrawn, and skip the items.
     UPDATE deadletters_occurrences o SET outcome = 'withdrawn', recovery_ended_at = p_now
      WHERE o.id = ANY (deadletters_latest_occurrences(v_letters)) AND o.recovery_sent_at IS NOT NULL;
     UPDATE deadletters_recovery_items
@@ -129,8 +135,9 @@ BEGIN
                  LEFT JOIN deadletters_recovery_runs r
                    ON r.run_id = (SELECT i.run_id FROM deadletters_recovery_items i WHERE i.item_id = l.current_item_id)
                 WHERE o.dead_letter_id = l.dead_letter_id AND o.number = l.occurrence_count LIMIT 1) sender
+         -- No other system has accepted the message yet, and the recovery is not already cancelled.
          WHERE l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NULL AND l.last_event <> 'cancel'
-           -- Check only the recoveries that a policy or a deploy has sent.
+           -- Check only the recoveries that a policy (is_recovery_counted) or a deploy has sent.
            AND CASE WHEN sender.is_recovery_counted OR sender.kind = 'build_retry'
                     THEN NOT (p_is_enabled AND deadletters_is_still_wanted(l.dead_letter_id, sender.generation, sender.scope, p_now))
                          OR l.stream_id IS NOT NULL AND deadletters_get_earlier_letter(l.dead_letter_id) IS NOT NULL END);
@@ -140,6 +147,8 @@ END $$;
 -- items.
 CREATE FUNCTION deadletters_reset_items(p_items uuid[]) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
+    -- Copy the letter's current cycle and row_version, so that the run does not skip the letter as changed.
+    --
     -- sent_at is set to the time of the withdrawn send. A run that edits payloads before it sends them can tell from
     -- this that it has already edited the letter.
     UPDATE deadletters_recovery_items i
@@ -173,8 +182,8 @@ END $$;
 
 -- Withdraws and refunds the recoveries of p_letters that are still queued although recovery is paused for their source.
 --
--- If an operator has stopped the message, or its handler has delayed it, the letter is held for an operator. A run
--- would send it at once, which would undo that stop or delay.
+-- A message is *postponed* if an operator has stopped it, or its handler has delayed it. Its letter is then held,
+-- because a run would send the letter at once after the pause, and so undo the stop or delay.
 --
 -- Returns one row for each withdrawn letter, which says how to resume it after the pause:
 --     is_waiting: the letter's run or policy will send it again.
@@ -199,8 +208,10 @@ BEGIN
     IF cardinality(v_letters) = 0 THEN
         RETURN;
     END IF;
-    -- 1. Note how each recovery was sent, because withdrawing it erases that. item_id is set only if the item's run can
-    --    wait for the end of the pause.
+    -- 1. Note in v_sends how each recovery was sent, because withdrawing it erases that.
+    --      item_id: the item, but only if its run will send the letter again after the pause.
+    --      is_automatic: a policy or a deploy sent the recovery.
+    --      has_call_choice: an operator chose how to pass the task's arguments.
     SELECT jsonb_agg(s) INTO v_sends FROM (
         SELECT l.dead_letter_id, l.source_table AS source, (t.due_at <= p_now) IS TRUE AS is_due, m.is_postponed,
                CASE WHEN i.can_wait AND NOT m.is_postponed THEN i.item_id END AS item_id,
@@ -209,7 +220,8 @@ BEGIN
                coalesce(deadletters_recovered_by(l.dead_letter_id) ->> 'user', '') AS actor
           FROM wh_dead_letters l
          CROSS JOIN LATERAL (
-               -- The message was stopped by an operator, or delayed by its handler.
+               -- is_postponed: a stopped message is scheduled for the far future. A delayed message is not due
+               -- yet, and has had an attempt but no error.
                SELECT (m.scheduled_for >= {{stopped_until}} OR m.scheduled_for > p_now AND m.attempts > 0 AND m.error IS NULL)
                       IS TRUE AS is_postponed
                  FROM deadletters_queued_message(l.dead_letter_id) m LIMIT 1) m
@@ -218,6 +230,8 @@ BEGIN
                SELECT o.is_recovery_counted FROM deadletters_occurrences o
                 WHERE o.dead_letter_id = l.dead_letter_id AND o.number = l.occurrence_count LIMIT 1) o ON true
           LEFT JOIN LATERAL (
+               -- can_wait: the item has no outcome, and its run has neither ended nor been told to stop. A run that the
+               -- scheduler has started must also be a policy's run (has_gate), rather than a run for "Retry now".
                SELECT i.item_id, r.kind, i.state IN ('sent', 'timed_out') AND r.finished_at IS NULL AND r.stop_reason = ''
                                          AND (r.kind <> 'schedule' OR r.has_gate) AS can_wait
                  FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
@@ -234,8 +248,10 @@ BEGIN
          WHERE s.dead_letter_id = ANY (v_letters) AND s.is_postponed), 'hold', p_now, 'inspect');
     RETURN QUERY
     SELECT s.dead_letter_id, s.source,
+           -- is_waiting: the item waits again, or the pause is what keeps the policy from sending the letter.
            s.item_id IS NOT NULL OR s.is_automatic AND EXISTS (
                SELECT FROM deadletters_decide(ARRAY[s.dead_letter_id], p_now) d WHERE d.decision = 'recovery_paused'),
+           -- needs_run: no item waits, the recovery was manual, and a new run would lose no postponement or choice.
            s.item_id IS NULL AND NOT (s.is_automatic OR s.is_postponed OR s.has_call_choice), s.actor, s.is_due
       FROM jsonb_to_recordset(v_sends) AS s(
            dead_letter_id uuid, source text, item_id uuid, actor text, is_due boolean, is_automatic boolean, is_postponed boolean,

@@ -11,6 +11,9 @@
 --   - The *gate* of a policy's run keeps its letters waiting until their error has cleared. While the gate is closed,
 --     the run sends only one test letter (a *canary*) a minute.
 --   - A letter *joins the gate* when the scheduler adds it to its policy's run. The column due_since records that time.
+--   - A letter is *manual* if no policy sends it on a schedule. Its max_recoveries is NULL.
+--   - A *duplicate* is a letter that a run has skipped because a newer letter makes an identical call. The duplicate
+--     waits for the outcome of that call.
 --   - MAX_WAIT (lifecycle/rules.py) is one day. A letter that still waits that long after due_since is held.
 --
 -- The column next_recovery_at always says when the scheduler checks the letter next, and NULL means never. Step 4
@@ -61,15 +64,15 @@ SELECT NULL::uuid AS id,
        NULL::uuid AS held_by_group,               -- The group whose hold has been copied to the letter.
        NULL::text AS stored_hold_reason,          -- The column hold_reason.
        NULL::timestamptz AS next_recovery_at,     -- When the scheduler checks the letter next.
-       NULL::timestamptz AS due_since,            -- MAX_WAIT counts from this: joining a gate, or the end of a pause.
-       NULL::integer AS recovery_attempts,
+       NULL::timestamptz AS due_since,            -- When the letter began to wait at a gate. MAX_WAIT counts from here.
+       NULL::integer AS recovery_attempts,        -- How often policies have sent the letter since its last release.
        NULL::timestamptz AS last_recovery_at,
        NULL::timestamptz AS first_dead_lettered_at,
        -- Computed by deadletters_read_letter.
-       NULL::timestamptz AS delay_starts_at,
+       NULL::timestamptz AS delay_starts_at,      -- The start of the policy's delay, normally the latest failure.
        NULL::boolean AS is_imported,
        NULL::boolean AS is_waiting,               -- The letter is open or held.
-       NULL::boolean AS is_released_or_reopened,  -- An operator has done so since the latest failure and send.
+       NULL::boolean AS is_released_or_reopened,  -- By an operator, after both the latest failure and the latest send.
        NULL::boolean AS can_be_sent,              -- There is a queue to send the letter to.
        NULL::boolean AS has_stream,
        NULL::boolean AS has_build,                -- The build in which the message failed is known.
@@ -88,9 +91,9 @@ SELECT NULL::uuid AS id,
        NULL::bigint AS policy_id,
        NULL::boolean AS is_automatic,             -- A policy applies, and its mode is not manual.
        NULL::boolean AS awaits_handler,           -- The message had no handler, and is sent once a worker has one.
-       NULL::integer AS max_recoveries,           -- NULL if the letter is *manual*: only an operator or a deploy sends it.
+       NULL::integer AS max_recoveries,           -- NULL if the letter is manual.
        NULL::integer AS first_delay_seconds,
-       NULL::boolean AS retries_after_deploy,
+       NULL::boolean AS retries_after_deploy,     -- The deploy of a new build sends the letter once more.
        NULL::boolean AS awaits_error,             -- The policy is unknown until the error has been parsed.
        -- From deadletters_get_recovery_pause (pauses.sql).
        NULL::boolean AS is_paused,
@@ -104,11 +107,12 @@ SELECT NULL::uuid AS run_id,
        NULL::timestamptz AS starts_at,
        NULL::boolean AS is_build_retry,           -- A deploy has started the run.
        NULL::boolean AS is_paused,
-       NULL::boolean AS has_paused_itself,
+       NULL::boolean AS has_paused_itself,        -- The system has paused the run, rather than an operator.
        NULL::boolean AS is_duplicate              -- The letter waits for a newer identical call.
  WHERE false;
 
--- The latest policy's run of the letter's group and source, with its gate, or all NULL. See deadletters_get_gate.
+-- The policy's run for the letter's group and source, with its gate. If there have been several runs, this is the
+-- latest. All columns are NULL if there is none. See deadletters_get_gate in letter_runs.sql.
 CREATE VIEW deadletters_step_gate AS
 SELECT NULL::uuid AS run_id,                      -- NULL if the run has ended.
        NULL::boolean AS is_paused,
@@ -125,7 +129,7 @@ SELECT NULL::timestamptz AS due_at,               -- NULL if the policy would no
        NULL::boolean AS is_due,
        NULL::integer AS sends_left,               -- NULL if the letter is manual.
        NULL::boolean AS is_out_of_time,           -- By its next send, the letter will have waited for MAX_WAIT.
-       NULL::boolean AS is_unscheduled            -- The letter has no next_recovery_at, so the scheduler will not find it.
+       NULL::boolean AS is_unscheduled            -- The letter has no next_recovery_at, and is not about to get one.
  WHERE false;
 
 -- Decides what happens to each letter next, without changing the letter.
@@ -181,7 +185,9 @@ BEGIN
         ELSE
             decision := deadletters_decide_by_status(v_letter, p_now);
         END IF;
+        -- An operator's or a deploy's run takes precedence over the policy's run.
         run_id := coalesce(v_run.run_id, CASE WHEN deadletters_depends_on_gate(decision, v_schedule.is_due) THEN v_gate.run_id END);
+        -- Steps 4 to 6.
         next_recovery_at := deadletters_get_next_check(v_letter, v_run, v_gate, v_schedule, decision, p_now, p_policies);
         decision := coalesce(deadletters_decide_by_pause(v_letter, decision, next_recovery_at), decision);
         may_send := decision = 'in_run' OR (decision = 'scheduled' AND v_schedule.is_due);
@@ -211,13 +217,15 @@ RETURNS SETOF deadletters_step_letter LANGUAGE sql STABLE AS $$
                    l.next_recovery_at, l.due_since, l.recovery_attempts, l.last_recovery_at, l.first_dead_lettered_at,
                    deadletters_get_facts(l) AS facts,
                    -- The delay starts at the import at the earliest, so that an old backlog is not sent back at once.
-                   -- A send that could not be delivered starts the delay again.
+                   -- A recovery that could not be delivered starts the delay again. The CASE recognises it as a
+                   -- withdrawn recovery that still has its item, because cancelling a recovery clears current_item_id.
                    greatest(l.dead_lettered_at, (l.origin ->> 'imported_at')::timestamptz,
                             CASE WHEN l.last_event = 'withdraw' AND l.current_item_id IS NOT NULL THEN l.last_recovery_at END
                    ) AS delay_starts_at,
                    l.origin IS NOT NULL AS is_imported,
                    l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}}) AS is_waiting,
                    (l.decided_at > greatest(l.dead_lettered_at, l.last_recovery_at)) IS TRUE AS is_released_or_reopened,
+                   -- An imported letter needs a destination. Any other must come from a built-in queue.
                    CASE WHEN l.origin IS NOT NULL THEN l.destination IS NOT NULL
                         ELSE l.source_table IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events') END AS can_be_sent,
                    l.stream_id IS NOT NULL AS has_stream,
@@ -226,6 +234,7 @@ RETURNS SETOF deadletters_step_letter LANGUAGE sql STABLE AS $$
                    EXISTS (SELECT FROM deadletters_recovery_items i WHERE i.dead_letter_id = p_letter OFFSET 0) AS has_item,
                    deadletters_is_outdated(l.error_fingerprint_version, l.fingerprint_checked_at, l.error_text) AS has_outdated_group,
                    p_policies IS NOT NULL AS is_simulated,
+                   -- An update job without a group applies a changed policy to all letters.
                    EXISTS (SELECT FROM deadletters_policy_update_jobs j WHERE j.group_id IS NULL) AS is_policy_pending
               FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter LIMIT 1) l
      CROSS JOIN LATERAL deadletters_get_restriction(p_letter, p_now, p_policies) r
@@ -296,8 +305,8 @@ BEGIN
 
     v_schedule.sends_left := p_letter.max_recoveries - least(p_letter.recovery_attempts, p_letter.max_recoveries);
 
-    -- MAX_WAIT counts from due_since. It cannot run out during a pause, and starts again after a pause or an
-    -- interruption.
+    -- MAX_WAIT counts from due_since. It restarts when the policy's run is interrupted, and when a pause of recovery
+    -- ends. It cannot run out while the run or recovery is paused.
     v_deadline := greatest(p_letter.due_since, p_gate.interrupted_at, p_letter.resumed_at) + {{max_wait}};
     v_is_paused := (p_gate.is_paused IS TRUE) OR p_letter.is_paused;
     v_schedule.is_out_of_time := p_letter.due_since IS NOT NULL AND NOT v_is_paused
@@ -426,9 +435,8 @@ BEGIN
         -- At the saved time, or else now: the scheduler has to find the letter in order to start its run.
         WHEN v_is_requested THEN coalesce(v_saved_check, p_now)
 
-        -- The letter is not grouped yet, or its error is not parsed, so it needs another check even if it has no due
-        -- time. A letter that awaits a handler must keep its NULL, because step 2 would take a time to mean that the
-        -- handler exists.
+        -- At the first known time: the letter needs another check once it is grouped and its error is parsed. A letter
+        -- that awaits a handler must not get a time here, because step 2 would conclude that the handler exists.
         WHEN p_decision = 'awaits_group' AND NOT p_letter.awaits_handler THEN coalesce(v_due_at, v_saved_check, p_now)
 
         -- Never: the letter has no due time, because it is manual or awaits a handler. "Retry now" overrides this case.
@@ -443,8 +451,8 @@ BEGIN
         WHEN p_decision = 'in_flight' AND v_has_sends_left AND v_due_at IS NOT NULL
             THEN deadletters_get_time_after_warnings(p_letter.id, v_due_at, p_now, p_policies)
 
-        -- B: the letter has joined the gate, so the scheduler only has to enforce MAX_WAIT. If step 6b has cleared
-        -- due_since in the meantime, as it does for an operator's hold, the letter is checked at once and joins again.
+        -- B: the letter has joined the gate, so the scheduler only has to enforce MAX_WAIT. There is no deadline if an
+        -- operator's hold, for example, has cleared due_since. The letter is then checked at once, and joins again.
         WHEN p_gate.has_letter AND p_schedule.is_due AND deadletters_depends_on_gate(p_decision, p_schedule.is_due)
             THEN coalesce(deadletters_get_gate_deadline(p_letter.due_since), v_due_at)
 
@@ -454,8 +462,8 @@ BEGIN
         -- Never, for any other decision, such as 'exhausted'.
         ELSE NULL END;
 
-    -- Cap the time, because a constraint rejects later times. One letter with a bad timestamp would otherwise fail
-    -- every scan.
+    -- Cap the time, because a constraint rejects times after this date. Without the cap, one letter with a bad
+    -- timestamp would make every scan of the scheduler fail.
     RETURN CASE WHEN v_check_at IS NOT NULL THEN least(v_check_at, '9998-12-31 00:00+00') END;
 END $$;
 
@@ -466,25 +474,29 @@ RETURNS timestamptz LANGUAGE plpgsql STABLE AS $$
 DECLARE
     v_ends_at timestamptz := (SELECT max(w.waits_until) FROM deadletters_get_warnings(p_letter, p_now) w);
 BEGIN
-    -- Ask what will restrict the letter at v_ends_at. If a warning or a linked task still does, no row is left, which
-    -- gives NULL.
+    -- Look up the restriction that the letter will have at v_ends_at. If it is a warning or a linked task, the query
+    -- finds no row, and the result is NULL.
     RETURN (SELECT greatest(v_ends_at, p_due_at) FROM deadletters_get_restriction(p_letter, v_ends_at, p_policies) later
              WHERE (later.restriction IN ('in_flight', 'has_warnings', 'linked_task')) IS NOT TRUE);
 END $$;
 
--- Step 5: returns 'recovery_paused' if recovery is paused and the letter would otherwise be sent without an operator.
--- Returns NULL for any other letter. The letter keeps its run and its next_recovery_at, so it continues after the
--- pause.
+-- Step 5: returns 'recovery_paused' if recovery is paused and the letter would otherwise be sent with no further action
+-- by an operator. Returns NULL for any other letter. The letter keeps its run and its next_recovery_at, so it continues
+-- after the pause.
 CREATE FUNCTION deadletters_decide_by_pause(p_letter deadletters_step_letter, p_decision text, p_next_check timestamptz)
 RETURNS text LANGUAGE plpgsql STABLE AS $$
 BEGIN
     RETURN CASE WHEN p_letter.is_paused AND NOT p_letter.is_simulated AND (
                      p_decision IN ('scheduled', 'in_run', 'stream_blocked', 'duplicate')
+                     -- A policy would send the letter once its warning has timed out.
                      OR (p_decision = 'in_flight' AND p_next_check IS NOT NULL)) THEN 'recovery_paused' END;
 END $$;
 
--- Step 6a, when reading: returns a JSON object that says who ends the letter's wait (`kind`, a DecisionKind), when, and
--- under which policy. LetterDecision (policies/decisions.py) describes the keys.
+-- Step 6a, when reading: returns a JSON object that explains the decision. LetterDecision (policies/decisions.py)
+-- describes all keys. Three are computed here:
+--     kind: who ends the wait, such as 'automatic' or 'needs_person' (an operator). See DecisionKind.
+--     waits_until: when the wait ends, if that is known.
+--     deploy_retry: 'on' if the next deploy sends the letter, and otherwise the reason why it does not.
 --
 -- p_is_scheduled: the recovery schedule is enabled, and the scheduler will check the letter.
 CREATE FUNCTION deadletters_explain(
@@ -492,11 +504,14 @@ CREATE FUNCTION deadletters_explain(
     p_schedule deadletters_step_schedule, p_decision text, p_is_scheduled boolean, p_max_age_days integer, p_now timestamptz
 ) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
 DECLARE
+    -- Each decision has a fixed kind, which the ELSE looks up. The other branches are the exceptions.
     v_kind text := CASE
         -- A policy sends the letter after the warning has timed out.
         WHEN p_decision = 'in_flight' AND p_is_scheduled THEN 'automatic'
+        -- The system has paused the run, so an operator must look at it.
         WHEN p_decision = 'run_paused' AND p_run.has_paused_itself THEN 'needs_person'
-        -- The letter needed attention before the deploy, and a retry that cannot start does not change that.
+        -- A deploy's run cannot send the letter during the pause, and no policy is going to. The letter still needs
+        -- attention, as it did before the deploy.
         WHEN p_decision = 'recovery_paused' AND p_run.is_build_retry AND NOT p_is_scheduled THEN 'needs_person'
         ELSE {{decision_kinds}} ->> p_decision END;
     v_deploy_retry text := CASE
@@ -519,6 +534,7 @@ BEGIN
         v_waits_until := p_gate.next_canary_at;
     END IF;
     RETURN jsonb_build_object(
+        -- A muted letter does not ask for attention.
         'kind', CASE WHEN v_kind = 'needs_person' AND p_letter.is_muted THEN 'set_aside' ELSE v_kind END,
         'waits_until', v_waits_until, 'deploy_retry', v_deploy_retry, 'hold_reason', p_letter.hold_reason,
         'policy_id', p_letter.policy_id, 'max_recoveries', p_letter.max_recoveries, 'sends_left', p_schedule.sends_left,
@@ -547,8 +563,8 @@ DECLARE
     v_is_exhausted boolean;
     v_status integer;
 BEGIN
-    -- 1. Copy the group's hold to an open, held or recovering letter, or update an existing copy. holding_group is NULL
-    --    if no group's hold applies. That removes the copy, and the letter gets its own disposition back.
+    -- 1. Copy the group's hold to an open, held or recovering letter, or update an existing copy. If no group's
+    --    hold applies, holding_group is NULL. The copy is then removed, and the letter gets its own disposition back.
     IF p_letter.is_waiting OR p_letter.recovery_status = {{RecoveryStatus.RECOVERING}} OR p_letter.held_by_group IS NOT NULL THEN
         v_held_by_group := p_letter.holding_group;
     END IF;
@@ -556,9 +572,8 @@ BEGIN
         v_disposition := {{Disposition.HOLD_INDEFINITELY}};
     END IF;
 
-    -- 2. Choose the hold reason. The system holds a letter that has used up its sends or its time. An operator may have
-    --    just released or reopened a letter that has no sends left. That letter stays open, because holding it again
-    --    would undo the operator's action.
+    -- 2. Choose the hold reason. The system holds a letter that is out of time. It also holds one with no sends
+    --    left, except after an operator has just released or reopened it. A new hold would undo that action.
     v_is_exhausted := p_decision = 'exhausted' AND (p_schedule.is_out_of_time OR NOT p_letter.is_released_or_reopened);
     IF p_letter.hold_reason IS NOT NULL THEN  -- The system already holds the letter.
         v_hold_reason := p_letter.hold_reason;
@@ -613,8 +628,8 @@ BEGIN
                last_event = CASE d.recovery_status WHEN l.recovery_status THEN l.last_event
                             WHEN {{RecoveryStatus.HELD}} THEN 'hold' WHEN {{RecoveryStatus.PENDING}} THEN 'release'
                             ELSE 'give_up' END,
-               -- Add 1 only if the status or a hold changes. A new time alone must not make a page or a run's selection
-               -- stale.
+               -- Add 1 only if one of these three columns changes. A new time alone must not make a page or a run's
+               -- selection stale.
                row_version = l.row_version + ((l.recovery_status, l.operator_disposition, l.held_by_group)
                    IS DISTINCT FROM (d.recovery_status, d.operator_disposition, d.held_by_group))::integer
           FROM jsonb_to_recordset(v_changes) AS d(
@@ -624,6 +639,7 @@ BEGIN
         RETURNING d.decision, concat_ws(':', l.source_table, l.perspective_name) AS queue, l.stream_id,
                   l.dead_letter_id AS held_by
     )
+    -- Unblock the streams of the given-up letters. `held_by` names the letter that blocks a stream.
     SELECT jsonb_agg(c) INTO v_blocks FROM changed c WHERE c.decision = 'given_up' AND c.stream_id IS NOT NULL;
     IF v_blocks IS NOT NULL THEN
         PERFORM queues_unblock_streams(v_blocks, p_now);

@@ -5,8 +5,8 @@
 --
 -- These functions take no locks.
 
--- Returns the run that an operator or a deploy has started and that will send a letter, or no row. Among several such
--- runs, those that are not paused come first, and then the earliest. deadletters_step_run (decide.sql) describes the
+-- Returns the operator's or deploy's run that will send a letter, or no row. If there are several, the function prefers
+-- a run that is not paused, and then the run that starts first. deadletters_step_run (decide.sql) describes the
 -- columns.
 CREATE FUNCTION deadletters_get_waiting_run(p_letter uuid, p_now timestamptz)
 RETURNS TABLE (
@@ -15,9 +15,12 @@ RETURNS TABLE (
 #variable_conflict use_column
 BEGIN
     RETURN QUERY
+    -- i is each item of the letter, r is that item's run, and l is the letter. A run has a pause_reason only if it has
+    -- paused itself.
     SELECT r.run_id, r.starts_at, r.kind = 'build_retry', r.state = 'paused', r.pause_reason <> '', i.reason = 'duplicate'
       FROM (SELECT * FROM deadletters_recovery_items WHERE dead_letter_id = p_letter OFFSET 0) i
      CROSS JOIN LATERAL (
+           -- The run has a start time, has neither finished nor been stopped, and is not a policy's run.
            SELECT * FROM deadletters_recovery_runs r
             WHERE r.run_id = i.run_id AND r.starts_at IS NOT NULL AND r.finished_at IS NULL AND r.stop_reason = ''
               AND NOT r.has_gate LIMIT 1) r
@@ -27,22 +30,25 @@ BEGIN
            -- The run is done with the item. The exception is a *duplicate*: a letter that the run has skipped because a
            -- newer letter makes the same call. A duplicate still waits for the outcome of that call.
            WHEN i.state <> 'waiting' AND i.reason <> 'duplicate' THEN false
+           -- An operator's run sends the letter unless rejections.sql has a reason against it, such as a new hold.
            WHEN r.kind = 'manual' THEN (
                 SELECT c.rejection IS NULL FROM deadletters_get_rejection(
                        p_letter, i.cycle, i.row_version, r.plan @> '{"include_held": true}', r.confirmed_at, 'manual', NULL, p_now) c)
-           -- A deploy's run sends the letter only if it has not changed since it was selected.
+           -- A deploy's run sends a letter that is unchanged since the run selected it, if no hold, policy or
+           -- other deploy has intervened.
            WHEN r.kind = 'build_retry' THEN
                 (l.cycle, l.row_version) = (i.cycle, i.row_version)
                 AND deadletters_is_still_wanted(p_letter, r.generation, r.scope, p_now)
-           -- The scheduler has started this run for "Retry now" letters.
+           -- The scheduler has started this run because an operator chose "Retry now". The letter must still have that
+           -- mark, or else the run must be paused. In both cases, the letter must have no restriction, such as a hold.
            ELSE (l.operator_disposition = {{Disposition.RETRY_NOW}} OR r.state = 'paused')
                 AND (SELECT x.restriction FROM deadletters_get_restriction(p_letter, p_now) x) IS NULL END
      ORDER BY r.state = 'paused', r.starts_at
      LIMIT 1;
 END $$;
 
--- Returns the latest policy's run for a group and source, with the state of its gate, or no row. deadletters_step_gate
--- (decide.sql) describes the columns.
+-- Returns the policy's run for a group and source, with the state of its gate, or no row. If there have been several
+-- runs, this is the latest. deadletters_step_gate (decide.sql) describes the columns.
 --
 -- p_letter: the letter that the results has_letter and is_duplicate are about, if any.
 --

@@ -40,11 +40,11 @@ CREATE TRIGGER deadletters_item_transitions AFTER UPDATE OF state ON deadletters
     WHEN (OLD.state <> NEW.state AND OLD.state || ' ' || NEW.state <> ALL ({{item_transitions}}))
     EXECUTE FUNCTION deadletters_refuse_item_state();
 
--- Returns the hold_reason of a letter that has the status p_status and the reason p_old, and gains the reason p_new.
--- Either reason can be NULL. If both apply, the one that comes first in HoldReason wins.
+-- Returns the hold_reason to store when a letter gains the reason p_new. p_status and p_old are the letter's current
+-- status and reason. Either reason can be NULL. If both are set, the one that comes first in HoldReason wins.
 --
 -- A recovering letter is different. It remembers p_old only so that it can be held again if the recovery is cancelled,
--- so p_new normally replaces p_old. Two old reasons still follow the general rule:
+-- so p_new replaces p_old. The order of HoldReason still decides if p_old is one of these:
 --   - 'restored' (from a database backup), because no outcome tells what happened after the backup was made.
 --   - 'upgraded' (held by an upgrade), because a policy would otherwise send the letter.
 CREATE FUNCTION deadletters_merge_holds(p_status integer, p_old text, p_new text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
@@ -55,13 +55,18 @@ $$;
 
 -- Returns p_hold_reason if that hold outlasts a new failure or "Give up", and otherwise NULL.
 --
--- Two holds end. The policy decides again whether the letter is 'exhausted'. The hold 'no_outcome' is replaced by the
--- warning 'in_flight' (see warnings.sql), which also says that an earlier recovery has no result.
+-- Only two holds end:
+--   - 'exhausted' (automatic recovery has reached its limit), because the policy decides that again.
+--   - 'no_outcome' (a recovery has timed out), because the warning 'in_flight' replaces it. See warnings.sql.
 CREATE FUNCTION deadletters_get_lasting_hold(p_hold_reason text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE WHEN p_hold_reason NOT IN ('exhausted', 'no_outcome') THEN p_hold_reason END
 $$;
 
--- Returns the status and hold_reason of a letter whose message has failed again.
+-- Returns the status and hold_reason of a letter whose message has failed again. The letter is open unless it keeps a
+-- hold or gains one.
+--
+-- p_source_reason: the SourceReason of the new failure. 'recovery_logged_error' means that the recovered task has
+-- logged the letter's error again. Its work may be done, so the letter gains the hold 'inspect'.
 CREATE FUNCTION deadletters_get_state_after_failure(p_status integer, p_hold_reason text, p_source_reason text)
 RETURNS TABLE (recovery_status integer, hold_reason text) LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE WHEN reason IS NULL THEN {{RecoveryStatus.PENDING}} ELSE {{RecoveryStatus.HELD}} END, reason
@@ -75,8 +80,7 @@ $$;
 --
 -- p_hold_reason: the HoldReason, if the event holds the letters.
 -- Returns the ids of the letters that the event was applied to.
--- Locks: the streams of letters that are now given up at an operator's earlier request. The caller has locked the
--- letters.
+-- Locks: the streams of any letters that deadletters_apply_policies gives up. The caller has locked the letters.
 CREATE FUNCTION deadletters_apply_event(p_letters uuid[], p_event text, p_now timestamptz, p_hold_reason text DEFAULT NULL)
 RETURNS uuid[] LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
@@ -93,12 +97,16 @@ BEGIN
                    SELECT CASE WHEN new.status = {{RecoveryStatus.PENDING}} AND new.hold_reason IS NOT NULL
                                THEN {{RecoveryStatus.HELD}} ELSE new.status END, new.hold_reason
                      FROM (SELECT (v_targets ->> l.recovery_status::text)::integer AS status,
+                                  -- 'release' ends a hold. So does 'retry', which means that a consumer is still
+                                  -- retrying the message, even if the recovery had timed out.
                                   CASE WHEN p_event IN ('release', 'retry') THEN NULL
                                        WHEN p_hold_reason IS NULL THEN l.hold_reason
                                        ELSE deadletters_merge_holds(l.recovery_status, l.hold_reason, p_hold_reason)
                                   END AS hold_reason) new),
                recovered_at = CASE p_event WHEN 'succeed' THEN p_now END,
                redelivered_at = CASE p_event WHEN 'redeliver' THEN p_now ELSE l.redelivered_at END,
+               -- due_since is when the letter began to wait for automatic recovery (see decide.sql). A success or a
+               -- release clears it, which restarts the time limit of that wait.
                due_since = CASE WHEN p_event NOT IN ('succeed', 'release') THEN l.due_since END,
                last_event = p_event, next_recovery_at = NULL, row_version = l.row_version + 1
          WHERE l.dead_letter_id = ANY (p_letters) AND v_targets ? l.recovery_status::text
@@ -119,13 +127,15 @@ BEGIN
     IF NEW.recovery_status = {{RecoveryStatus.PERMANENTLY_FAILED}} THEN
         NEW.given_up_at := clock_timestamp();
     ELSE
+        -- Only a given-up letter can be the closed duplicate of another letter.
         NEW.duplicate_of := NULL;
     END IF;
     NEW.hold_reason := CASE
+        -- A recovering letter keeps its reason, so that the hold returns if the recovery is cancelled.
         WHEN NEW.recovery_status IN ({{RecoveryStatus.HELD}}, {{RecoveryStatus.RECOVERING}}) THEN NEW.hold_reason
         WHEN NEW.recovery_status <> {{RecoveryStatus.PERMANENTLY_FAILED}} THEN NULL
-        -- The letter is given up. The warning 'in_flight' replaces 'no_outcome' only for an imported letter, so any
-        -- other letter keeps that reason.
+        -- From here on, the letter is given up, and keeps only a lasting hold. A letter that was not imported (it has
+        -- no origin) also keeps 'no_outcome', because it gets no 'in_flight' warning to replace that hold.
         WHEN NEW.origin IS NULL AND NEW.hold_reason = 'no_outcome' THEN NEW.hold_reason
         ELSE deadletters_get_lasting_hold(NEW.hold_reason) END;
     RETURN NEW;

@@ -3,7 +3,8 @@
 -- Returns one row that says whether the recovery of p_source's letters is paused, and when it was last resumed (NULL if
 -- never). Takes no locks.
 --
--- In queues_pauses, the value '' stands for every source, and `until` is NULL while the pause lasts.
+-- In queues_pauses, source = 'recovery' marks a pause of recovery. `value` is the letters' source, or '' for every
+-- source. `until` is NULL while the pause lasts.
 CREATE FUNCTION deadletters_get_recovery_pause(p_source text) RETURNS TABLE (is_paused boolean, resumed_at timestamptz)
 LANGUAGE sql STABLE AS $$
     SELECT bool_or(p.until IS NULL) IS TRUE, max(p.until) FROM queues_pauses p

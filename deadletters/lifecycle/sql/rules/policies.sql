@@ -38,7 +38,9 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT p_policy_source = '' OR p_policy_source = CASE p_source WHEN 'broker' THEN 'wh_inbox' ELSE p_source END
 $$;
 
--- Returns the cause by which policies match a letter. A missing cause is inferred from the reason.
+-- Returns the cause by which policies match a letter. The source's own reason (a SourceReason) overrides the stored
+-- p_cause if it says that the failure is terminal or that the message has expired. A missing cause is inferred from
+-- p_reason, the FailureReason.
 CREATE FUNCTION deadletters_get_cause(p_cause text, p_reason integer, p_source_reason text) RETURNS text
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT CASE WHEN p_source_reason = 'terminal' THEN 'terminal'
@@ -68,8 +70,9 @@ $$;
 --   - The default policies do not match the failure of a handler that must run at most once.
 --
 -- Two columns of the result are computed:
--- retries_after_deploy: the policy has that option, and the option applies to this source and cause.
--- awaits_error: the letter's error has yet to be parsed, and it decides whether this policy matches.
+-- retries_after_deploy: the policy sends letters again after a deploy, and that option covers this source and cause.
+-- awaits_error: the policy selects by error class or code, and the letter's error has yet to be parsed. The policy may
+--     therefore turn out not to match.
 CREATE FUNCTION deadletters_choose_policy(p_facts jsonb, p_policies jsonb)
 RETURNS TABLE (
     policy_id bigint, mode text, is_default boolean, max_recoveries integer, first_delay_seconds integer,
@@ -80,7 +83,8 @@ RETURNS TABLE (
      CROSS JOIN LATERAL (SELECT deadletters_get_cause(l.cause, l.failure_reason, l.source_reason) AS cause OFFSET 0) failure
      CROSS JOIN LATERAL (
            SELECT p.id, p.mode, p.is_default, p.max_recoveries, p.first_delay_seconds,
-                  -- Unless the policy names them, the option covers only the ordinary causes and the built-in queues.
+                  -- If the policy has no cause, the option covers only the ordinary causes. If the policy has no
+                  -- source, the option covers only the built-in queues.
                   p.retries_after_deploy
                       AND (p.cause <> '' OR failure.cause IN ({{ordinary_causes}}))
                       AND (p.source <> '' OR l.source_table IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events'))
@@ -97,6 +101,7 @@ RETURNS TABLE (
             -- A policy without a cause matches the ordinary causes, or every cause if the policy is manual.
             WHERE (p.cause = failure.cause OR (p.cause = '' AND (p.mode = 'manual' OR failure.cause IN ({{ordinary_causes}}))))
               AND error.matches IS NOT FALSE  -- A policy that may match is returned too, with awaits_error.
+              -- No default policy matches a handler that must run at most once.
               AND (NOT p.is_default OR l.source_reason IS DISTINCT FROM {{runs_once}})
               AND deadletters_matches_source(l.source_table, p.source) AND deadletters_matches_type(l.message_type, p.message_type)
             ORDER BY p.is_default, p.position, p.id
@@ -106,8 +111,8 @@ $$;
 -- Returns exactly one row with the policy that applies to a failure, and the limits that follow from it. If no policy
 -- matches, or if awaits_error is true, the columns that describe the policy are NULL or false.
 --
--- awaits_handler: the letter had no handler, and is sent once a worker has one. This built-in behaviour applies if no
---     policy matches, or if the matching policy is a manual default policy.
+-- awaits_handler: the message failed because no worker had its handler, and is sent once a worker has one. This
+--     built-in behaviour applies if no policy matches, or if the matching policy is a manual default policy.
 -- max_recoveries, first_delay_seconds: NULL if only an operator or a deploy sends the letter.
 CREATE FUNCTION deadletters_evaluate_policy(p_facts jsonb, p_policies jsonb DEFAULT NULL)
 RETURNS TABLE (
@@ -185,7 +190,8 @@ BEGIN
 END $$;
 
 -- Returns when a letter is due after p_sends sends. This is exponential backoff with jitter: the delay doubles with
--- each send up to MAX_DELAY, and is then scaled to 50-100%. It is never less than the first delay.
+-- each send up to MAX_DELAY, and is then scaled to 50-100%. It is never less than the first delay. The exponent is
+-- capped at 60 so that the power cannot overflow.
 --
 -- The jitter comes from the last 32 bits of the letter's id, which are random, so that every call computes the same
 -- time.
@@ -220,10 +226,12 @@ END $$;
 --
 -- p_digest: the `digest` in the letter's origin, by which copies of the same message are recognised.
 --
--- A recovered message can fail again and come back without its token. It then becomes a new letter, whose count would
--- start at 0, so the policy's limit would never be reached. The new letter therefore continues the count of an earlier
--- letter with the same digest. That letter must have been sent within MAX_WAIT, and have no confirmed outcome. Only the
--- 100 newest letters with that digest and a count are read.
+-- A message that was sent again can fail and come back without the token that identifies its letter. It then becomes a
+-- new letter. If that letter's count started at 0, the policy's limit would never be reached.
+--
+-- The new letter therefore continues the count of an earlier letter with the same digest. The earlier letter must have
+-- been sent within MAX_WAIT, and have no confirmed outcome. Only the 100 newest letters with that digest and a count
+-- above 0 are read.
 CREATE FUNCTION deadletters_get_inherited_count(p_source text, p_digest text, p_now timestamptz) RETURNS integer
 LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
 BEGIN

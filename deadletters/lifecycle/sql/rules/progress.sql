@@ -25,10 +25,12 @@ BEGIN
         SELECT jsonb_object_agg(pair ->> 0, pair -> 1) INTO v_fields
           FROM jsonb_array_elements(v_fields -> '$pairs') AS pair WHERE pair ->> 0 IN ('task', 'eta', 'retries');
     END IF;
-    -- Protocol 2 has these fields in the headers. If neither is there, this is protocol 1, which has them in the body.
+    -- Celery's protocol 2 has the three fields in the headers. Without a task or eta header, the message uses
+    -- protocol 1, which has them in the body.
     IF (v_fields ?| '{task, eta}') IS NOT TRUE THEN
         v_fields := p_envelope -> 'event_data';
     END IF;
+    -- The client also copies the ETA of a protocol 1 message to the message's properties.
     v_text := coalesce(v_fields ->> 'eta', p_metadata #>> '{properties, deadletters, eta}');
     -- Ignore an ETA that does not start with a date in the years 2000 to 8999, and the ETA of a retry.
     IF v_text IS NULL OR v_text !~ '^[2-8]\d{3}-\d\d-\d\d' OR v_fields ->> 'retries' <> '0' THEN
@@ -43,8 +45,8 @@ BEGIN
     IF v_eta <= p_now THEN
         RETURN NULL;
     END IF;
-    -- An operator can make the task run before its ETA, after which the ETA no longer applies. In that case, an earlier
-    -- recovery has a due time, and has already failed, succeeded or been retried.
+    -- The ETA no longer applies once an operator has made the task run early. The token of that recovery has a due
+    -- time, and has already failed, succeeded or been retried.
     PERFORM FROM deadletters_recovery_tokens t
       WHERE t.dead_letter_id = p_letter AND t.due_at IS NOT NULL AND num_nonnulls(t.failed_at, t.confirmed_at, t.retry_error) > 0;
     RETURN CASE WHEN NOT FOUND THEN v_eta END;
@@ -85,13 +87,14 @@ BEGIN
 END $$;
 
 -- Returns when a letter's recovery stops waiting for its receipt, or NULL if its message has not been published.
+-- redelivered_at is the time of that publication.
 --
--- The deadline is p_timeout after the message was published or due, whichever is later. In a run, the item's deadline
--- applies instead.
---
--- A worker could take the message at the end of p_timeout and then be killed. The broker would redeliver the message
--- only after its visibility timeout. So if the broker has such a timeout, the wait lasts at least the sum of the two,
--- even in a run.
+-- The result is the later of two deadlines:
+--   - The normal deadline is p_timeout after the message was published or due, whichever is later. In a run, the item's
+--     deadline replaces it.
+--   - The second deadline exists if the broker has a visibility timeout (see above). It is that much later than the
+--     normal deadline outside a run. A worker could take the message at the last moment and then be killed. The broker
+--     would redeliver the message only after the visibility timeout.
 CREATE FUNCTION deadletters_get_receipt_deadline(p_letter wh_dead_letters, p_timeout interval) RETURNS timestamptz
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 DECLARE
@@ -118,6 +121,7 @@ DECLARE
     v_message record;
 BEGIN
     SELECT * INTO v_token FROM deadletters_get_latest_token(p_letter);
+    -- The recovery's message, if it is still in one of our queues. is_idle means that no worker has taken it.
     SELECT * INTO v_message FROM deadletters_queued_message(p_letter) LIMIT 1;
     -- The consumer has reported a failed attempt, and will try again.
     IF v_token.retry_error IS NOT NULL THEN
@@ -128,7 +132,7 @@ BEGIN
     -- An attempt to handle or publish the message in our own queue has failed.
     ELSIF v_message.error IS NOT NULL AND v_token.sent_at IS NULL THEN
         RETURN QUERY SELECT 'retrying', v_message.scheduled_for, v_message.error;
-    -- The message is no longer idle in our queue, or it has been published.
+    -- A worker has taken the message, or the message has left our queue or has been published.
     ELSIF v_message.is_idle IS NOT TRUE OR v_token.sent_at IS NOT NULL THEN
         RETURN QUERY SELECT 'sent', deadletters_get_receipt_deadline(l, {{outcome_timeout}}), NULL
                        FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter;
@@ -160,10 +164,12 @@ BEGIN
         SELECT t.* FROM unnest(p_letters) AS letter(id), deadletters_get_latest_token(letter.id) t
          WHERE t.due_at > p_now AND t.sent_at IS NULL
     LOOP
+        -- A recovery waits for its ETA in the outbox. Skip the recovery if its message is no longer pending there.
         UPDATE wh_outbox SET scheduled_for = p_now, created_at = p_now
          WHERE dead_letter_id = v_token.dead_letter_id AND processed_at IS NULL;
         CONTINUE WHEN NOT FOUND;
         UPDATE deadletters_recovery_tokens SET due_at = p_now WHERE id = v_token.id;
+        -- Bring the item's deadline forward by as much as the due time, so that its timeout keeps its length.
         UPDATE deadletters_recovery_items SET delayed_until = NULL, deadline_at = p_now + (deadline_at - v_token.due_at)
          WHERE item_id = v_token.item_id;
         v_count := v_count + 1;
@@ -177,7 +183,8 @@ END $$;
 -- A report proves that the message has arrived. So the recovery continues, even if it had timed out. Step 2 lists the
 -- conditions.
 --
--- p_retries: array of {token_id, due_at, error, awaits_receipt}. If awaits_receipt is false, only the token changes.
+-- p_retries: array of {token_id, due_at, error, awaits_receipt}. due_at is the time of the consumer's next attempt.
+--     awaits_receipt is true if the source sends receipts. If it is false, only the token changes.
 -- Locks: letters in id order, then tokens, occurrences and items.
 CREATE FUNCTION deadletters_record_retries(p_retries jsonb, p_now timestamptz DEFAULT clock_timestamp()) RETURNS void
 LANGUAGE plpgsql{{by_key}} AS $$
@@ -189,6 +196,7 @@ DECLARE
 BEGIN
     PERFORM FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_letters) ORDER BY l.dead_letter_id FOR UPDATE;
     FOR v_retry IN
+        -- A report can postpone the due time by at most MAX_RETRY_DELAY, counted from the start of today.
         SELECT r.token_id, least(r.due_at, date_trunc('day', p_now) + {{max_retry_delay}}) AS due_at, r.error, r.awaits_receipt
           FROM jsonb_to_recordset(p_retries) AS r(token_id bigint, due_at timestamptz, error text, awaits_receipt boolean)
     LOOP
@@ -198,6 +206,7 @@ BEGIN
            SET due_at = v_retry.due_at, retry_error = v_retry.error, sent_at = coalesce(t.sent_at, p_now)
          WHERE t.id = v_retry.token_id AND (t.retry_error IS NULL OR (v_retry.due_at, v_retry.error) > (t.due_at, t.retry_error))
         RETURNING * INTO v_token;
+        -- The other steps need a newly saved report, for a recovery that is still waiting for its receipt.
         CONTINUE WHEN NOT (FOUND AND v_retry.awaits_receipt AND deadletters_awaits_outcome(v_token));
 
         -- 2. Continue this recovery if all of these are true:
@@ -210,14 +219,14 @@ BEGIN
            AND (l.occurrence_count, l.edited_version) IS NOT DISTINCT FROM (v_token.occurrence_number, v_token.edited_version)
            AND v_token.id = (SELECT t.id FROM deadletters_get_latest_token(v_token.dead_letter_id) t);
         IF NOT FOUND THEN
-            -- This recovery may have seemed lost, so that a later one was started. Cancel the later recovery. It stays
-            -- if an operator has reopened the letter since this token was issued, because the operator then wants the
-            -- work to be repeated.
+            -- This recovery cannot continue, but the consumer is still retrying its message. Any newer recovery of the
+            -- letter would repeat that work, so cancel it. Leave it alone if an operator has reopened the letter since
+            -- this token was issued, because the operator then wants the work to be repeated.
             PERFORM deadletters_withdraw_cancelled(deadletters_apply_event(ARRAY(
                 SELECT l.dead_letter_id FROM wh_dead_letters l
                  WHERE l.dead_letter_id = v_token.dead_letter_id
                    AND NOT deadletters_predates_reopening(v_token.issued_at, l.reopened_at)), 'cancel', p_now), p_now);
-            PERFORM deadletters_apply_policies(ARRAY[v_token.dead_letter_id], p_now);  -- It may have gained a warning.
+            PERFORM deadletters_apply_policies(ARRAY[v_token.dead_letter_id], p_now);  -- The letter may have a new warning.
             CONTINUE;
         END IF;
 
@@ -232,7 +241,8 @@ BEGIN
         UPDATE deadletters_recovery_items i
            SET deadline_at = greatest(v_token.due_at, i.sent_at) + deadletters_get_run_timeout(i.run_id)
          WHERE i.item_id = v_token.item_id AND i.deadline_at IS NOT NULL;
-        -- A run does not wait again for an item whose wait an operator has ended.
+        -- Mark the item as sent and retrying, even if it had ended. Two reasons for ending are final: an operator has
+        -- stopped the wait ('wait_ended'), or the recovery has failed as another letter ('other_letter').
         UPDATE deadletters_recovery_items i
            SET state = 'sent', reason = '', ended_at = NULL, is_retrying = true, delayed_until = greatest(v_token.due_at, i.sent_at)
          WHERE i.item_id = v_token.item_id AND num_nulls(i.sent_at, i.deadline_at) = 0 AND i.reason NOT IN ('wait_ended', 'other_letter');

@@ -26,9 +26,8 @@ CREATE FUNCTION deadletters_blocking_letter(p_letter wh_dead_letters) RETURNS SE
 $$;
 
 -- Returns the rejection of a recovery that an operator has requested, which is NULL or one of:
---     'held': the letter or its group is held, and p_include_held is false.
---     'held': the group was held after p_confirmed_at. p_include_held does not cover a hold that the operator has not
---         seen.
+--     'held': the letter or its group is held, and p_include_held is false. A group hold that began after
+--         p_confirmed_at rejects the letter even with p_include_held, because the operator has not seen that hold.
 --     'changed': the letter has changed since the operator selected it.
 --     'in_flight': a warning says that the task may still run elsewhere. This rejects only the letters of a run. An
 --         operator who recovers a single letter may override the warning.
@@ -43,13 +42,10 @@ CREATE FUNCTION deadletters_get_manual_rejection(
 ) RETURNS TABLE (rejection text) LANGUAGE sql STABLE AS $$
     SELECT CASE
            WHEN p_is_held AND NOT p_include_held THEN 'held'
-           -- Reject the letter if both of these are true. Read the query from its last FROM upwards:
-           --   1. The group has a hold that the operator has not accepted (the outer query, on g).
-           --   2. That hold covers this letter (the inner query, on r).
-           -- The inner query is the only column of the outer query, so it runs only in the rare case that test 1 finds
-           -- a row. Without a row the result is NULL, and the CASE moves on.
+           -- The group g has a hold that the operator has not accepted, and that hold covers the letter. Read the outer
+           -- FROM and WHERE first. Usually they find no row, so the CASE moves on without running the inner query.
            WHEN (SELECT (
-                        -- Test 2: holding_group is set if a group's hold applies to the letter.
+                        -- Does the hold cover the letter? It does if holding_group is set.
                         SELECT r.holding_group IS NOT NULL
                                -- holding_group is NULL if an operator has also held the letter itself. In that case,
                                -- check that the group's hold covers the letter's source. NULL held_sources means every
@@ -58,15 +54,15 @@ CREATE FUNCTION deadletters_get_manual_rejection(
                                    AND (SELECT l.source_table = ANY (g.held_sources) FROM wh_dead_letters l
                                          WHERE l.dead_letter_id = p_letter) IS NOT FALSE)
                           FROM deadletters_get_restriction(p_letter, p_now) r)
-                   -- Test 1: the group was held after the operator confirmed, or is held and the operator excluded held
-                   -- letters.
+                   -- The hold is not accepted if it began after the operator confirmed the run, or if the operator has
+                   -- excluded held letters.
                    FROM deadletters_failure_groups g
                   WHERE g.group_id = p_group AND g.held_at IS NOT NULL
                     AND (g.held_at > p_confirmed_at OR NOT p_include_held))
                THEN 'held'
            WHEN p_has_changed THEN 'changed'
-           -- The restriction is 'in_flight', 'has_warnings' or NULL. nullif drops 'has_warnings', which only requires
-           -- an operator's acknowledgement, and does not reject the recovery here.
+           -- In a run (p_confirmed_at), the restriction 'in_flight' rejects the letter. nullif drops the other possible
+           -- restriction, 'has_warnings', which only requires an operator's acknowledgement.
            WHEN p_may_have_warnings AND p_confirmed_at IS NOT NULL
                THEN nullif(deadletters_get_warning_restriction(p_letter, p_now), 'has_warnings')
            END
@@ -87,6 +83,7 @@ CREATE FUNCTION deadletters_get_rejection(
 ) RETURNS TABLE (rejection text) LANGUAGE sql STABLE AS $$
     WITH letter AS (
         SELECT l.recovery_status AS status,
+               -- An operator's request to give up also counts as a hold, until it has changed the status.
                l.operator_disposition IN ({{Disposition.HOLD_INDEFINITELY}}, {{Disposition.MARK_PERMANENTLY_FAILED}})
                OR l.recovery_status = {{RecoveryStatus.HELD}} AS is_held,
                deadletters_may_have_warnings(l) AS may_have_warnings,
@@ -106,9 +103,9 @@ CREATE FUNCTION deadletters_get_rejection(
                 may_have_warnings, p_confirmed_at, p_now))
            -- An automatic recovery is allowed if the letter may be sent and p_run is the run to send it. The subquery
            -- then has no row, which gives NULL. Otherwise the letter's decision is the rejection.
-           -- One decision is renamed. A 'duplicate' is a letter that waits for a newer identical call, and a run later
-           -- closes the letters that it has skipped for that reason. p_run must not close a duplicate that belongs to
-           -- another run, so that letter is reported as 'in_run'.
+           --
+           -- A 'duplicate' waits for a newer identical call, and the run that skipped it will close it later. So a
+           -- duplicate of another run is reported as 'in_run', which keeps p_run from closing it.
            ELSE (SELECT CASE WHEN d.decision = 'duplicate' AND d.run_id <> p_run THEN 'in_run' ELSE d.decision END
                    FROM deadletters_decide(ARRAY[p_letter], p_now) d
                   WHERE NOT (d.may_send AND d.run_id IS NOT DISTINCT FROM p_run))

@@ -2,6 +2,8 @@
 -- hold or a warning. The main function is deadletters_get_restriction. Other functions check a group's mute, the order
 -- of a stream, and whether a recovery that automation has already chosen is still wanted.
 --
+-- "Retry now" is an operator's request that the scheduler send a letter without waiting for its policy.
+--
 -- A letter can be held in three ways:
 --     Own hold: an operator has held this letter. Its operator_disposition (the operator's decision about the letter)
 --         is HOLD_INDEFINITELY.
@@ -31,8 +33,8 @@ $$;
 --     5. 'linked_task': the letter's task starts another task, such as the next step of a chain, which no policy
 --        recovers.
 --     6. 'awaits_group': the letter's fingerprint is new, and may yet inherit the hold of a group.
---     7. 'exhausted': the system holds the letter because automatic recovery has reached its limit. A retry after a
---        deploy overrides only this restriction, so it comes last and cannot hide another.
+--     7. 'exhausted': the system holds the letter because automatic recovery has reached its limit. This is the only
+--        restriction that a retry after a deploy overrides, so it comes last and cannot hide another.
 --
 -- The other results are:
 --     hold_reason: the reason of the system hold, or NULL.
@@ -55,9 +57,9 @@ LANGUAGE sql STABLE AS $$
            WHEN own.disposition = {{Disposition.RETRY_NOW}} THEN system_hold.reason
            WHEN l.origin ? 'linked_tasks'
                 AND cardinality(deadletters_get_manual_links(l.dead_letter_id, p_policies)) > 0 THEN 'linked_task'
-           -- When Python computes a new fingerprint (version 3 or later), that fingerprint can inherit a hold from the
-           -- older ones that it replaces. triage/groups/refingerprint.py checks this, and then sets the fingerprint's
-           -- `site`. Until then, the letter waits. If no group is held, there is nothing to inherit.
+           -- A fingerprint that Python has computed (version 3 or later) can inherit a hold from the older fingerprints
+           -- that it replaces. Its column `site` is NULL until triage/groups/refingerprint.py has checked for such a
+           -- hold. The letter waits for that check if any group is held.
            WHEN l.error_fingerprint_version > 2
                 AND EXISTS (SELECT FROM deadletters_failure_groups h WHERE h.operator_disposition = {{Disposition.HOLD_INDEFINITELY}})
                 AND (SELECT f.site FROM deadletters_group_fingerprints f
@@ -79,7 +81,8 @@ LANGUAGE sql STABLE AS $$
            SELECT CASE WHEN deadletters_may_have_warnings(l)
                        THEN deadletters_get_warning_restriction(
                             l.dead_letter_id, p_now,
-                            -- Whether the policy accepts repeating work. That matters only for a stored warning.
+                            -- Whether the policy accepts repeating work. Only a warning that is stored in l.warnings
+                            -- can depend on this, so other letters skip the call.
                             l.warnings IS NOT NULL AND deadletters_may_repeat(l.dead_letter_id, p_policies))
                   END AS restriction) by_warning
       LEFT JOIN LATERAL (
@@ -96,8 +99,8 @@ LANGUAGE sql STABLE AS $$
            SELECT CASE WHEN l.held_by_group IS NOT NULL AND l.operator_disposition = {{Disposition.HOLD_INDEFINITELY}}
                        THEN {{Disposition.NONE}} ELSE l.operator_disposition END AS disposition) own
      CROSS JOIN LATERAL (
+           -- (e) group_hold: the group whose hold applies, or NULL.
            SELECT CASE
-                  -- (e) group_hold: the group whose hold applies, or NULL.
                   -- An operator's decision about the letter itself takes precedence over any group hold.
                   WHEN own.disposition <> {{Disposition.NONE}} THEN NULL
                   -- A copied hold applies while that group is held, even if a new error has moved the letter to another
@@ -105,9 +108,8 @@ LANGUAGE sql STABLE AS $$
                   WHEN l.held_by_group IS NOT NULL AND (
                        SELECT h.held_at FROM deadletters_failure_groups h WHERE h.group_id = l.held_by_group) IS NOT NULL
                       THEN l.held_by_group
-                  -- An operator has released the letter (at decided_at) since the group was held and since the latest
-                  -- failure. That release overrides the group's hold. Reopening a letter also sets decided_at, but it
-                  -- copies the group's hold, so the previous case applies.
+                  -- An operator released the letter (decided_at) after both the group's hold and the latest failure.
+                  -- Reopening also sets decided_at, but it copies the group's hold, so the previous case matches first.
                   WHEN l.decided_at >= greatest(g.held_at, l.dead_lettered_at) THEN NULL
                   WHEN g.held_at IS NOT NULL THEN g.group_id
                   END AS group_id) group_hold
@@ -119,7 +121,8 @@ $$;
 -- p_letter.
 --
 -- An operator can remove a message from its queue, which creates a letter with the cause 'operator'. Such a letter
--- counts only while it blocks the stream. Otherwise the stream has continued without it, and it may never be recovered.
+-- counts only while it blocks the stream. If it does not block, the stream has continued without it, and it may never
+-- be recovered.
 --
 -- The query finds two candidates, and takes the earlier. A single lookup would be slow, because it would have to skip
 -- any number of removed messages.
@@ -157,8 +160,8 @@ END $$;
 --
 -- p_build: the build, for a retry after a deploy. NULL for a policy's recovery, which must already be counted in the
 --     letter's recovery_attempts.
--- p_scope: for a retry after a deploy, the `scope` of its run. It has an age limit, which a letter can reach while the
---     run waits.
+-- p_scope: for a retry after a deploy, the `scope` of its run. The scope limits the age of letters, and a letter can
+--     become too old while the run waits.
 CREATE FUNCTION deadletters_is_still_wanted(p_letter uuid, p_build text, p_scope jsonb, p_now timestamptz) RETURNS boolean
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
@@ -170,12 +173,13 @@ BEGIN
            AND CASE
                -- A policy's recovery.
                WHEN p_build IS NULL THEN
-                   -- The recovery is within the limit. A manual letter has none, and fails this test.
+                   -- The recovery is within the policy's limit. If the policy has become manual, max_recoveries is
+                   -- NULL, and this test fails.
                    l.recovery_attempts <= p.max_recoveries
                    -- The policy's run is not paused.
                    AND NOT EXISTS (SELECT FROM deadletters_get_gate(r.group_id, l.source_table) g WHERE g.is_paused)
-                   -- The first delay has passed. This is checked only while a changed policy is still being applied to
-                   -- the letters, which is the case while there is an update job without a group.
+                   -- If a policy has just changed, the first delay must have passed, because it may now be longer.
+                   -- An update job without a group exists until such a change has reached every letter.
                    AND (greatest(l.dead_lettered_at, (l.origin ->> 'imported_at')::timestamptz)
                             + p.first_delay_seconds * interval '1 second' <= p_now
                         OR NOT EXISTS (SELECT FROM deadletters_policy_update_jobs j WHERE j.group_id IS NULL))

@@ -5,7 +5,7 @@
 --     'wait':   blocks automatic recovery and runs, because the task may still run elsewhere. After a timeout, the
 --               warning changes to the class 'person' or 'repeat'.
 --     'person': blocks automatic recovery, and an operator must acknowledge the warning.
---     'repeat': like 'person', but blocks nothing if the policy recovers tasks that may have done their work.
+--     'repeat': like 'person', but blocks nothing if the policy has the mode 'repeat', which accepts repeated work.
 --     'notice': blocks nothing.
 --
 -- Some warnings are stored in the letter's column `warnings`, a JSON array of objects with these keys:
@@ -46,7 +46,8 @@ LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
     RETURN QUERY
     SELECT coalesce(rule.code, 'other'),
-           -- The class is the first of these that is not NULL. Most rules have neither after_timeout nor with_receipts.
+           -- The class is the first of these that is not NULL. after_timeout and with_receipts are the classes that
+           -- some rules use instead of their normal warning_class. See (d).
            coalesce(
                CASE WHEN (wait.ends_at > p_now) IS NOT TRUE THEN rule.after_timeout END,  -- Timed out, or `since` is NULL.
                CASE WHEN warning.has_receipts THEN rule.with_receipts END,
@@ -75,13 +76,14 @@ BEGIN
            -- 1. The stored warnings, apart from a 'done_before' or 'route' warning that no longer applies.
            SELECT * FROM jsonb_to_recordset(l.warnings) AS saved(code text, text text, since timestamptz, has_receipts boolean)
             WHERE CASE saved.code
+                  -- 'done_before' says that the work has been done once, which is no warning for a recovered letter.
                   WHEN 'done_before' THEN l.recovery_status <> {{RecoveryStatus.RECOVERED}}
                   -- 'route' says that the queue to send the letter to is uncertain. See Route in connectors/base.py.
                   WHEN 'route' THEN
                       -- The warning applies until an operator has chosen a queue.
                       l.origin #> '{route, chosen}' IS NULL
-                      -- It still applies to a task that a worker has reported, if the operator only confirmed the
-                      -- imported queue. That task's exchange may still route it to any number of queues.
+                      -- It also applies if a worker reported the task, and the chosen queue is the one that the letter
+                      -- was imported with. The task's exchange may then still route it to any number of queues.
                       OR (l.origin ->> 'side' = 'worker' AND l.origin #> '{route, chosen}' = l.origin #> '{route, imported}')
                   ELSE true END
 

@@ -50,6 +50,7 @@ BEGIN
                            ELSE quote_ident(a.attname) END, ', ')
       INTO v_names, v_values
       FROM pg_attribute a
+     -- Only columns that can be written: no system columns (attnum) and no generated columns.
      WHERE a.attrelid = p_table::regclass AND a.attnum > 0 AND a.attgenerated = '' AND v_row ? a.attname
        AND (v_row -> a.attname::text <> 'null' OR NOT a.attnotnull OR a.atttypid = 'jsonb'::regtype);
     IF v_names IS NULL THEN
@@ -85,7 +86,7 @@ BEGIN
     PERFORM deadletters_restore_row('deadletters_recovery_tokens', r - 'id', p_columns)
        FROM jsonb_array_elements(p_line -> 'deadletters_recovery_tokens') r ORDER BY r -> 'id';
     FOR v_row IN SELECT r FROM jsonb_array_elements(p_line -> 'deadletters_notes') r ORDER BY r -> 'id' LOOP
-        -- Each letter of a subject was archived with a copy of the subject's notes.
+        -- Skip a subject's note that is already there. Each letter of the subject was archived with a copy of it.
         CONTINUE WHEN EXISTS (
             SELECT FROM deadletters_notes n
              WHERE n.subject_key = (v_row ->> 'subject_key')::uuid

@@ -1,4 +1,5 @@
--- Keep exact counts of letters for each group and subject, without making writers wait for each other.
+-- Keep exact counts of letters for each group and subject, without making writers wait for each other. A *subject* is
+-- something that a message is about, such as an order.
 --
 -- 1. Triggers insert *deltas* in the writer's transaction. A delta is a row that says how much to add to a count, so no
 --    two writers update the same row.
@@ -8,6 +9,9 @@
 --
 -- In a group's delta, n is the change in the number of letters, and occurrence_count is the change in the number of
 -- failures, which the trend charts show.
+--
+-- Letters are counted by fingerprint, and a group has one or more fingerprints. is_scheduled says that the letters have
+-- a next_recovery_at. `generation` is the build on which they failed.
 --
 -- A fixture has its own counts, so loading one sets `deadletters.counted` to disable the insert triggers.
 --
@@ -37,7 +41,7 @@ CREATE TRIGGER deadletters_count_inserted AFTER INSERT ON wh_dead_letters
 -- JIT is off because the planner overestimates an unanalyzed subjects table, and would spend a second compiling.
 CREATE FUNCTION deadletters_count_updated() RETURNS trigger LANGUAGE plpgsql SET jit = off AS $$
 BEGIN
-    IF NOT EXISTS (SELECT FROM new_rows) THEN  -- Every move runs an UPDATE, which usually matches no rows.
+    IF NOT EXISTS (SELECT FROM new_rows) THEN  -- Dead-lettering always runs an UPDATE, which usually matches no rows.
         RETURN NULL;
     END IF;
     -- Check each distinct change of status once. The event is NULL if the UPDATE did not change last_event.
@@ -45,6 +49,7 @@ BEGIN
        FROM (SELECT DISTINCT o.recovery_status, nullif(w.last_event, o.last_event), w.recovery_status
                FROM old_rows o FULL JOIN new_rows w USING (dead_letter_id)  -- A full join is never a nested loop.
               WHERE o.recovery_status IS DISTINCT FROM w.recovery_status) AS change(from_status, event, to_status)
+      -- A row that has no partner in the full join is not a change of status.
       WHERE num_nulls(change.from_status, change.to_status) = 0;
     WITH changed AS (
         -- The letters in which a counted column has changed. "refingerprinted" means that the same failure has a new
@@ -170,6 +175,7 @@ CREATE FUNCTION deadletters_mark_regressed_sources(p_failures jsonb) RETURNS voi
       JOIN deadletters_group_fingerprints f USING (fingerprint, version)
       JOIN deadletters_failure_groups g USING (group_id)
      WHERE (s.source_table, s.fingerprint, s.version) = (e.source_table, e.fingerprint, e.version)
+       -- g.state_at is when the regression began. The source has failed since then, and is not yet marked for it.
        AND g.state = 'regressed' AND e.last >= g.state_at AND (s.regressed_at IS NULL OR s.regressed_at < g.state_at)
 $$;
 
@@ -206,7 +212,8 @@ BEGIN
         ON CONFLICT (fingerprint, version, source_table, recovery_status, operator_disposition, is_scheduled)
         DO UPDATE SET n = c.n + excluded.n
     ), register_builds AS (
-        -- For a source without workers, a failure is the only evidence that its build has been deployed.
+        -- Record the builds on which imported letters have failed. For a source that has no known workers, a failure is
+        -- the only evidence that its build has been deployed, so the failure also sets deployed_at.
         INSERT INTO deadletters_generations AS b (source, service, build, first_seen_at, last_seen_at, deployed_at)
         SELECT source_table, source_table, generation, min(seen_at), max(seen_at),
                CASE WHEN deadletters_workers_since(source_table) IS NULL THEN min(seen_at) END
@@ -231,6 +238,7 @@ BEGIN
         ON CONFLICT (hour, generation, source_table)
         DO UPDATE SET occurrence_count = h.occurrence_count + excluded.occurrence_count
     ), update_minute_totals AS (
+        -- Counts by minute are kept for 25 hours (MINUTE_RETENTION), so older deltas are left out here and below.
         INSERT INTO deadletters_minute_totals AS m (minute, generation, source_table, occurrence_count)
         SELECT minute, generation, source_table, sum(occurrence_count)
           FROM deltas WHERE minute >= now() - interval '25 hours'
@@ -251,6 +259,8 @@ BEGIN
         ON CONFLICT (fingerprint, version, hour, generation, source_table)
         DO UPDATE SET occurrence_count = h.occurrence_count + excluded.occurrence_count
     ), per_source AS (
+        -- The summary: the first and last failure, the last failure on each build, and the number of deltas. The times
+        -- are NULL if no delta adds a failure.
         SELECT fingerprint, version, source_table, min(seen_at) AS first, max(seen_at) AS last,
                jsonb_object_agg(generation, seen_at ORDER BY seen_at) FILTER (WHERE occurrence_count > 0) AS last_seen_by_build,
                count(*) AS changes
@@ -287,22 +297,27 @@ BEGIN
     )
     INSERT INTO deadletters_group_fingerprints (fingerprint, version, group_id) SELECT fingerprint, version, group_id FROM ungrouped;
 
-    -- 3. Update each affected group. The subquery s computes its times and any regression, and the subquery n its
-    --    totals. In s, e is the summary from step 1, and r is the group before this update.
+    -- 3. Update each affected group g. Read the two subqueries first:
+    --      s: the times of the group's new failures, and regressed_at if the group has regressed. In s, e is the
+    --         summary from step 1, and r is the group before this update.
+    --      n: the group's totals. `unfinished` is 0 if no letter is open, recovering or held.
     UPDATE deadletters_failure_groups g
        SET last_seen_at = greatest(g.last_seen_at, s.last), first_seen_at = least(g.first_seen_at, s.first),
            letters = n.letters, open_letters = n.open, is_finished = n.unfinished = 0,
            state = CASE WHEN s.regressed_at IS NULL THEN g.state ELSE 'regressed' END,
            state_at = coalesce(s.regressed_at, g.state_at),
-           -- A delta has only the last failure of its minute, so the first failure may be up to a minute earlier.
+           -- The failures after regressed_after belong to the regression. A delta stores only the time of the last
+           -- failure in its minute, so the regression may have begun up to a minute before s.first.
            regressed_after = CASE WHEN s.regressed_at IS NULL THEN g.regressed_after
                                   ELSE greatest(g.state_at, s.first - interval '1 minute') END,
            row_version = g.row_version + CASE WHEN s.regressed_at IS NULL THEN 0 ELSE 1 END
       FROM (SELECT f.group_id, min(e.first) AS first, max(e.last) AS last,
-                   -- regressed_at is set if a failure is later than the group's resolution. For a group that is fixed
-                   -- in a build, only the failures on builds that include the fix count.
+                   -- state_at is when the group was marked as resolved or fixed. The group has regressed if it has
+                   -- failed since then. The CASE gives the time of the last failure that counts, or NULL if none does.
                    min(e.last) FILTER (WHERE r.state_at < CASE r.state
                        WHEN 'resolved' THEN e.last
+                       -- The group was fixed in the build fixed_in_generation. A failure counts only if its build
+                       -- includes that fix, and the fix is meant for the failure's source.
                        WHEN 'fixed' THEN (
                            SELECT max(b.seen_at::timestamptz) FROM jsonb_each_text(e.last_seen_by_build) b(build, seen_at)
                             WHERE CASE WHEN deadletters_includes_fix(e.source_table, b.build, r.fixed_in_generation)
@@ -354,7 +369,7 @@ BEGIN
     END IF;
 END $$;
 
--- Apply up to p_limit deltas to the subject counts.
+-- Applies up to p_limit deltas to the subject counts.
 --
 -- Returns the number of deltas applied, or 0 if another roll-up is in progress.
 -- Locks: a transaction-level advisory lock, then the counts in key order.
@@ -381,6 +396,7 @@ BEGIN
         RETURNING c.subject_key, c.n
     )
     SELECT count(*), ARRAY(SELECT subject_key FROM update_counts WHERE n = 0) INTO v_applied, v_emptied FROM deltas;
+    -- A subject with a count that has dropped to 0 may have no letters left.
     PERFORM deadletters_forget_subjects(v_emptied);
     RETURN v_applied;
 END $$;

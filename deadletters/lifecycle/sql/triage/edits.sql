@@ -3,12 +3,13 @@
 -- Saves a new payload version and makes it the letter's current payload. The first edit also saves the original as
 -- version 1.
 --
--- An edit always gets a new message id, which the letter adopts when it is recovered. This holds even if the edit
--- equals an earlier version. Otherwise an operator could type a guess for a masked value, and learn from the reused id
--- that the guess was right. A restored version keeps its message id.
+-- An edit always gets a new message id, which the letter adopts when it is recovered. The id is new even if the edit
+-- equals an earlier version. If that version's id were reused, an operator could type a guess for a masked value, and
+-- learn from the id that the guess was right. A restored version keeps its message id.
 --
 -- p_event_data: the new JSON.
--- p_raw, p_bytes: its exact bytes if jsonb cannot represent them, and its size.
+-- p_raw: the exact bytes of the new payload, if jsonb cannot represent them.
+-- p_bytes: the size of the new payload.
 -- p_version: an earlier version to restore instead, or NULL for an edit.
 -- p_editor, p_reason: who made the change, and why.
 -- Returns the new version number. Raises no_data_found if the letter or p_version does not exist.
@@ -23,6 +24,7 @@ DECLARE
     v_version integer;
 BEGIN
     SELECT * INTO STRICT v_letter FROM wh_dead_letters l WHERE l.dead_letter_id = p_dead_letter_id FOR UPDATE;
+    -- This is the first edit, so save the original. source_id is the original message's id.
     IF v_letter.edited_version IS NULL THEN
         INSERT INTO deadletters_payload_versions (
                dead_letter_id, version, envelope, envelope_raw, envelope_bytes, message_id, at)
@@ -30,6 +32,7 @@ BEGIN
                 v_letter.source_id, v_letter.dead_lettered_at);
     END IF;
     IF p_version IS NULL THEN
+        -- The envelope is a JSON object with the payload under event_data. Keep its other keys.
         v_new.envelope := jsonb_set(
             CASE jsonb_typeof(v_letter.envelope) WHEN 'object' THEN v_letter.envelope ELSE '{}' END,
             '{event_data}', p_event_data);

@@ -1,7 +1,9 @@
 -- Permanently delete (*purge*) letters. The function deadletters_purge does the work. The views before it find the
--- letters that a *legal hold* protects from deletion.
+-- letters that a *legal hold* protects from deletion. A legal hold covers one letter, one group, or one *subject*
+-- (something that a message is about, such as an order). In this file, "held" always means under a legal hold.
 
--- The fingerprints of the groups under a legal hold, including a hold on a group that was merged into them.
+-- The fingerprints (error hashes) of the groups under a legal hold. If a held group has been merged into another, its
+-- *alias* row names that other group, and the hold covers all of that group's fingerprints.
 CREATE VIEW deadletters_held_fingerprints AS
     SELECT f.fingerprint, f.version FROM deadletters_legal_holds h
       LEFT JOIN deadletters_group_aliases a ON a.alias = h.group_id
@@ -16,6 +18,8 @@ CREATE VIEW deadletters_legally_held AS
     SELECT l.dead_letter_id FROM wh_dead_letters l
       JOIN deadletters_held_fingerprints f ON f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version
     UNION ALL
+    -- An occurrence is one failure of a letter. It has a replaced_fingerprint if a second report of that failure has
+    -- replaced its error.
     SELECT o.dead_letter_id FROM deadletters_occurrences o
       JOIN deadletters_held_fingerprints f ON f.fingerprint IN (o.error_fingerprint, o.replaced_fingerprint)
     UNION ALL
@@ -25,7 +29,8 @@ CREATE VIEW deadletters_legally_held AS
 
 -- The letters that are not yet known to be under a legal hold, but may turn out to be. They must not be purged yet.
 CREATE VIEW deadletters_possibly_held AS
-    -- The current subject rules have not seen the letter, and could find a subject of a type that has a legal hold.
+    -- *Subject rules* find a letter's subjects, and subjects_version says which version of the rules last read the
+    -- letter. Here the current rules have not read it yet, and could find a subject of a type that has a legal hold.
     SELECT e.dead_letter_id FROM deadletters_search_entries e
      WHERE e.subjects_version <> (
            SELECT deadletters_rules_version(max(s.digest), max(s.subject_types)) FROM deadletters_subject_settings s)
@@ -34,13 +39,15 @@ CREATE VIEW deadletters_possibly_held AS
            UNION ALL
            SELECT unnest(s.subject_types) FROM deadletters_subject_settings s))
     UNION ALL
-    -- The letter's fingerprint is about to be replaced, which may move it to a group with a legal hold.
+    -- Python is about to recompute the letter's fingerprint with a newer version of the algorithm. That may move the
+    -- letter to a held group, if any held fingerprint has a newer version than the letter's.
     SELECT l.dead_letter_id FROM wh_dead_letters l
      WHERE deadletters_is_outdated(l.error_fingerprint_version, l.fingerprint_checked_at, l.error_text)
        AND EXISTS (SELECT FROM deadletters_held_fingerprints f WHERE f.version > l.error_fingerprint_version)
     UNION ALL
-    -- An upgrade has changed how fingerprints are computed, so the letter's new fingerprint may replace one with a
-    -- legal hold. The fingerprint's `site` is NULL until Python has checked that.
+    -- An upgrade (upgraded_at) has changed how Python computes fingerprints, which are those of version 3 or later. The
+    -- letter's new fingerprint may therefore stand for the error of a held group. Keep the letter until Python has
+    -- checked that, and has set the fingerprint's column `site`.
     SELECT l.dead_letter_id FROM wh_dead_letters l
      WHERE l.error_fingerprint_version > 2 AND EXISTS (SELECT FROM deadletters_held_fingerprints)
        AND EXISTS (SELECT FROM deadletters_failure_groups g WHERE g.upgraded_at IS NOT NULL)
@@ -56,8 +63,8 @@ CREATE VIEW deadletters_possibly_held AS
 -- Returns: one row per id. The outcome is 'purged', or the reason for skipping the letter: 'recovering', 'legal_hold',
 --   'rules_pending' (see deadletters_possibly_held), 'blocks_stream' or 'gone'.
 -- Locks, in order: the legal holds and subject rules (so that none is added meanwhile), the letters by id, their
---     streams, their dependent rows, the notes on their subjects by id, the counts of those subjects, and groups
---     without waiting.
+--     streams, their dependent rows, the notes on their subjects by id, the counts of those subjects, and groups.
+--     A group that is already locked is skipped.
 CREATE FUNCTION deadletters_purge(
     p_dead_letters uuid[], p_unblock_streams boolean DEFAULT false, p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS TABLE (dead_letter_id uuid, outcome text) LANGUAGE plpgsql AS $$
@@ -72,7 +79,8 @@ BEGIN
     LOCK TABLE deadletters_legal_holds, deadletters_subject_rules IN SHARE MODE;
     PERFORM 1 FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (p_dead_letters) ORDER BY l.dead_letter_id FOR UPDATE;
 
-    -- 1. Find the streams that these letters block.
+    -- 1. Find the streams that these letters block. Several letters can block one stream: held_by is the earliest, and
+    --    queues_stream_blocks has a row for each. Recovering letters are left out, because they are never purged.
     SELECT coalesce(jsonb_agg(jsonb_build_object(
                'queue', s.queue, 'stream_id', s.stream_id, 'held_by', l.dead_letter_id) ORDER BY s.queue, s.stream_id), '[]')
       INTO v_blocks
@@ -92,6 +100,7 @@ BEGIN
                WHEN k.dead_letter_id IS NOT NULL THEN 'legal_hold'
                WHEN d.id IN (SELECT p.dead_letter_id FROM deadletters_possibly_held p
                               WHERE p.dead_letter_id = ANY (p_dead_letters)) THEN 'rules_pending'
+               -- w has the letters that step 1 found to block a stream.
                WHEN w.id IS NOT NULL AND NOT p_unblock_streams THEN 'blocks_stream'
                ELSE 'purged' END)
       INTO v_outcomes
@@ -106,8 +115,8 @@ BEGIN
     PERFORM queues_unblock_streams(
         (SELECT jsonb_agg(h) FROM jsonb_array_elements(v_blocks) AS h WHERE (h ->> 'held_by')::uuid = ANY (v_purged)),
         p_now);
-    -- A subject keeps its notes while a queued message names it, so find those subjects. The CASE searches the queues
-    -- only for subjects that have notes.
+    -- A subject keeps its notes while the failure of a queued message names it. Find those subjects for step 4. The
+    -- CASE searches the queues only for subjects that have notes.
     v_queued_keys := ARRAY(
         SELECT s.subject_key FROM deadletters_subjects s,
                LATERAL jsonb_build_array(jsonb_build_object('type', s.type, 'id', s.id)) AS subject
@@ -122,7 +131,7 @@ BEGIN
     DELETE FROM deadletters_payload_versions p WHERE p.dead_letter_id = ANY (v_purged);
     DELETE FROM deadletters_recovery_tokens t WHERE t.dead_letter_id = ANY (v_purged);
     DELETE FROM deadletters_occurrences e WHERE e.dead_letter_id = ANY (v_purged);
-    -- A run's items outlive their letters. Clear call_id, which is a hash of the task's arguments.
+    -- A recovery run keeps its row (item) for a purged letter. Clear call_id, which is a hash of the task's arguments.
     UPDATE deadletters_recovery_items i SET call_id = NULL WHERE i.dead_letter_id = ANY (v_purged) AND i.call_id IS NOT NULL;
     DELETE FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_purged);
 
@@ -133,7 +142,8 @@ BEGIN
      WHERE n.subject_key = ANY (v_subject_keys) AND n.subject_key <> ALL (v_queued_keys)
        AND NOT EXISTS (SELECT FROM deadletters_subjects s WHERE s.subject_key = n.subject_key);
     PERFORM deadletters_forget_subjects(v_subject_keys);
-    -- A merged group is saved as JSON in its alias, and has a sample there too. See samples.sql.
+    -- Replace the samples that came from purged letters. The second SELECT finds those of merged groups, which are
+    -- saved as JSON in their aliases. See samples.sql.
     PERFORM deadletters_replace_samples(ARRAY(
         SELECT g.group_id FROM deadletters_failure_groups g WHERE g.sample_letter_id = ANY (v_purged)
         UNION

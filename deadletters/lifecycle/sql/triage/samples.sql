@@ -23,17 +23,19 @@ $$;
 -- Replaces the sample of each group in p_groups whose sample letter no longer exists. The new sample is the group's
 -- newest letter, or neutral text if it has no letters.
 --
--- When a group is merged into another, its *alias* keeps a JSON copy of it in the column `snapshot`. If the sample
--- letter of that copy is deleted, its sample always becomes neutral text.
+-- A group that has been merged into another leaves an *alias* row, whose `snapshot` is a JSON copy of the old group. If
+-- the copy's sample letter is deleted, the copy gets the neutral text, and never a new sample.
 --
 -- Locks: the groups and their aliases. It skips locked ones, because other writers lock groups before letters, and
--- waiting could deadlock. The next roll-up of the counts (counts.sql), or else the cleanup task, handles the skipped
--- ones.
+-- waiting could deadlock. The skipped rows are handled later, by the *roll-up* (the periodic job in counts.sql) or by
+-- the cleanup task.
 CREATE FUNCTION deadletters_replace_samples(p_groups uuid[]) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
+    -- 1. The groups. s is the new sample letter, and is all NULL if the group has no letters.
     WITH outdated AS (
         SELECT g.group_id FROM deadletters_failure_groups g
          WHERE g.group_id = ANY (p_groups)
+           -- Include a group that already shows the neutral text, so that it gets a sample if it has letters again.
            AND (g.sample_letter_id IS NOT NULL OR g.sample_line = deadletters_purged_sample())
            AND NOT EXISTS (SELECT FROM wh_dead_letters l WHERE l.dead_letter_id = g.sample_letter_id OFFSET 0)
            FOR NO KEY UPDATE SKIP LOCKED
@@ -46,6 +48,7 @@ BEGIN
            pattern = '', sample_message = ''
       FROM outdated o
       LEFT JOIN LATERAL (
+           -- Find the newest letter of each of the group's fingerprints (error hashes), and choose one of them.
            SELECT l.* FROM deadletters_group_fingerprints f
             CROSS JOIN LATERAL (
                   SELECT l.dead_letter_id, l.message_type, l.dead_lettered_at FROM wh_dead_letters l
@@ -60,7 +63,8 @@ BEGIN
             LIMIT 1) s ON true
      WHERE g.group_id = o.group_id AND g.sample_letter_id IS DISTINCT FROM s.dead_letter_id;
 
-    -- A snapshot holds the group as the text that Django's JSON serializer wrote. See triage/groups/merging.py.
+    -- 2. The aliases. The snapshot's key 'group' is a string from Django's JSON serializer, so it must be parsed first.
+    --    It has the form [{"fields": {...}, ...}]. See triage/groups/merging.py.
     WITH outdated AS (
         SELECT a.alias, f.fields
           FROM deadletters_group_aliases a

@@ -8,8 +8,9 @@
 
 -- Trigger: creates an empty search entry for each new letter, or clears an existing one.
 --
--- The subjects_version '0' makes the subject rules read the letter again. The value '' stays, because it means that no
--- rule has read the letter yet. See arrival/subjects.sql.
+-- The entry also records, in subjects_version, which version of the *subject rules* has searched the letter for its
+-- subjects. Setting it to '0' makes the rules read the letter again. The value '' stays, because it means that no rule
+-- has read the letter yet. See arrival/subjects.sql.
 CREATE FUNCTION deadletters_add_search_entries() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO deadletters_search_entries AS e (dead_letter_id) SELECT dead_letter_id FROM new_letters

@@ -2,6 +2,8 @@
 
 -- Removes the block that p_letter has on its stream. Returns true if there was one.
 --
+-- A queue's name is its table (source_table), followed by ':' and the perspective's name if it has a perspective.
+--
 -- Locks: the stream. The caller has locked the letter.
 CREATE FUNCTION deadletters_unblock_stream(p_letter wh_dead_letters) RETURNS boolean LANGUAGE sql AS $$
     SELECT queues_unblock_streams(jsonb_build_array(jsonb_build_object(

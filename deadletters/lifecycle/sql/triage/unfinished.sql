@@ -3,14 +3,25 @@
 --     'needs_person': the letters need an operator's attention.
 --     'set_aside':    an operator has held, muted or paused them.
 --
--- deadletters_decide gives that answer for single letters. These functions derive it from the counters in counts.sql
--- instead, without deciding any letter. Start reading at deadletters_count_unfinished. Nothing here takes locks.
+-- deadletters_decide gives that answer for single letters. These functions derive it from the *counters* in counts.sql
+-- instead, without deciding any letter. A counter is the number (n) of letters that have the same fingerprint (error
+-- hash), source, status, operator's decision and is_scheduled (whether an automatic recovery is planned).
 --
--- A *policy's run* sends the due letters of one group and source. Other runs have a fixed set of letters. p_is_enabled
--- always says whether the recovery schedule is enabled.
+-- A run recovers letters, and has one *item* for each. There are three types of run:
+--   - A *policy's run* (has_gate) sends the letters of one group and source as they become due.
+--   - An *operator's run* has a fixed set of letters.
+--   - A *deploy's run* (kind 'build_retry') also has a fixed set, which it retries on a new build.
+--
+-- The status PENDING means open. p_is_enabled always says whether the recovery schedule is enabled.
+-- Start reading at deadletters_count_unfinished. Nothing here takes locks.
 
--- Returns the runs that have been started and have not ended. The result `kind` is the DecisionKind of the letters that
--- wait in the run, and is_by_policy is true for a policy's run.
+-- Returns the runs that have been started (starts_at), and have not ended or been told to stop (stop_reason).
+--     kind: the DecisionKind of the letters that wait in the run. It is not the run's own column r.kind.
+--     is_by_policy, is_build_retry: true for a policy's run and for a deploy's run, respectively.
+--     includes_held: the run also sends held letters.
+--     source: the only source of a policy's run.
+--     waiting_since: a policy's run keeps its letters back until a test letter succeeds. This is when that wait began,
+--         or NULL if the run is not waiting.
 CREATE FUNCTION deadletters_list_started_runs(p_is_enabled boolean)
 RETURNS TABLE (
     run_id uuid, kind text, is_by_policy boolean, includes_held boolean, group_id uuid, source text, waiting_since timestamptz,
@@ -19,6 +30,7 @@ RETURNS TABLE (
     SELECT r.run_id,
            -- A run has a pause_reason only if it has paused itself. Otherwise an operator has paused it.
            CASE WHEN r.state = 'paused' AND r.pause_reason = '' THEN 'set_aside'
+                -- The run has paused itself, or it is a deploy's run, which sends nothing without the schedule.
                 WHEN r.state = 'paused' OR r.kind = 'build_retry' AND NOT p_is_enabled THEN 'needs_person'
                 ELSE 'automatic' END,
            r.has_gate, r.kind = 'build_retry' OR r.plan @> '{"include_held": true}',
@@ -43,8 +55,10 @@ RETURNS TABLE (
           FROM deadletters_list_started_runs(p_is_enabled) r
          CROSS JOIN LATERAL (
                SELECT * FROM deadletters_recovery_items i
+                -- A 'duplicate' was skipped in favour of a newer identical call, and still waits for its outcome.
                 WHERE i.run_id = r.run_id AND (i.state = 'waiting' OR i.state = 'skipped' AND i.reason = 'duplicate')
                 LIMIT 20000) i
+         -- IS NOT FALSE also keeps the items that have no fingerprint.
          WHERE NOT r.is_by_policy AND (i.fingerprint IN (SELECT unnest(p_fingerprints))) IS NOT FALSE
          LIMIT 50000
     ), letters AS (
@@ -52,12 +66,14 @@ RETURNS TABLE (
                l.recovery_status, l.operator_disposition, l.next_recovery_at, i.run_id, i.kind
           FROM items i
          CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id LIMIT 1) l
+         -- Keep the letters that are unchanged since the run selected them, and whose status the run accepts.
          WHERE (l.cycle, l.row_version) = (i.cycle, i.row_version)
            AND (l.recovery_status = {{RecoveryStatus.PENDING}} OR l.recovery_status = {{RecoveryStatus.HELD}} AND i.includes_held)
            -- Ignore a deploy's run while recovery is paused. That run cannot start, so a letter that needed attention
            -- before the deploy still does. deadletters_explain has the same rule.
            AND NOT (i.is_build_retry AND i.kind = 'automatic'
                     AND (SELECT p.is_paused FROM deadletters_get_recovery_pause(l.source_table) p))
+         -- A letter that is in several runs counts once, preferably in a run that will send it ('automatic').
          ORDER BY i.dead_letter_id, i.kind <> 'automatic'
     )
     SELECT error_fingerprint, error_fingerprint_version, source_table, recovery_status, operator_disposition,
@@ -67,9 +83,10 @@ $$;
 
 -- Returns the groups that need attention because automatic recovery is taking too long, each with the affected source
 -- ('' for all). A group is overdue in either of these cases:
---   - An outage has become an emergency, and the group has one of the incident's 1,000 oldest messages.
---   - The policy's run of the group has waited DEFAULT_OUTAGE_MINUTES for a success. This default applies only to a
---     source that no incident rule watches as a whole.
+--   1. An alert rule has declared an outage an emergency, and one of the group's letters is in that *incident* (wave of
+--      an error). The letter must be recovering or scheduled, and be among the incident's 1,000 oldest messages.
+--   2. The policy's run of the group has waited DEFAULT_OUTAGE_MINUTES for a success. This is the fallback for a source
+--      that no incident rule watches as a whole.
 CREATE FUNCTION deadletters_list_overdue_groups(p_now timestamptz) RETURNS TABLE (group_id uuid, source text)
 LANGUAGE sql STABLE SET enable_nestloop = on AS $$  -- Its lookups need the nested loops that deadletters_count_unfinished disables.
     WITH rules AS (SELECT * FROM deadletters_alert_rules WHERE kind = 'incident' AND is_enabled)
@@ -82,10 +99,13 @@ LANGUAGE sql STABLE SET enable_nestloop = on AS $$  -- Its lookups need the nest
             CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = n.dead_letter_id LIMIT 1) l
             WHERE l.recovery_status = {{RecoveryStatus.RECOVERING}} OR l.next_recovery_at IS NOT NULL) error
       JOIN deadletters_group_fingerprints f ON (f.fingerprint, f.version) = (error.fingerprint, error.version)
+     -- Case 1. An incident has a page_id while its call to the on-call operator is open.
      WHERE i.page_id IS NOT NULL AND i.emergency = 'outage'
     UNION
     SELECT run.group_id, run.source FROM deadletters_list_started_runs(true) run
      WHERE run.is_by_policy AND run.waiting_since <= p_now - {{default_outage_minutes}} * interval '1 minute'
+       -- Case 2. A rule watches the whole source if it covers that source or all sources (''), has no filter on the
+       -- message type, and is not limited to new errors.
        AND NOT EXISTS (SELECT FROM rules r WHERE r.source IN ('', run.source) AND r.message_type = '' AND r.scope <> 'new')
 $$;
 
@@ -108,25 +128,26 @@ BEGIN
     RETURN QUERY
     WITH groups AS MATERIALIZED (
         -- The fingerprints of the requested groups. Without p_groups, take every group that is unfinished or has
-        -- changes that the counts do not include yet (deltas).
+        -- changes (deltas) that a periodic job has yet to apply to its counts.
         SELECT f.fingerprint, f.version, g.group_id, g.last_seen_at, g.muted_until, g.muted_sources,
-               -- has_new_hold: a job is still copying the group's hold to its letters, so the counters do not show it
-               --     yet.
+               -- held_sources: the sources that the group's hold covers, or NULL for all.
+               -- has_new_hold: a job is still copying that hold to the letters, so the counters do not show it yet.
                g.held_sources, g.held_at IS NOT NULL AND g.group_id IN (
                    SELECT j.group_id FROM deadletters_policy_update_jobs j) AS has_new_hold
           FROM deadletters_failure_groups g JOIN deadletters_group_fingerprints f USING (group_id)
          WHERE CASE WHEN p_groups IS NOT NULL THEN g.group_id = ANY (p_groups) AND f.group_id = ANY (p_groups)
                     ELSE NOT g.is_finished OR f.fingerprint IN (SELECT d.fingerprint FROM deadletters_group_deltas d) END
     ), in_runs AS (
+        -- The letters that wait in an operator's or a deploy's run. EXISTS skips the call if there is no such run.
         SELECT * FROM deadletters_count_run_letters(ARRAY(SELECT fingerprint FROM groups), p_is_enabled)
          WHERE EXISTS (SELECT FROM deadletters_list_started_runs(p_is_enabled) r WHERE NOT r.is_by_policy)
     ), counters AS (
         SELECT *, NULL::uuid AS run_id, NULL AS run_kind FROM deadletters_group_counters
          WHERE (p_groups IS NULL OR fingerprint = ANY (ARRAY(SELECT fingerprint FROM groups)))
            AND recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.HELD}})
-        UNION ALL  -- The letters in runs move from their counters to rows of their own.
+        UNION ALL  -- Subtract the letters in runs from their counters...
         SELECT fingerprint, version, source_table, recovery_status, operator_disposition, is_scheduled, -n, NULL, NULL FROM in_runs
-        UNION ALL
+        UNION ALL  -- ...and add them again as rows that name their run.
         SELECT * FROM in_runs
     ), by_source AS (
         -- Choose the kind for each row of the counters. `gate` is the policy's run of the group and source.
@@ -134,12 +155,18 @@ BEGIN
                coalesce(c.run_id, CASE WHEN c.is_scheduled THEN gate.run_id END) AS run_id,
                deadletters_is_muted(g.muted_until, g.muted_sources, ARRAY[c.source_table], p_now) AS is_muted,
                CASE WHEN c.recovery_status = {{RecoveryStatus.RECOVERING}} THEN 'automatic'
+                    -- The letters wait in an operator's or a deploy's run.
                     WHEN c.run_kind IS NOT NULL THEN c.run_kind
+                    -- An operator has held the letters, or has just held their group for this source.
                     WHEN c.operator_disposition = {{Disposition.HOLD_INDEFINITELY}} THEN 'set_aside'
                     WHEN g.has_new_hold AND (c.source_table = ANY (g.held_sources)) IS NOT FALSE THEN 'set_aside'
+                    -- The system has held the letters, or no automatic recovery is planned.
                     WHEN c.recovery_status = {{RecoveryStatus.HELD}} OR NOT c.is_scheduled THEN 'needs_person'
+                    -- The remaining letters are open and scheduled. Here an operator has asked for their recovery.
                     WHEN c.operator_disposition = {{Disposition.RETRY_NOW}} THEN 'automatic'
+                    -- The policy's run is paused.
                     WHEN gate.kind <> 'automatic' THEN gate.kind
+                    -- The schedule sends the letters, unless it is disabled.
                     WHEN p_is_enabled THEN 'automatic'
                     ELSE 'needs_person' END AS kind,
                sum(c.n) AS letters, sum(c.n) FILTER (WHERE c.recovery_status = {{RecoveryStatus.PENDING}}) AS open_letters
@@ -151,7 +178,9 @@ BEGIN
     ), overdue AS (
         SELECT o.group_id, array_agg(o.source) AS sources FROM deadletters_list_overdue_groups(p_now) o GROUP BY 1
     )
-    -- Add up the sources. Overdue letters need attention after all, and muted ones do not.
+    -- Add up the sources, with two corrections to the kind:
+    --   - 'automatic' letters need attention if their source is overdue and they are not muted. The join o finds them.
+    --   - Muted letters never need attention.
     SELECT s.group_id,
            CASE WHEN o.group_id IS NOT NULL THEN 'needs_person'
                 WHEN s.is_muted AND s.kind = 'needs_person' THEN 'set_aside'
