@@ -95,7 +95,8 @@ class Notification:
         key: Identifies the incident on a pager.
         needs_person: The notification needs an operator's attention, so chat shows it as a failure instead of as
             information. The field keeps its name because it is a key of the notifications stored in the outbox.
-        is_success: The problem is over. On a pager, True resolves the incident, and False opens it.
+        is_success: The problem is over. This overrides `needs_person`. On a pager, True resolves the incident, and
+            False opens it.
     """
 
     title: str
@@ -178,10 +179,11 @@ def _notify(channel: str, notification: Notification) -> None:
     url = conf().alert_channels.get(channel)
     if url is None:
         raise AlertNotSent(f"The channel {channel!r} is not in ALERT_CHANNELS.")
-    keep_dots = bool(_WEBHOOK_URL.match(url))  # The receiver may search for a type such as "shop.PlaceOrder".
+    # A program that receives a webhook may search the text for a type such as "shop.PlaceOrder", so keep its dots.
+    keep_dots = bool(_WEBHOOK_URL.match(url))
     parts = [neutralize(notification.body, keep_dots=keep_dots), notification.link]
     level = NotifyType.FAILURE if notification.needs_person else NotifyType.INFO
-    if key_option := _get_key_option(url):
+    if key_option := _get_key_option(url):  # The channel is a pager.
         # With action=map, Apprise opens the pager's incident for a FAILURE, and resolves it for a SUCCESS.
         options = {key_option: notification.key or "deadletters", "action": "map", "overflow": "truncate"}
         url += ("&" if "?" in url else "?") + urlencode(options)

@@ -4,10 +4,22 @@
 now, and `services` drops the findings that have already been reported. The *Incident* condition is in the package
 `incidents` instead.
 
-A *policy's run* (`RecoveryRun.has_gate`) is a recovery run that a recovery policy has started automatically.
-
 A rule with a `source` considers only the letters, runs and workers of that source. A rule with a `message_type`
 considers only the letters whose type starts with that text, even if their group or run has other types too.
+
+Terms:
+
+- A *fingerprint* is a hash of a letter's error. A letter has no foreign key to its group. Instead, `GroupFingerprint`
+  maps each fingerprint, with the version of the hash algorithm, to a group. A group can have several fingerprints.
+- `GroupCount` stores the number of letters (`n`) by fingerprint, source and status. `SourceCount` has them by source.
+- An *open* letter has the status `PENDING`.
+- A *policy's run* (`RecoveryRun.has_gate`) is a recovery run that a recovery policy has started automatically.
+- A *retry after a deploy* (`RunKind.BUILD_RETRY`) is a run that sends letters again because new code may have fixed
+  their error. A letter's `retried_on_generations` lists the builds on which it was retried.
+- A *run item* (`RecoveryItem`) tracks one letter in a run.
+- A *record* is a worker's report of a failure. It waits in the worker's *spool*, a local buffer, until it is sent.
+- A `Reception` row records whether a source's workers have been able to reach the dashboard. The row `DATABASE` covers
+  all workers and connectors that write to the database directly.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -73,6 +85,7 @@ from queues.masking.text import mask_text
 from queues.models import ServiceInstance
 
 MAX_FINDINGS = 1_000
+"""The limit on the groups, runs or services that one query of a condition returns."""
 MAX_PER_SOURCE = 100
 """How many groups of each source are still reported once a rule has reached `MAX_FINDINGS`. See `_take_groups`."""
 MAX_NAMES = 3
@@ -89,13 +102,14 @@ def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     """Yield a finding for each group in which at least `rule.threshold` letters have failed within `rule.minutes`."""
     since = now - timedelta(minutes=rule.minutes)
     groups = _get_groups(rule, now).filter(last_seen_at__gte=since, letters__gte=rule.threshold)
-    # Automatic recovery must not cause a second alert about the same failure. So skip an older letter that has merely
-    # failed again in a policy's run, or in a retry after a deploy.
+    # Automatic recovery must not cause a second alert about the same failure. A letter's failure is a repeat if its
+    # run item belongs to a policy's run, or if a retry after a deploy has ended in the same error.
     is_repeat = Q(run__has_gate=True) | Q(run__kind=RunKind.BUILD_RETRY, state=ItemState.FAILED_AGAIN)
     was_repeated = Exists(RecoveryItem.objects.filter(is_repeat, pk=OuterRef("current_item_id")))
     recent_letters = _get_letters(rule).filter(
+        # Count a letter if it first failed within the window, or has no run item, or its failure is not a repeat.
         Q(first_dead_lettered_at__gte=since) | Q(current_item_id=None) | ~was_repeated,
-        ~Q(cause=Cause.OPERATOR),
+        ~Q(cause=Cause.OPERATOR),  # Skip the messages that an operator has dead-lettered by hand.
         error_fingerprint=OuterRef("fingerprint"),
         error_fingerprint_version=OuterRef("version"),
         dead_lettered_at__gte=since,
@@ -116,7 +130,9 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     """
     cutoff = now - timedelta(minutes=rule.minutes)
     yield from _find_old_holds(rule, now, cutoff)
+    # The rest of this function builds one query from the inside out, in three steps.
     fingerprint = OuterRef("fingerprint")
+    # Step 1: the message types of one fingerprint's open letters.
     # The range from `fingerprint` to itself is an equality test. Together with the ordering, it forces the use of the
     # index on the fingerprint. With `=` or `Exists`, the planner may read the letters of all groups for each group.
     open_types = (
@@ -126,12 +142,13 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         .order_by("error_fingerprint")
         .values("message_type")
     )
-    # A failed automatic recovery resets `dead_lettered_at`, so the age of a retried letter is measured from
-    # `first_dead_lettered_at`. No index supports a filter on that column. The filter therefore runs only for groups
-    # that have an active policy's run or a recent retry after a deploy.
+    # Step 2: find one old letter among them. Normally, its `dead_lettered_at` is before `cutoff`.
+    # A failed automatic recovery resets that time, so `retried` tests `first_dead_lettered_at` instead. That column has
+    # no index, so `retried` is searched only if the group has a current or recent automatic run (`has_run`).
     is_active_policy_run = Q(has_gate=True, finished_at=None)
     is_recent_retry = Q(kind=RunKind.BUILD_RETRY) & (Q(finished_at=None) | Q(finished_at__gte=cutoff))
     has_run = Exists(RecoveryRun.objects.filter(is_active_policy_run | is_recent_retry, group_id=OuterRef("group")))
+    # `recovery_attempts` counts how often policies have sent the letter.
     retried = open_types.filter(
         Q(recovery_attempts__gt=0) | _WAS_RETRIED_AFTER_DEPLOY, first_dead_lettered_at__lt=cutoff
     )
@@ -139,6 +156,7 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     old_type = Coalesce(
         Subquery(open_types.filter(dead_lettered_at__lt=cutoff)[:1]), Case(When(has_run, then=Subquery(retried[:1])))
     )
+    # Step 3: the groups in which some fingerprint has an old letter.
     fingerprints = GroupFingerprint.objects.filter(group=OuterRef("pk")).annotate(old_type=old_type)
     groups = _get_groups(rule, now).filter(open_letters__gt=0, first_seen_at__lt=cutoff)
     if rule.source:
@@ -149,6 +167,7 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         fingerprints = fingerprints.filter(fingerprint__in=open_counts.values("fingerprint"))
     groups = groups.annotate(old_type=Subquery(fingerprints.filter(old_type__isnull=False).values("old_type")[:1]))
     for group, types in _list_types(rule, groups.filter(Q(old_type__isnull=False))):
+        # Name the type of the old letter. If `types` does not list that type, name all of them instead.
         old_types = [group_type for group_type in types if group_type.name == group.old_type]
         yield _describe_types(rule, group, old_types or types, f"Open for more than {rule.minutes:,} min")
 
@@ -156,14 +175,16 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
 def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterator[Finding]:
     """Yield a finding for each group that has an old letter which the system has put on hold for an operator.
 
-    A letter is old if it failed before `cutoff`.
+    A letter is old if its latest failure was before `cutoff`. If it has been retried after a deploy, its first failure
+    counts instead. Only a hold by the system has a `hold_reason`, such as that the letter's recoveries are used up.
     """
     old_letters = (
         _get_letters(rule)
         .filter(error_fingerprint=OuterRef("fingerprint"), error_fingerprint_version=OuterRef("version"))
         .filter(recovery_status=RecoveryStatus.HELD, hold_reason__isnull=False)
         .filter(Q(dead_lettered_at__lt=cutoff) | Q(_WAS_RETRIED_AFTER_DEPLOY, first_dead_lettered_at__lt=cutoff))
-        .filter(last_event__isnull=False)  # Skips letters that were inserted as held, such as by plain SQL.
+        # Skip a letter that was inserted as held, such as by plain SQL. It has had no status change (`last_event`).
+        .filter(last_event__isnull=False)
         .order_by("hold_reason")  # Forces the use of the index on the letters that the system has held.
     )
     # Start from the per-fingerprint counts, so that only fingerprints with held letters are searched.
@@ -171,6 +192,8 @@ def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterato
     old_counts = counts.alias(reason=Subquery(old_letters.values("hold_reason")[:1])).filter(reason__isnull=False)
     group_ids = GroupFingerprint.objects.filter(fingerprint__in=old_counts.values("fingerprint")).values("group")
     groups = _take_groups(rule, _get_groups(rule, now).filter(pk__in=group_ids))
+    # Each `wait` stands for the letters of one source and type that wait for the same reason (`wait.decision`). For
+    # each group, report the first wait that is caused by a system hold.
     waits = count_waits([group.pk for group in groups], source=rule.source, prefix=rule.message_type, now=now)
     label = f"Held, and older than {rule.minutes:,} min"
     for group in groups:
@@ -183,26 +206,29 @@ def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterato
 
 
 def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
-    """Yield a finding for each recovery run that has stopped or paused by itself.
+    """Yield findings for the recovery runs that have stopped or paused by themselves.
 
     A paused run is reported because it sends nothing more until an operator resumes it. A stopped run is reported if it
     stopped within the last `EVENT_WINDOW`.
     """
     has_stopped = Q(state=RunState.STOPPED, finished_at__gte=_get_window_start(rule, now))
-    has_paused_itself = Q(state=RunState.PAUSED) & ~Q(pause_reason="")
+    has_paused_itself = Q(state=RunState.PAUSED) & ~Q(pause_reason="")  # A pause by a user has no reason.
     alert_letters = DeadLetter.objects.filter(_IS_NOTIFICATION, pk=OuterRef("dead_letter_id"))
     items = RecoveryItem.objects.filter(run=OuterRef("pk"))
     runs = (
         sources.get_runs(rule.source or None)
         .filter(has_stopped | has_paused_itself)
-        # PACE_REMOVED marks a run that an upgrade has stopped. An incident reports its letters instead.
+        # Skip a run that a user or an upgrade (PACE_REMOVED) has stopped. After an upgrade, an incident reports the
+        # run's letters instead.
         .exclude(stop_reason__in=[StopReason.BY_USER, StopReason.PACE_REMOVED])
         # Skip a run whose letters are all failed notifications. A notification about that run could fail too, and so
         # cause a loop.
         .filter(~Exists(items) | Exists(items.exclude(Exists(alert_letters))))
     )
+    # The run stopped because a trial letter (a canary) failed, or because too many of its letters failed.
     has_failed = Q(stop_reason__in=[StopReason.CANARY_FAILED, StopReason.TOO_MANY_FAILURES])
-    # If failures have stopped a policy's run, the policy retries the letters later, or their incident reports them.
+    # Skip a policy's run (`SCHEDULE`) that failures have stopped. The policy retries its letters later, or an incident
+    # reports them.
     runs = runs.exclude(has_failed, kind=RunKind.SCHEDULE)
     # Most deploys are not meant to fix a known error. So a failed retry after a deploy is reported only if a letter has
     # timed out or failed with a different error.
@@ -210,6 +236,8 @@ def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     runs = runs.exclude(has_failed, ~has_new_problem, kind=RunKind.BUILD_RETRY)
     for run in runs.order_by("-finished_at")[:MAX_FINDINGS]:
         letters = _get_letters(rule).filter(pk__in=run.items.values("dead_letter_id"))
+        # A rule with a message type needs a matching letter in the run. `_get_letters` compares only the stored type,
+        # so check the masked type too (see `matches_type`).
         names = letters.values_list("message_type", flat=True)[:1]
         if rule.message_type and not any(matches_type(rule, name) for name in names):
             continue
@@ -225,7 +253,7 @@ def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
 def find_silent_workers(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     """Yield a finding for each service whose workers have sent no heartbeat for `rule.minutes`.
 
-    This covers the workers of the built-in queues. If the rule is limited to a connector's source,
+    This covers the workers of the built-in queues (`ServiceInstance`). If the rule is limited to a connector's source,
     `find_silent_connectors` supplies the findings instead.
     """
     if rule.source and not is_queue(rule.source):
@@ -251,7 +279,7 @@ def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     - Its connector has not imported.
     - None of its workers has reported.
     - A worker is using a token that is no longer valid.
-    - A worker has gone offline, and has left unsent failure reports (*records*) in its local buffer (its *spool*).
+    - A worker has gone offline, and has left unsent records in its spool.
     - The dashboard cannot serve its workers' requests.
 
     A source is reported at once if one of its workers has lost records. An outage of the dashboard itself does not
@@ -271,10 +299,12 @@ def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
             continue
         workers = summaries[name] if has_workers(connector) else None
         heard_until = get_heard_until(name, receptions, now)
-        # A connector in the settings has no creation time, so the rule's creation time is used instead.
+        # Has the source existed long enough for a worker to connect? A source that was added on the dashboard
+        # (`RemoteSource`) has a creation time. A connector in the settings has none, so use the rule's instead.
         is_overdue = added_at.get(name, rule.created_at) < heard_until - max(silence, SETUP_TIME)
         absence = _describe_absence(rule, name, workers, cutoff=heard_until - silence, is_overdue=is_overdue)
-        # A source with workers imports nothing while no task fails, so it needs an error to count as not importing.
+        # `errors` has every connector that has not imported lately, with "" if there is no error. A source with workers
+        # has nothing to import while no task fails, so report such a source only if it has an error.
         if name in errors and (errors[name] or not workers):
             yield Finding(key=name, summary=f"The connector {name} is not importing", detail=errors[name], path=path)
         elif absence:
@@ -282,6 +312,7 @@ def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         elif name in sources_with_invalid_token:
             yield Finding(key=name, summary=f"A worker of {name} is using an expired or revoked token", path=path)
         elif workers and workers.abandoned_at and workers.abandoned_at < heard_until - silence:
+            # A spool is abandoned if it has records but no live worker. `abandoned_at` is its last heartbeat.
             summary = f"A worker of {name} went offline with {workers.abandoned:,} records in its spool"
             yield Finding(key=f"{name}:abandoned", summary=summary, path=path)
         yield from _find_lost_records(name, workers, path)
@@ -319,6 +350,10 @@ def _describe_absence(
 
 
 def _find_lost_records(name: str, workers: WorkerSummary | None, path: str) -> Iterator[Finding]:
+    """Yield a finding if a source's workers have dropped records because their spool was full.
+
+    The key includes the ID of the newest worker that has dropped records, so a loss by a new worker is reported again.
+    """
     if workers and workers.dropped:
         summary = f"Workers of {name} have lost {workers.dropped:,} records"
         yield Finding(key=f"{name}:dropped:{workers.last_dropper_id}", summary=summary, path=path)
@@ -326,6 +361,7 @@ def _find_lost_records(name: str, workers: WorkerSummary | None, path: str) -> I
 
 def _find_delayed_sources(rule: AlertRule) -> Iterator[Finding]:
     """Yield a finding for each source whose workers' requests the dashboard has failed to serve for `rule.minutes`."""
+    # `failing_since` and `failed_at` are the start and the end of a series of failed requests.
     failing = Reception.objects.filter(failed_at__gte=F("failing_since") + timedelta(minutes=rule.minutes))
     if rule.source:
         failing = failing.filter(source=rule.source)
@@ -358,6 +394,7 @@ def add_source(path: str, rule: AlertRule) -> str:
 
 
 def _get_letters(rule: AlertRule) -> QuerySet[DeadLetter]:
+    """Return the letters of a rule's source and message type. `type_key` is the indexed start of a letter's type."""
     letters = group_types.select_letters(rule.source)
     return letters.filter(type_key__startswith=rule.message_type) if rule.message_type else letters
 
@@ -369,9 +406,11 @@ def _get_window_start(rule: AlertRule, now: datetime) -> datetime:
 def get_settled_groups() -> QuerySet[FailureGroup]:
     """Return the failure groups that are ready to be reported in alerts.
 
-    A group is ready once it has a title. There is one more condition after an upgrade that changes how errors are
-    grouped. A new group may then turn out to be part of an older group, and inherit that group's triage. So the new
-    group is ready only when its fingerprints have been checked for such a match.
+    A group is ready once it has a title.
+
+    An upgrade that changes how errors are grouped sets `upgraded_at` on the existing groups. A group that is created
+    after the upgrade may turn out to continue one of those, and inherit its triage state, such as a hold. So the new
+    group is ready only when a periodic job has checked its fingerprints for such a match.
     """
     groups = FailureGroup.objects.exclude(title="")
     if FailureGroup.objects.filter(upgraded_at__isnull=False).exists():
@@ -381,7 +420,7 @@ def get_settled_groups() -> QuerySet[FailureGroup]:
 
 
 def _get_groups(rule: AlertRule, now: datetime) -> QuerySet[FailureGroup]:
-    """Return the groups that a rule may report."""
+    """Return the groups that a rule may report, with the most recent failure first. Muted groups are left out."""
     groups = get_settled_groups().filter(~IsFullyMuted(now, rule.source)).order_by("-last_seen_at")
     return groups.filter(group_types.has_any(_get_letters(rule))) if rule.message_type else groups
 
@@ -467,7 +506,7 @@ def name_error(group: FailureGroup, tasks: Sequence[str]) -> str:
     The caller must put this text after ": ". A title can contain personal data, and `erasure.copies` finds the title in
     stored notifications by searching for ": TITLE in ".
     """
-    # Apply the current masking rules now. Unlike a page, a notification cannot be corrected by reloading it later.
+    # Apply the current masking rules now. Unlike a web page, a notification cannot be corrected later.
     refresh(group)
     return f"{(group.title or 'An error').removesuffix('.')} in {name_tasks(tasks)}"
 

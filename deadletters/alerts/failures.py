@@ -20,7 +20,8 @@ MAX_LETTERS = 1_000
 """Of the notifications that have become dead letters, only this many of the newest are searched."""
 
 # Returns at most one row for each channel. The query first looks for a failed notification in the outbox. If there is
-# none, it looks for an unresolved dead letter that is newer than the channel's last successful delivery.
+# none, it looks for an unresolved dead letter that is newer than the channel's last successful delivery
+# (`channel_worked_at`, which is stored on the channel's rules).
 #
 # `left(message_type, ...)` is the expression that is indexed. `origin IS NULL` leaves out the letters that were
 # imported from other systems.

@@ -47,8 +47,8 @@ class Finding:
         key: Identifies the problem from one check to the next.
         summary: One line that describes the problem, for the title.
         action: The start of the title, which tells the reader whether to act, such as "Action needed" or "Resolved".
-        waits: Maps a masked task name to a sentence that says why the task's letters need attention. If it is set,
-            the title is built from these tasks instead of from `action`.
+        waits: Why held letters wait for an operator, as a sentence for each masked task name. If it is set, the title
+            is "Action needed for <tasks>", and `summary` moves to the body.
         detail: Further lines, for the body.
         sample: An example of the error message.
         path: The URL path of the dashboard page to link to.

@@ -63,9 +63,9 @@ def check_rules(send: Sender = channels.enqueue) -> tuple[int, int]:
         rules again.
     """
     create_default_alert_rules()  # The channel may have been added since `migrate`.
-    # A periodic job records up to when the dashboard could receive heartbeats, and silence is measured up to that time.
-    # If the workers have crashed, that job stops too, and their silence would go unnoticed. So run the job here if it
-    # is late.
+    # The rule for silent workers depends on a periodic job, which confirms that the dashboard can receive heartbeats.
+    # Silence counts only up to that job's last run. A crash of the workers stops the job too, and would go unnoticed.
+    # So run the job here if it is late.
     reception.check_if_late()
     notified = failed = 0
     for rule_id in AlertRule.objects.filter(is_enabled=True).order_by("pk").values_list("pk", flat=True):
@@ -103,7 +103,7 @@ def _mention_pause(rule: AlertRule, finding: Finding, paused: AllowedSources) ->
 
     If neither the rule nor the finding names a source, every pause is mentioned.
     """
-    if paused.names is None:
+    if paused.names is None:  # None stands for every source.
         description = "all sources"
     else:
         sources = [rule.source] if rule.source else finding.sources
@@ -141,8 +141,8 @@ def _check_beat(rule: AlertRule, now: datetime) -> list[Finding]:
 def _check_condition(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[Finding]:
     """Evaluate a rule's condition, update its `Alert` rows, and return the findings that have not been reported yet.
 
-    An `Alert` row is deleted once its problem has been absent for `REARM_AFTER`. A pager must be told about that, so
-    for a pager the result also has a "Resolved" finding for each deleted row.
+    An `Alert` row is deleted once its problem has been absent for `REARM_AFTER`. A pager keeps its incident open
+    until it is told otherwise, so for a pager the result also has a "Resolved" finding for each deleted row.
     """
     prefix = f"{rule.kind}:{rule.source}" if rule.source else rule.kind
     findings = {f"{prefix}:{finding.key}": finding for finding in CONDITIONS[rule.kind](rule, now)}

@@ -162,7 +162,7 @@ class OperatorAction(models.Model):
 
 
 class LegalHold(models.Model):
-    """Prevents a letter, a group's letters or a subject's letters from being purged until the hold is lifted."""
+    """Prevents letters from being purged until the hold is lifted. It covers one letter, one group or one subject."""
 
     id = models.BigAutoField(primary_key=True)
     dead_letter_id = models.UUIDField(null=True, blank=True)

@@ -177,15 +177,15 @@ class Incident(models.Model):
         lane: The message type, task, destination or perspective that fails. Not masked.
         fingerprint: The fingerprint of the first failure. Empty if the lane is unreachable, or no worker processes it.
         error_title: The name of the error. It is stored here because a message that is still queued may have no group.
-        last_failed_at: When the incident's newest message began to fail. None if the incident tracks only letters that
-            had failed before it began.
+        last_failed_at: When the incident's newest message began to fail. None if all its messages were already letters
+            before the incident started.
         is_new_error: This is the error's first appearance among the letters that the rule covers.
         regressed_at: When the rule last noticed a regression of the error, in this or an earlier incident.
         recurrences: How many earlier incidents of this error the rule has notified about. The count restarts once the
             error has been absent for a while.
         severity, emergency: The result of the rule's last check. `emergency` is empty below `Severity.EMERGENCY`.
-        page: The `Alert` that records the open page, if the incident is an emergency. It is set even if the rule's
-            channel is a chat, to which no pages are sent.
+        page: If the incident is an emergency, the `Alert` that records the call to the on-call operator. It is set even
+            if the rule's channel is a chat, which receives no such calls.
         notified_at: When the last chat notification about this error and lane was sent, in this or an earlier incident.
         announced_size: The number of affected messages at the last notification, or 0 if there has been none.
         has_successes: One of the incident's messages has succeeded on a retry, or has been recovered.
@@ -252,10 +252,10 @@ class IncidentMessage(models.Model):
 
     Attributes:
         message_id: Set if the message was still queued when it joined the incident.
-        failed_at: When the letter arrived. None if the row was added for an existing letter, because that letter was
-            held or its recovery failed.
-        first_failed_at: When the message began to fail. For an imported letter, or one whose handler raised `Terminal`,
-            this is when the letter arrived.
+        failed_at: When the message became a letter. None if the row was added for an existing letter, because that
+            letter was held or its recovery failed.
+        first_failed_at: When the message began to fail, which can be several retries before `failed_at`. For an
+            imported letter, or one whose handler raised `Terminal`, this is when the letter arrived.
     """
 
     id = models.BigAutoField(primary_key=True)

@@ -125,9 +125,10 @@ class TaskDelivery(models.Model):
         key: A hash of the source and the ID of the worker's record.
         record: The failure record as JSON, while the task runs, and otherwise None. Not masked.
         worker_id, url: The worker that runs the task, and the URL at which that worker reached the dashboard.
-        is_restored: The row comes from a backup, so the task may have ended since.
-        missed_checks, checked_at: The number of consecutive periodic checks that have found the worker silent, and the
-            time of the last check. For a lost delivery, `missed_checks` is reset to 0 once a report confirms the crash.
+        is_restored: The row comes from a backup, so the task may have ended after the backup was made.
+        missed_checks: The number of consecutive periodic checks that have found the worker silent. For a lost delivery,
+            a value above 0 means that the crash is only inferred from that silence. A report of the crash resets it.
+        checked_at: When the last of those checks ran.
         state: The Celery state in which the task has ended, or "" if no ending was reported. "LOGGED_PROBLEM" means
             that the task returned, but logged a problem.
         source_id, started_at, dead_letter_id: For a lost delivery, the task's ID, its start time and its letter.

@@ -56,6 +56,8 @@ class Decision(StrEnum):
         member.general_sentence = general_sentence
         return member
 
+    # The sections follow the letter's `RecoveryStatus`, such as open or held.
+
     # Open, and recovered without an operator.
     SCHEDULED = "scheduled", _AUTOMATIC, _("A policy will recover this failure.")
     STREAM_BLOCKED = (
@@ -70,7 +72,7 @@ class Decision(StrEnum):
     )
     IN_RUN = "in_run", _AUTOMATIC, _("A run will send the task in its turn.")
     AWAITS_GROUP = "awaits_group", _AUTOMATIC, _("Policies apply as soon as a worker has grouped this failure.")
-    # Alerts ignore `SUSPENDED` letters. With that kind, a pause that an operator has forgotten would hide outages.
+    # Deliberately not `SUSPENDED`: alerts ignore suspended letters, so a forgotten pause would hide outages.
     RECOVERY_PAUSED = "recovery_paused", _AUTOMATIC, _("Nothing is sent until an operator resumes recovery.")
 
     # Open, and suspended.

@@ -46,17 +46,18 @@ class FailureGroup(models.Model):
         pattern: The error message with its variable parts replaced by placeholders.
         location: Where in the code the error was raised.
         message_type: The type of the sample letter. `triage.groups.queries.group_types` finds the types of all letters.
+        sample_message: The masked error message from which `pattern` was derived.
         letters, open_letters: The numbers of all letters and of open letters, excluding pending deltas. Used for
             sorting.
         is_finished: No letter is open, held or recovering. This also excludes pending deltas.
         held_sources, muted_sources: The sources to which the group's hold or mute applies. Normally NULL, which means
             every source. A user with permissions for only some sources holds or mutes only those.
         fixed_in_generation: In the state `FIXED`, only a failure on this build or a later one is a regression.
-        held_with: The IDs of the groups from which this group has inherited its hold, because their error is nearly
-            identical. The hold ends when those groups are released. See `triage.groups.shared_holds`.
+        held_with: The IDs of the groups from which this group has inherited its hold. A group inherits the hold of a
+            group with nearly the same error, until that group is released. See `triage.groups.shared_holds`.
         regressed_after: The failures after this time belong to the latest regression.
-        upgraded_at: When an upgrade changed the fingerprint algorithm. NULL for groups that were created later, except
-            that a group inherits the time when it takes over an older group's letters.
+        upgraded_at: When an upgrade changed the fingerprint algorithm. Set on the groups that existed at the upgrade,
+            and on newer groups that have taken over their letters. NULL for all other groups.
         row_version: A counter for optimistic locking.
         rules_version: The version of the masking rules with which the title, pattern, location and sample were masked.
             The rules may have changed, so show those fields only through `triage.letters.descriptions.described`.
@@ -70,7 +71,6 @@ class FailureGroup(models.Model):
     message_type = models.TextField(db_default="")
     sample_letter_id = models.UUIDField(null=True)
     sample_line = models.TextField(null=True)
-    # The masked error message from which `pattern` was derived.
     sample_message = models.TextField(db_default="")
     first_seen_at = models.DateTimeField(db_default=Now())
     last_seen_at = models.DateTimeField(db_default=Now())
@@ -154,11 +154,12 @@ class GroupFingerprint(models.Model):
     A group has several fingerprints after a merge, or after an upgrade of the fingerprint algorithm.
 
     Attributes:
-        site: A coarser hash that ignores the failing line, and so survives an edit of that line (`Fingerprint.site`).
-            NULL until `triage.groups.refingerprint` has checked the row. Always NULL for an old `version`.
+        site: A coarser hash than `fingerprint`. It ignores the failing line of code, and so survives an edit of that
+            line (`Fingerprint.site`). NULL until `triage.groups.refingerprint` has checked the row, and always NULL if
+            `version` is outdated.
         replaces: The older fingerprints from whose groups this fingerprint has inherited triage state, such as a hold.
-        is_revised: The fingerprint algorithm has changed, so `triage.groups.refingerprint` must recompute the
-            fingerprints of these letters, and has not done so yet.
+        is_revised: The letters with this fingerprint are waiting for `triage.groups.refingerprint` to recompute their
+            fingerprints, because the algorithm has changed.
     """
 
     pk = models.CompositePrimaryKey("fingerprint", "version")
@@ -290,8 +291,8 @@ class GroupDelta(models.Model):
 class GroupHour(models.Model):
     """The number of failures by fingerprint, hour, generation (build) and source, for trend charts.
 
-    Earlier versions did not count by source. `source_table` is empty in the old counts whose letters had already been
-    purged, so that their source was unknown.
+    `source_table` is empty if the source is unknown. This affects only counts from releases of Deadletters that did not
+    count by source, and only if their letters were purged before the upgrade.
     """
 
     pk = models.CompositePrimaryKey("fingerprint", "version", "hour", "generation", "source_table")

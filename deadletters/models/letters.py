@@ -48,14 +48,17 @@ HAS_OUTDATED_FINGERPRINT = Q(error_fingerprint_version=1, fingerprint_checked_at
 
 SQL assigns two provisional kinds of fingerprint:
 
-- Version 1 is a hash of the error text. It matches here until the job has checked it.
-- Version 2 is a hash of the cause and the failure reason, for a letter whose error text is blank.
+- Version 1 is a hash of the error text. It is outdated until the job sets the letter's `fingerprint_checked_at`.
+- Version 2 is a hash of the cause and the failure reason. It is outdated if the letter's error text is blank.
 
 The condition must match `deadletters_is_outdated` in `fingerprints.sql`.
 """
 
 IS_ROUTABLE = Q(origin__isnull=False) & (Q(destination__isnull=False) | ~Q(origin__has_key="unrecoverable_reason"))
-"""The imported letters that can be sent once they have a destination. Must match `DeadLetter.is_routable`."""
+"""Matches the imported letters that have a destination, or for which a user may choose one.
+
+The condition must match `DeadLetter.is_routable`.
+"""
 
 OWN_STREAM_ID = models.Func("pk", "stream_id", function="deadletters_get_own_stream", output_field=models.UUIDField())
 """Annotate a queryset with `own_stream_id=OWN_STREAM_ID`, so that `DeadLetter.own_stream_id` needs no query."""
@@ -183,12 +186,15 @@ class DeadLetter(models.Model):
     Attributes:
         source_table: The letter's source: the table of a built-in queue, or the name of a connector or remote source.
         source_id: The message's id in that source.
+        stream_id: The message's *stream*: a sequence of messages that are handled in order.
         envelope: A JSON object with the payload under `event_data`. If the payload is not JSON, the key `decoded` may
             hold the payload as a worker has decoded it.
-        recovery_attempts: How many times policies have sent the letter since it was last released.
-        next_recovery_at: When the letter is due for automatic recovery. While the letter waits in a recovery run, this
-            is when the scheduler checks it again.
+        recovery_attempts: How many times policies have sent the letter since it was last released from a hold.
+        recoveries_total: How many times the letter has been sent in all, by an operator, a policy or a deploy.
+        next_recovery_at: When the scheduler checks the letter next, or None for never. This is usually when the letter
+            is due for automatic recovery. `decide.sql` describes the other cases.
         generation: The build that was running when the message failed.
+        retried_on_generations: The builds on which the letter was retried automatically after their deploy.
         operator_actor: The operator who last acted on the letter. `DeadLetterQuerySet.record_operator` writes this
             field and `operator_notes`.
         error_line: The start of `error_text`. The stored value is never shown, because truncated text cannot be masked
@@ -206,8 +212,10 @@ class DeadLetter(models.Model):
         decided_at: When an operator last released or reopened this letter.
         origin: Facts about the source of an imported letter (see `Origin`). None if the letter was not imported.
         redelivered_at: When another system accepted the message of the latest recovery.
-        source_reason: The `SourceReason` of the latest failure, if the source gave a reason. It is
-            `lifecycle.rules.RUNS_ONCE` if the message's handler may run only once.
+        cause: Why the message became a letter, such as "attempts_exhausted" or "terminal". See `Cause`.
+        failure_reason: The general category of the latest failure, as a `FailureReason` code.
+        source_reason: A more specific reason than `failure_reason`, in the source's own terms (a `SourceReason`), if
+            the source gave one. It is `lifecycle.rules.RUNS_ONCE` if the message's handler may run only once.
         duplicate_of: If the letter was given up as a duplicate, the letter whose identical call succeeded.
         last_event: The `lifecycle.rules.Event` of the latest transition, or None if there has been none.
         hold_reason: The `HoldReason` for which the system holds the letter. A hold by an operator or a group is stored
@@ -216,7 +224,8 @@ class DeadLetter(models.Model):
         last_failed_at: The latest time at which an imported message failed, by its consumer's clock.
         dequeued_at: When the original message left its queue for good, by failing for the last time or by appearing in
             a dead-letter queue. For the message of a recovery, see `RecoveryToken.dequeued_at`.
-        warnings: The stored warnings, or None. Read them with `get_warnings`, which adds the derived warnings.
+        warnings: The stored reasons why a recovery could do harm, or None. Read them with `get_warnings`, which adds
+            the warnings that are computed from the letter's current state.
         reopened_at: When an operator last reopened the letter although its work seemed to be done.
         error_class, error_code: The masked name of the exception and its code, by which policies match the letter. Each
             is "" if the error has none, and None until the error has been parsed.
@@ -359,7 +368,7 @@ class DeadLetter(models.Model):
                 fields=["source_table", "-dead_lettered_at", "-dead_letter_id", "recovery_status", "error_fingerprint"],
                 condition=Q(dead_lettered_at__isnull=False),
             ),
-            # For open letters with a given reason.
+            # For open letters with a given failure reason.
             models.Index(
                 name="wh_dead_letters_open_by_reason",
                 fields=["failure_reason", "-dead_lettered_at", "-dead_letter_id"],
@@ -438,7 +447,8 @@ class DeadLetter(models.Model):
                     recovery_attempts__gt=0, recovery_status=RecoveryStatus.PENDING, next_recovery_at__isnull=False
                 ),
             ),
-            # For recognising a message that a policy has sent, and that has returned as a new letter.
+            # These two are for recognising a recovery whose message has failed again and come back as a new letter.
+            # They index hashes of the message, which `Origin` describes.
             models.Index(
                 KT("origin__digest"),
                 F("source_table"),
@@ -452,7 +462,8 @@ class DeadLetter(models.Model):
                 name="wh_dead_letters_sent_likeness",
                 condition=Q(last_recovery_at__isnull=False, origin__has_key="likeness"),
             ),
-            # For the first letter of a stream that has not been sent. See deadletters_get_earlier_letter.
+            # For finding a stream's first open or held letter. The condition leaves out the messages that an operator
+            # has removed from their queue (the cause "operator"). See deadletters_get_earlier_letter.
             models.Index(
                 F("stream_id"),
                 models.Func(template=QUEUE_POSITION_SQL, output_field=models.JSONField()),
@@ -543,7 +554,7 @@ class DeadLetter(models.Model):
 
     @property
     def is_routable(self) -> bool:
-        """True for an imported letter that can be sent once it has a destination."""
+        """True for an imported letter that has a destination, or for which a user may choose one."""
         if self.origin is None:
             return False
         return self.destination is not None or "unrecoverable_reason" not in self.origin
@@ -761,16 +772,16 @@ class RecoveryToken(models.Model):
 
     Attributes:
         secret: The random part of the token that travels with the message. No page, export or archive includes it.
-        cycle: The delivery cycle that the recovery starts.
+        cycle: The delivery cycle (`DeadLetter.cycle`) that the recovery starts.
         occurrence_number, edited_version, item_id: The failure, payload version and run item that were recovered.
-        by_name: An operator has confirmed the stored parameter names, so the worker may match the task's arguments with
-            its parameters by name, even if that moves an argument.
-        by_position: The message is sent without its parameter names, because an operator has overridden a refusal.
-        sent_at: When the other system accepted the message. Also set if a send has ended with an unknown result.
+        by_name: An operator has chosen to pass the arguments by their stored names, even if that moves an argument.
+        by_position: An operator has overridden a refusal, and chosen to pass the arguments by position. The message is
+            sent without its parameter names.
+        sent_at: When the other system accepted the message. It is also set if nobody knows whether a send succeeded.
         failed_at: When the message last failed, by the source's clock if possible.
         dequeued_at: When the message left its queue for good, so that the broker will not deliver it again.
-        copy_failed_at: When a copy of the message without a token last failed. Such a failure is recorded on the
-            letter's latest token.
+        copy_failed_at: Like `failed_at`, but for a copy of the message that carried no token. Such a failure is
+            recorded on the letter's latest token.
         other_letter_id: If a different message has failed while carrying this token, the letter of that message. Only
             the first such letter is stored.
         due_at: At first, the ETA until which the message stays in the outbox. Later, the time of the consumer's next
@@ -785,8 +796,8 @@ class RecoveryToken(models.Model):
         refusal_parameters: The parameter names of the worker that refused, if they would move an argument. An operator
             then has to choose between `by_name` and `by_position`.
         fits_by_name: The worker that refused would accept a recovery with `by_name`.
-        released_for_build: A refusal puts the letter on hold. This is the build whose deploy ended that hold. It is ""
-            if a restart of workers without a common build name ended the hold.
+        released_for_build: If the refusal put the letter on hold, the build whose deploy has ended that hold. It is ""
+            if a restart of the workers ended the hold, which happens when they have no common build name.
         refused_at: When a consumer's refusal arrived.
     """
 

@@ -34,7 +34,8 @@ class Origin(TypedDict, total=False):
             task in a dead-letter queue.
         sightings: The state that is needed to recognise a worker's report and a broker's report as the same failure. It
             has the fields of `connectors.importing.sightings.Sightings`.
-        is_rejected: The consumer that reported the failure rejected the message, so its broker may report it too.
+        is_rejected: The consumer has both reported the failure and rejected the message. The broker may therefore
+            report the same failure a second time.
         is_periodic: Celery beat sent the task.
         linked_tasks: The name and the queue (or "") of each other task that this Celery task can start, such as a
             callback. JSON returns each pair as a list.

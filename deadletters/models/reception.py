@@ -49,9 +49,9 @@ class Reception(models.Model):
             suggest a crash. Each successful check extends the time like a lease, so it is normally in the future.
         checked_at: When the periodic check of the dashboard's reachability last ran.
         reachable_since: Since when every check has run on time and has found the dashboard reachable.
-        failing_since, failed_at: The start and the end of a series of failed requests. A request fails if it gets no
-            answer, or is rejected because of overload. If a URL does not answer, `failed_at` is the time of the next
-            check, because the URL may stay down until then.
+        failing_since, failed_at: The start and the end of a series of failed requests to the dashboard. A request fails
+            if it gets no answer, or is rejected because of overload. `failed_at` can be in the future: a URL that does
+            not answer is assumed to stay down until the next check.
         heartbeat_delay: The extra time that workers may wait between heartbeats. It grows with the number of workers,
             and does not apply to the workers that poll for recoveries.
         urls: Maps each dashboard URL that the workers use to the Unix time of its last recorded use.
@@ -88,7 +88,7 @@ HEARD_UNTIL = models.Func(
 )
 """Use this instead of `Now()` to measure how long a worker has been silent. The queried model needs a `source` field.
 
-For a source without a `Reception` row, this is the current time. It deliberately does not fall back to the `DATABASE`
-row, because the workers of such a source may be the ones that run the checks. If they crashed, the checks would stop,
-so `heard_until` would stand still, and the crashed workers would count as live forever.
+For a source without a `Reception` row, this is the current time. Falling back to the `DATABASE` row would be wrong,
+because that source's workers may be the ones that run the checks. Their crash would then stop `heard_until` from
+advancing, so they would count as live forever.
 """

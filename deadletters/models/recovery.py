@@ -57,7 +57,7 @@ class RecoveryPolicy(models.Model):
     Policies form an ordered list, and the first policy that matches a letter applies. See `policies.sql`.
 
     The fields in `SELECTORS` choose the letters, and an empty selector matches every letter. There is one exception: if
-    an automatic policy has an empty `cause`, it matches only *ordinary* failures. These are:
+    an automatic policy (any `mode` but `MANUAL`) has an empty `cause`, it matches only *ordinary* failures. These are:
 
     - messages that have used all their attempts, and
     - imported failures, apart from terminal and expired ones.
@@ -68,8 +68,8 @@ class RecoveryPolicy(models.Model):
         max_recoveries: The maximum number of times that the policy sends one letter.
         first_delay_seconds: The time from a failure or its import to the first send. Later delays double.
         retries_after_deploy: Also send a letter once after each deploy of a build on which it has not failed yet. This
-            works in every mode, and does not count towards `max_recoveries`. With an empty `source`, the option covers
-            only the built-in queues. With an empty `cause`, it covers only ordinary failures.
+            works in every mode, and does not count towards `max_recoveries`. Empty selectors are narrower for this
+            option: an empty `source` covers only the built-in queues, and an empty `cause` only ordinary failures.
     """
 
     SELECTORS = ("source", "message_type", "error_class", "error_code", "cause", "failure_reason")
@@ -111,6 +111,7 @@ class RecoveryPolicy(models.Model):
             models.CheckConstraint(
                 name="deadletters_recovery_policies_mode_valid", condition=Q(mode__in=PolicyMode.values)
             ),
+            # A policy in the mode `REPEAT` must name one source and one message type, without a wildcard.
             models.CheckConstraint(
                 name="deadletters_recovery_policies_repeats_one_task",
                 condition=~Q(mode=PolicyMode.REPEAT)
@@ -165,6 +166,7 @@ class PolicyUpdateJob(models.Model):
         required_db_vendor = "postgresql"
         verbose_name = "policy update job"
         constraints = [
+            # A job is either for a policy, and has a `cause`, or for a group, and has a `group_id`.
             models.CheckConstraint(
                 name="deadletters_policy_update_jobs_one_target",
                 condition=Q(cause__isnull=False, group_id=None)
@@ -212,7 +214,10 @@ class RecoveryRun(models.Model):
         plan: The options that control how fast the run sends and when it stops. See `deadletters.recovery.plan`.
         patch: A JSON Patch that is applied to each letter as it is sent, and cleared when the run ends. Stored as
             text to keep numbers exact.
-        confirmed_at: When a user started the run. `starts_at` can be later.
+        confirmed_at: When a user confirmed the run.
+        starts_at: When the run is due to start. This can be later than `confirmed_at`.
+        started_at: When the dispatcher actually started the run.
+        dispatched_at: When the dispatcher last took a step of the run.
         has_gate: True for a policy's run, through which policies send the letters of one group and source. Its *gate*
             keeps the letters waiting until a trial letter (a *canary*) succeeds. See `deadletters.recovery.gate`.
         waiting_since: When the gate closed. None while it is open, or if there is no gate. See `is_gate_closed`.
@@ -220,8 +225,8 @@ class RecoveryRun(models.Model):
         canary_count: The total number of canaries that the run has sent through its closed gate.
         opened_at: When a success last opened the gate. The run's speed and its failure limit are based only on the
             items after this time.
-        interrupted_at: When the run was last paused, or the recovery schedule was disabled. The time limit for its
-            waiting letters (`lifecycle.rules.MAX_WAIT`) restarts then.
+        interrupted_at: When the run was last paused, or found automatic recovery switched off. A letter is held after
+            waiting for `lifecycle.rules.MAX_WAIT`, and that period restarts at this time.
         fingerprints: The most frequent fingerprints, if the run is not limited to one group.
         sources: The sources whose letters the run can send, or NULL for every source. At first these are the sources
             that the run's user may recover. The snapshot then narrows them to the sources of the selected letters.
@@ -371,7 +376,7 @@ class RecoveryRun(models.Model):
 
     @property
     def has_opened(self) -> bool:
-        """True if a successful recovery in this run has opened the gate that keeps the run's other letters waiting.
+        """True if the gate was opened by a success in this run, rather than in a previous run.
 
         A policy's run inherits `opened_at` from the previous run, so a time before `started_at` does not count.
         """
@@ -409,7 +414,7 @@ class RecoveryRun(models.Model):
         return self.get_canaries().order_by("-sent_at").first() if self.is_gate_closed else None
 
     def get_canaries(self) -> "models.QuerySet[RecoveryItem]":
-        """Return the items that the run has sent as trials (canaries) since it began to hold back its other letters.
+        """Return the trial items (canaries) that the run has sent since its gate closed.
 
         Call this only while `is_gate_closed` is True.
         """
@@ -430,7 +435,11 @@ class RecoveryRun(models.Model):
 
 
 class ItemState(models.TextChoices):
-    """The state of one letter in a run. A late outcome can replace `REDELIVERED` and `TIMED_OUT`."""
+    """The state of one letter in a run.
+
+    `REDELIVERED` means that another system has accepted the message, but has not reported a result. That state and
+    `TIMED_OUT` can still change, if the result arrives late.
+    """
 
     WAITING = "waiting", gettext_lazy("Waiting")
     SENT = "sent", gettext_lazy("Recovering")
@@ -567,7 +576,7 @@ class Generation(models.Model):
         source: The source that has reported the build, or "" for a build of this project's own queue workers.
         service: The name of the service. It equals `source` if that is set.
         deployed_at: When all live workers first reported this build or a later one. For a source without workers, it is
-            when a failure first named the build. Until this time is set, the build does not count as deployed.
+            when a failure first named the build. None while the build does not count as deployed.
         next_scan_at: After a deploy, a periodic job searches for letters to retry on this build. If a search was slow,
             the job postpones the next search until this time.
     """

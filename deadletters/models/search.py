@@ -24,13 +24,13 @@ class LetterSearchEntry(models.Model):
     The triggers in `search.sql` create, reset and delete entries, and `triage.letters.search` fills them in.
 
     Attributes:
-        reset_at: When the letter's content last changed. If it changes while the entry is being filled in, the outdated
-            result is discarded.
+        reset_at: When the letter's content last changed. If the letter changes while a worker is filling in the entry,
+            this time reveals that the worker's result is outdated, and the result is discarded.
         error_line: The one-line summary of the error that lists show.
         has_secrets: The message may contain secrets, which the letter's error texts could quote.
-        errors: The letter's error texts with those secrets hidden, keyed by a hash of the original text. A value is
-            None if that text quotes no secret. Used only if `has_secrets` is True. The whole field is None if masking
-            has failed. See `contents.payloads.page_errors`.
+        errors: Used only if `has_secrets` is True. Maps the hash of each error text to a copy with the message's
+            secrets hidden, or to None if the text quotes no secret. The whole field is None if masking has failed. See
+            `contents.payloads.page_errors`.
         text: The error lines and the message type, normalised for searching, and a word for each identifier in the
             headers.
         payload: The payload as JSON text, normalised for searching.

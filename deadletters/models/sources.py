@@ -58,6 +58,7 @@ class SourceTokenQuerySet(models.QuerySet["SourceToken"]):
 
     def in_use(self) -> Self:
         """Return the tokens that a worker has used recently, whether or not they are valid."""
+        # `last_used_at` can lag behind the last request by up to `USE_PRECISION`.
         return self.filter(last_used_at__gt=HEARD_UNTIL - USE_PRECISION - WORKER_TIMEOUT)
 
     def refused(self) -> Self:
@@ -107,8 +108,8 @@ class TaskCount(models.Model):
         task: The `message_type` of those letters, or the name of a destination or a perspective. Not masked.
         failed: The number of messages that became letters.
         failed_attempts: The number of failed attempts, whether or not they were retried. Only for the built-in queues.
-        logged_error: The number of executions that logged an error, but returned normally. A worker can be configured
-            to treat these as failures (its option `logged_errors`), and they then count as `failed` instead.
+        logged_error: The number of executions that logged an error, but returned normally. If the worker's option
+            `logged_errors` treats such an execution as a failure, it counts as `failed` instead.
         succeeded_since_failure: The number of successes that certainly came after the last failure. Only batches that
             began after `failure_reported_at` count, because the order of events in earlier batches is unknown.
         started_at: When the row's earliest batch began. None means `hour`.
@@ -173,8 +174,8 @@ class SourceWorker(models.Model):
             clients.
         description_digest: A hash of the masking settings and of the heartbeat fields that rarely change
             (`common.heartbeats.DESCRIPTION_FIELDS`), as they were last stored.
-        routes_hash, patterns_hash: Hashes of `routes` and `logged_errors`. Those values can be large, so a query reads
-            them from only one of the workers that have the same hash.
+        routes_hash, patterns_hash: Hashes of `routes` and `logged_errors`. Those values can be large, so queries group
+            the workers by hash, and read each distinct value only once.
         heartbeat_delay: The time that the dashboard has told the worker to add to the usual 20 seconds between
             heartbeats.
         connected_since: Since when the worker has been sending requests without a long gap.

@@ -111,7 +111,7 @@ class SubjectDelta(models.Model):
 def validate_subject_type(subject_type: str) -> None:
     if ":" in subject_type or not subject_type.isprintable():  # Filters separate the type from the ID with a colon.
         raise ValidationError(_("A subject type cannot contain a colon or control characters."), code="invalid")
-    if mask_subject(subject_type, "") == MASK:
+    if mask_subject(subject_type, "") == MASK:  # Even an empty ID is masked, so the type alone causes the masking.
         raise ValidationError(_("This name stands for a secret, so its values would be masked."), code="secret")
 
 
@@ -119,8 +119,8 @@ def validate_subject_type(subject_type: str) -> None:
 def estimate_growth(expression: str) -> int:
     """Estimate how many times larger than its input the result of a JMESPath expression can be.
 
-    A short expression can produce a huge result. Each list multiplies the size by its number of elements, so `[@, @] |
-    [@, @]` makes four copies of the input. Each call of `to_string()` can double the size by escaping.
+    A short expression can produce a huge result. Each list multiplies the size by its number of elements. For example,
+    `[@, @] | [@, @]` makes four copies of the input (`@`). Each call of `to_string()` can double the size by escaping.
     """
     without_indexes = re.sub(r"\[[\d*-]*\]", "", expression)  # Removes `[0]`, `[-1]`, `[*]` and `[]`.
     lists = re.split(r"[\]})]", without_indexes)  # A closing bracket ends a list, an object or a list of arguments.
@@ -191,6 +191,7 @@ class SubjectRule(models.Model):
         return [self.source] if self.source else None
 
     def matches(self, source: str, message_type: str) -> bool:
+        # `SHORT_NAMES` has the names of the built-in queues, such as "inbox" for the table "wh_inbox".
         matches_source = self.source in ("", source) or fnmatchcase(SHORT_NAMES.get(source, source), self.source)
         return matches_source and fnmatchcase(message_type, self.message_type or "*")
 

@@ -4,9 +4,9 @@ A build is a version of a service, and is stored as a `Generation` row. It is *d
 service report it. Before then, a retried message could still fail on an old worker. `check` records that moment in
 `Generation.deployed_at`.
 
-A different build may not have the bug that caused a letter, even if it is an older build after a rollback. So `check`
-also starts a *build retry*, which is a recovery run, for each group that has eligible letters. `build_retries.sql`
-defines which letters are eligible, and `window` decides when the retry stops. A build without a name retries nothing.
+A deploy or a rollback may remove the bug that caused a letter. So `check` also starts a *build retry*, which is a
+recovery run, for each group that has eligible letters. `build_retries.sql` defines which letters are eligible, and
+`window` decides when the retry stops. A build without a name (`UNVERSIONED`) retries nothing.
 
 Builds come from two places: this project's own queue workers, for which `Generation.source` is "", and the workers of
 other sources, such as Celery services.
@@ -50,7 +50,7 @@ log = get_logger(__name__)
 
 GROUPS_PER_TRANSACTION = 200
 STAGGER_SECONDS = 5.0
-"""Interval between the starts of a build's retries."""
+"""The interval between the start times of the retry runs that one build causes."""
 MAX_STAGGER_SECONDS = 3600.0
 SLOW_SCAN_SECONDS = 2.0
 SLOW_SCAN_PAUSE = 20
@@ -67,7 +67,8 @@ def check() -> int:
     Safe to call concurrently. If a check is interrupted, the next one continues its work.
 
     Returns:
-        The number of build retries started. It is 1 higher if `missing_handlers` has also scheduled any letters.
+        The number of build retries started. One is added if any letters were scheduled because a worker now has the
+        handler that they were missing.
     """
     live: dict[int, Build] = {}
     for build in heartbeat.get_live_builds():
@@ -79,6 +80,7 @@ def check() -> int:
     _register_source_builds()
     refingerprint.update_groups()  # Creates the groups of new letters, and registers the builds that they name.
     unsettled = _get_unsettled_sources()
+    # The builds whose rollout is complete, both of this project and of the other sources.
     current = Generation.objects.filter(pk__in=[*_list_project_builds(live), *_list_source_builds(unsettled)])
     _mark_deployed(current)
     _release_refused(unsettled)
@@ -89,7 +91,7 @@ def check() -> int:
     started = 0
     for source, name in named_builds.order_by("source", "build").values_list("source", "build").distinct():
         started += _retry_by_policy(name, source)
-    if missing_handlers.start_recovery():
+    if missing_handlers.start_recovery():  # Schedules the letters that had no handler, and now have one.
         started += 1
     return started
 
@@ -110,8 +112,8 @@ def register(*, service: str, build: str | None, types: Sequence[str], perspecti
 
 def _register_source_builds() -> None:
     """Create or refresh the `Generation` rows of the builds that the live workers of sources report."""
-    # Number the builds of each source, so that they take turns if there are too many. Unregistered builds come first,
-    # followed by the builds whose rows have gone longest without a refresh.
+    # Select up to `MAX_SOURCE_BUILDS` builds of each source. Unregistered builds come first, followed by the builds
+    # whose rows have gone longest without a refresh. If a source has more builds than that, they therefore take turns.
     sql = f"""
         SELECT source, build FROM (
             SELECT *, row_number() OVER (PARTITION BY source ORDER BY (
@@ -134,7 +136,8 @@ def _register_source_builds() -> None:
 
 def _get_unsettled_sources() -> set[str]:
     """Return the sources that may have workers which are not reporting, so that their current build is uncertain."""
-    # After an outage of the dashboard, the workers of an old build may not have reconnected yet.
+    # If a worker has just reconnected, the dashboard may have been down. Other workers of its source, perhaps on an old
+    # build, may not be back yet. A worker has reconnected if its `connected_since` is later than its `first_seen_at`.
     reconnected = Q(connected_since__gt=F("first_seen_at")) & Q(connected_since__gt=Now() - WORKER_TIMEOUT)
     unsettled = set(SourceWorker.objects.live().filter(reconnected).values_list("source", flat=True).distinct())
     # Workers whose token has expired or been revoked cannot report their build, but still run tasks.
@@ -161,11 +164,12 @@ def _release_refused(unsettled: Collection[str]) -> None:
 def _list_project_builds(live: Mapping[int, Build]) -> list[int]:
     """Return the `Generation` ids of this project's builds whose rollout is complete.
 
-    `live` has the builds that live workers report, by id. A build is still rolling out while any service runs it
-    alongside another build.
+    `live` has the builds that live workers report, by `Generation` id. A build is still rolling out while any service
+    runs it alongside another build.
     """
     builds_per_service = Counter(build.service for build in live.values())
-    # Compare names across services, because a build retry is for a build name, whichever service handles its letters.
+    # A build retry is for a build name, whichever service handles its letters. So a name that is still rolling out in
+    # one service is excluded for all services.
     rolling = {build.name for build in live.values() if builds_per_service[build.service] > 1}
     return [pk for pk, build in live.items() if build.name not in rolling]
 
@@ -179,6 +183,7 @@ def _list_source_builds(unsettled: Collection[str]) -> list[int]:
     ids: list[int] = []
     for source, connector in load_all_connectors().items():
         if has_workers(connector) and source not in unsettled:
+            # A summary has a `build` only if the source's live workers agree on one. Without it, no row matches.
             generations = Generation.objects.filter(source=source, service=source, build=summaries[source].build)
             ids += generations.values_list("pk", flat=True)
     return ids
@@ -206,7 +211,7 @@ def _retry_by_policy(build: str, source: str) -> int:
     """
     generations = Generation.objects.filter(build=build, source=source)
     policies = RecoveryPolicy.objects.filter(retries_after_deploy=True)
-    if source:
+    if source:  # A policy with an empty `source` retries only the built-in queues, so it does not count here.
         policies = policies.filter(source=source)
     if not policies.exists() or generations.filter(next_scan_at__gt=Now()).exists():
         return 0
@@ -232,7 +237,7 @@ def _start_build_retries(group_ids: Sequence[UUID], build: str, source: str) -> 
     if not group_ids:
         return 0
     runs = RecoveryRun.objects.filter(kind=RunKind.BUILD_RETRY, generation=build, generation_source=source)
-    existing = runs.filter(finished_at=None).count()
+    existing = runs.filter(finished_at=None).count()  # Each of these also delays the new runs by one interval.
     now = database_now()
     started = 0
     for group_id in group_ids:

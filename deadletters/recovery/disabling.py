@@ -25,8 +25,8 @@ def after_schedule_change(**_: Any) -> None:
     if is_recovery_enabled() or not is_migrated("deadletters", DEFAULT_DB_ALIAS):
         return
     with transaction.atomic():
-        lock_policies()
-        is_automatic = Q(has_gate=True) | Q(kind=RunKind.BUILD_RETRY)
+        lock_policies()  # Waits for the automatic sends that are in progress, and blocks new ones.
+        is_automatic = Q(has_gate=True) | Q(kind=RunKind.BUILD_RETRY)  # A policy's run, or a build retry.
         for run in RecoveryRun.objects.filter(is_automatic, finished_at=None).order_by("pk").select_for_update():
             store.withdraw_items(run.pk)
         # Runs that have already ended may still have messages in a queue.

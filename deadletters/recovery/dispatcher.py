@@ -3,9 +3,15 @@
 All state is in the run and its items, so any worker can continue after a crash. A step locks the run before any
 of its letters.
 
-Start at `dispatch_runs`. `_step` chooses what a run does next, and returns True if the run has made progress and should
-get another step. False means that the run is *idle*: it has to wait. The functions whose result `_step` returns, such
-as `_step_running` and `_send`, use True and False in the same way.
+A run goes through these states:
+
+- `PREPARING`: a step selects its letters.
+- `READY`: once `starts_at` has passed, a step chooses its canaries and starts it.
+- `RUNNING`: each step sends a batch of items, or reacts to their outcomes.
+- `FINISHED` or `STOPPED`. To stop a run, code sets its `stop_reason`. The following steps then wind the run down.
+
+Start at `dispatch_runs`. `_step` chooses what a run does next. The `_step*` functions and `_send` return True if the
+run has made progress and should get another step. False means that the run is *idle*: it has to wait.
 """
 
 import time
@@ -44,10 +50,10 @@ log = get_logger(__name__)
 IS_DUE = Q(state__in=[RunState.PREPARING, RunState.RUNNING]) | Q(state=RunState.READY, starts_at__lte=Now())
 MAX_ITEMS_PER_STEP = 1_000
 MAX_IDLE_GATES = 5
-"""The number of closed gates that one call of `dispatch_runs` checks in vain.
+"""Limits how many idle runs with a closed gate one call of `dispatch_runs` visits.
 
-Hundreds of gates can stay closed for hours, and most checks find nothing to do. After this many, the call goes on with
-the runs that are known to have work. Later calls check the other gates in turn.
+Hundreds of gates can stay closed for hours, and most of their steps find nothing to do. At this limit, the call ignores
+the remaining closed gates, unless they are known to have work. Later calls visit the ignored gates in turn.
 """
 MIN_WAKEUP_SECONDS = 0.5
 """The shortest wake-up delay of a rate-limited run.
@@ -69,8 +75,9 @@ def dispatch_runs(seconds: float) -> bool:
     cache: CountCache = {}
     while time.monotonic() < deadline:
         if not _dispatch_next(idle, cache):
-            # Another process may have locked a run and counted its items. If an outcome arrived after that and woke
-            # this process, neither process has seen the outcome. So check again shortly.
+            # If a run may still have work, another process has locked it, so check again shortly. Otherwise an outcome
+            # could be missed: the other process counts the items, then the outcome arrives and wakes this process,
+            # which skips the locked run.
             if RecoveryRun.objects.filter(_may_have_work(idle), state=RunState.RUNNING).exists():
                 wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
             return False
@@ -121,7 +128,7 @@ def _dispatch_next(idle: list[RecoveryRun], cache: CountCache) -> bool:
     try:
         with transaction.atomic():
             progressed = _step(run, cache)
-    except Exception as error:  # One broken run must not stop the others. The next task retries it.
+    except Exception as error:  # One broken run must not stop the others. A later call retries it.
         log.exception("recovery_step_failed", run_id=str(run.pk), error=str(error))
         failing_since = run.failing_since or now
         progressed = False
@@ -132,6 +139,7 @@ def _dispatch_next(idle: list[RecoveryRun], cache: CountCache) -> bool:
     if not progressed:
         idle.append(run)
     elif run.pk in cache:
+        # Keep the cached counts valid. If `run_timestamp` differs from `dispatched_at`, another process took a step.
         cache[run.pk].run_timestamp = now
     return True
 
@@ -150,17 +158,18 @@ def _step(run: RecoveryRun, cache: CountCache) -> bool:
     if run.state == RunState.READY:
         _start(run, plan)
         return True
+    # Users can pause all recovery of a source. Take a shared lock, so that these pauses cannot change during the step.
     if not try_share_pauses():  # A user is pausing or resuming recovery at this moment.
         wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
         return False
     if run.is_automatic and not _may_automate(run):
         return False
-    # A policy's run takes no step during a pause, because it would close its gate when it cannot send.
+    # A policy's run waits while its source is paused. A step would find nothing to send, and would close the gate.
     # Other runs still act on their outcomes, and send the letters of sources that are not paused.
     if run.has_gate and get_paused_sources().covers(run.sources):
         return False
     if run.is_gate_closed:
-        cache.pop(run.pk, None)
+        cache.pop(run.pk, None)  # `gate.step` does not update the cached counts.
         return gate.step(run, plan)
     return _step_running(run, plan, cache)
 
@@ -174,7 +183,7 @@ def continue_stopping(run: RecoveryRun) -> None:
     has_more = _withdraw_awaiting_eta(run)
     store.withdraw_blocked_items(run.pk)
     has_more |= store.skip_waiting_items(run.pk) == store.SKIP_BATCH_SIZE
-    if run.has_gate:
+    if run.has_gate:  # Return the skipped letters to the scheduler, or hold them if a user has stopped the run.
         has_more |= gate.return_or_hold_letters(run) == store.SKIP_BATCH_SIZE
     if not has_more:
         store.end_run(run.pk, RunState.STOPPED)
@@ -194,7 +203,11 @@ def _load_plan_or_stop(run: RecoveryRun) -> Plan | None:
 
 
 def _start(run: RecoveryRun, plan: Plan) -> None:
-    """Skip the run's older duplicates where that applies, choose its canaries, and mark it as running."""
+    """Choose the run's canaries, and mark the run as running.
+
+    First, if the plan sends only the newest of identical calls, skip the older ones. A build retry always does that for
+    periodic tasks.
+    """
     if plan.duplicates == Duplicates.NEWEST:
         duplicates.skip_older(run, plan)
     elif run.is_build_retry:
@@ -208,11 +221,12 @@ def _may_automate(run: RecoveryRun) -> bool:
 
     If automatic recovery is switched off, also withdraw the run's queued recoveries, so that their items wait again.
     """
-    if not try_share_policies():
+    if not try_share_policies():  # Takes a shared lock, which fails while a policy or the schedule is being changed.
         wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
         return False
     if is_recovery_enabled():
         return True
+    # Letters that wait too long are held. `interrupted_at` restarts that time limit.
     RecoveryRun.objects.filter(pk=run.pk).update(interrupted_at=Now())
     store.withdraw_items(run.pk)
     return False
@@ -222,6 +236,7 @@ def _withdraw_awaiting_eta(run: RecoveryRun) -> bool:
     """Cancel a batch of the run's queued recoveries whose Celery ETA is in the future. Return True if more remain."""
     items = store.get_items_with_eta(run).filter(delayed_until__gt=Now())
     letters = runs.select_recovering(run).filter(current_item_id__in=items.values("pk"))
+    # A letter stays recovering if its cancellation came too late. Exclude it, so that later batches do not repeat it.
     if cancellation := cancel_recoveries(letters.exclude(last_event=Event.CANCEL)):
         after = cancellation.as_json()
         record(actor=gate.ACTOR, action="run_stop", run_id=run.pk, group_id=run.group_id, after=after)
@@ -230,17 +245,18 @@ def _withdraw_awaiting_eta(run: RecoveryRun) -> bool:
 
 def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
     """Take the next step of a running run that has no gate, or whose gate is open."""
-    # Cached counts miss recent outcomes, so at worst the run sends fewer items than it could. They are therefore good
-    # enough for sending. Every other decision needs fresh counts.
+    # Fast path: if the cached counts show room for more items, send without counting again. The cache misses recent
+    # outcomes, so at worst the run sends fewer items than it could. Every other decision needs fresh counts.
     counts = cache.get(run.pk)
     if counts and counts.is_current(run) and counts.waiting > 0 and counts.get_capacity(run, plan) > 0:
         return _send(run, plan, counts)
 
+    # A letter that has failed again can block its stream. Withdraw the run's messages that are stuck behind it.
     store.withdraw_blocked_items(run.pk)
     counts = cache[run.pk] = ItemCounts.load(run, plan)
     # Count first, and then close duplicates. In the other order, a success could arrive after the closing but before
     # the count. The run would then finish, and leave the duplicates of that success open.
-    if plan.duplicates == Duplicates.NEWEST or run.is_automatic:
+    if plan.duplicates == Duplicates.NEWEST or run.is_automatic:  # Only these runs skip older identical calls.
         close_result = duplicates.close_older(run)
         if close_result is not CloseResult.NOTHING_TO_CLOSE:
             return close_result is CloseResult.BATCH_PROCESSED
@@ -278,7 +294,7 @@ def _step_open_gate(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
 
 def _finish_run(run: RecoveryRun, counts: ItemCounts) -> bool:
     """End a run that has no waiting items. Return False if it has to wait for outcomes."""
-    if counts.in_flight or counts.delayed:
+    if counts.in_flight or counts.delayed:  # `delayed` items have been sent, but their messages are not due yet.
         return False
     store.end_run(run.pk, RunState.FINISHED)
     log.info("recovery_run_finished", run_id=str(run.pk))
@@ -288,13 +304,13 @@ def _finish_run(run: RecoveryRun, counts: ItemCounts) -> bool:
 def end_canary(run: RecoveryRun) -> None:
     """End the canary phase of a locked run, so that it goes on to its other letters.
 
-    Do nothing if too few canaries have an outcome, or if the run has a reason to stop. If a canary might have failed
-    unnoticed (see `waits.may_hide_failure`), pause the run instead.
+    Do nothing if too few canaries have an outcome, or if the run has a reason to stop. Pause the run instead if its
+    letters could fail without being reported (see `waits.may_hide_failure`).
     """
     plan = Plan.from_json(run.plan)
     may_hide_failure = waits.may_hide_failure(run)
-    # Count after that check. A canary that fails just before the check is no longer unconfirmed, so the check ignores
-    # it. Counts taken earlier would miss its failure too.
+    # Load the counts after `may_hide_failure`, which ignores failed canaries. In the other order, a canary could fail
+    # between the two queries, and neither would notice it.
     counts = ItemCounts.load(run, plan)
     if not counts.can_judge_canaries(run, plan) or counts.get_stop_reason(run, plan):
         return
@@ -314,6 +330,7 @@ def _check_observation(run: RecoveryRun, plan: Plan) -> bool:
     not come within `plan.deadline_seconds`, give the run a stop reason.
     """
     wait = waits.get_observation(run, plan)
+    # `wait.connector` is set only while the run waits for an import. `wait.until` is then the deadline for that import.
     if wait and wait.connector and wait.until and database_now() > wait.until:
         store.set_stop_reason(run.pk, StopReason.CANARY_UNOBSERVED, connector=wait.connector)
     return wait is None
@@ -325,8 +342,8 @@ def _send(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
     limit = min(counts.get_capacity(run, plan), int(tokens), MAX_ITEMS_PER_STEP)
     if limit < 1 or get_paused_sources().covers(run.sources):
         return False
-    # An identical call whose outcome is unknown may still be running. Most runs skip the items that would repeat it.
-    # In a policy's run, those items wait instead.
+    # A call whose outcome is unknown may still be running, so skip the items that would repeat it. There are two
+    # exceptions: a policy's run lets such items wait, and a `CONCURRENT` plan allows identical calls to overlap.
     if not run.has_gate and plan.duplicates != Duplicates.CONCURRENT:
         skipped = running_calls.skip_calls_with_unknown_outcome(run)
         if skipped:
@@ -335,14 +352,16 @@ def _send(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
     send_items = patching.send_items if run.patch else store.send_items
     sent_by_source, skipped = send_items(run, plan, limit)
     sent = sum(sent_by_source.values())
-    if skipped and not sent:  # Thousands of letters may be held. Skip them in bulk, not a few in each step.
+    # If the whole batch was skipped, for example because its letters are held, thousands more may follow. Skip those in
+    # bulk, instead of a few in each step.
+    if skipped and not sent:
         skipped += store.skip_rejected_items(run.pk, plan)
     counts.waiting -= sent + skipped
     counts.in_flight += sent
     if plan.rate:
         RecoveryRun.objects.filter(pk=run.pk).update(rate_tokens=tokens - sent, rate_refilled_at=database_now())
         wake_dispatcher_after(max(1 / plan.rate, MIN_WAKEUP_SECONDS))
-    for source in sent_by_source:
+    for source in sent_by_source:  # Wake the workers of the queues that have received messages.
         wakeups.wake(source)
     return bool(sent or skipped)
 

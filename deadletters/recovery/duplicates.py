@@ -6,8 +6,12 @@ Letters are identical calls if they would run the same task with the same argume
 1. Before sending, `skip_older` or `skip_older_periodic` marks the older items as skipped. Their letters stay open.
 2. When the newest has been recovered, `close_older` gives up the older letters as its duplicates.
 
-The caller of each function must have locked the run. In the SQL, `OFFSET 0` and `LATERAL (... LIMIT 1)` make PostgreSQL
-look up each letter by its key, instead of using a join.
+The caller of each function must have locked the run.
+
+In the SQL, `i` is an item and `l` is its letter. Two kinds of planner hint do not change the results:
+
+- `OFFSET 0` and `LATERAL (... LIMIT 1)` make PostgreSQL look up each letter by its key, instead of using a join.
+- `(...) IS TRUE` keeps PostgreSQL from choosing an index for that condition.
 """
 
 from collections import defaultdict
@@ -28,7 +32,10 @@ from queues.db import execute, fetch_all
 BATCH_SIZE = 1_000
 LOCK_TIMEOUT_SECONDS = 2
 
-# `r.rejection` says why the letter of item `i` may not be sent, such as 'held' or 'changed'. It is NULL if it may.
+# Checks whether the letter of item `i` may be sent. `r.rejection` is NULL if so, and otherwise a reason such as 'held'
+# or 'changed'. `r` has no row if the letter has been deleted. The arguments mean:
+# - `include_held`: Accept held letters, except those whose group was held after `confirmed_at`.
+# - 'manual': Use the rules for an operator's recovery, which ignore the policies.
 _REJECTION_SQL = """
 LATERAL deadletters_get_rejection(
         i.dead_letter_id, i.cycle, i.row_version, %(include_held)s, %(confirmed_at)s, 'manual', NULL, now()) r
@@ -51,9 +58,11 @@ UPDATE deadletters_recovery_items SET state = 'skipped', reason = 'duplicate', e
 """  # noqa: S608 - built from constants
 
 # Skips a waiting item of a periodic task in either of these cases:
-# - `rank > 1`: the run has a newer letter of the same call. That letter must be waiting, in flight, recovered, or
-#   scheduled for another recovery.
+# - `rank > 1`: the run has a newer letter of the same call.
 # - `has_run_since`: the item's letter failed, and after that the run sent an identical call, which succeeded.
+#
+# `ranked` has only the letters that have succeeded or still can. Either the item is waiting, in flight or recovered, or
+# the letter is open (`PENDING`) and scheduled for another recovery.
 _SKIP_OLDER_PERIODIC_SQL = f"""
 WITH ranked AS (
     SELECT i.item_id, row_number() OVER (
@@ -124,22 +133,24 @@ def close_older(run: RecoveryRun) -> CloseResult:
 
     A letter is left unchanged in these cases, and its item's `reason` says why:
 
-    - The letter is held.
+    - The letter is held. A build retry, however, also gives up held letters.
     - The letter has changed since the run selected it.
-    - Its parameter names differ from those of the recovered letter, so it may not be the same call.
+    - The task's parameter names differ between this letter and the recovered one, so the calls may not be the same.
     """
+    # A skipped item has the reason `DUPLICATE` until this function gives it a final reason.
     has_duplicates = run.items.filter(state=ItemState.SKIPPED, reason=Decision.DUPLICATE).exists()
     rows = fetch_all(_SUPERSEDED_SQL, [run.pk, BATCH_SIZE]) if has_duplicates else []
     if not rows:
         return CloseResult.NOTHING_TO_CLOSE
     item_ids = [item_id for item_id, _, _ in rows]
     newest_ids = {letter_id: newest_id for _, letter_id, newest_id in rows}
-    if not store.lock_groups(item_ids):
+    if not store.lock_groups(item_ids):  # The lock keeps an operator from holding a group during this transaction.
         return CloseResult.GROUP_LOCKED
     with statement_timeout(LOCK_TIMEOUT_SECONDS):
         # Lock the older letters, whose ids are the keys of `newest_ids`.
         list(DeadLetter.objects.filter(pk__in=newest_ids).locked().values_list("pk"))
 
+    # Leave open the letters whose parameter names differ from those of the recovered letter.
     letters = DeadLetter.objects.filter(pk__in={*newest_ids, *newest_ids.values()})
     parameters = dict(letters.values_list("pk", PARAMETERS))
     differing_item_ids = {
@@ -149,12 +160,13 @@ def close_older(run: RecoveryRun) -> CloseResult:
     }
     run.items.filter(pk__in=differing_item_ids).update(reason=ItemReason.DUPLICATE_DIFFERS)
 
+    # Give up the remaining letters, unless they are held or have changed.
     letters_by_newest_id: defaultdict[UUID, list[UUID]] = defaultdict(list)
     entries = []
     identical_item_ids = list(set(item_ids) - differing_item_ids)
     params = {"items": identical_item_ids, "include_held": False, "confirmed_at": run.confirmed_at}
-    # A build retry also selects letters that are held for having reached their policy's limit, so give up held
-    # duplicates too. `confirmed_at` still protects a letter whose group was held after the run was created.
+    # A build retry also sends letters that are held for having reached their policy's limit, so it gives up held
+    # duplicates too. A letter stays held if its group was held after the run was created.
     if run.is_build_retry:
         params |= {"include_held": True, "confirmed_at": run.created_at}
     for letter_id, reason in fetch_all(_SET_REASON_SQL, params):

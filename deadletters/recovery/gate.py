@@ -12,7 +12,13 @@ A letter passes through the gate like this:
 3. If the run skips it instead, the letter *leaves* the gate. It is *returned to the scheduler*, which decides about it
    afresh. Its skipped item stays in the run.
 
-The section "How waiting at the gate is stored", at the end, has the columns behind these terms.
+Three columns record these steps:
+
+- `letter.due_since` is when the scheduler first found the letter due, or NULL if it has not yet.
+- `letter.next_recovery_at` is when the scheduler checks the letter next, or NULL if no check is scheduled. Joining the
+  gate sets it to one day (`MAX_WAIT`) after `due_since`. Leaving the gate resets it to `due_since`.
+- `item.sends_left` is how many more times the policy may send the letter. Leaving the gate sets it to NULL. The filter
+  `NOT_RETURNED_TO_SCHEDULER` tests this column.
 
 The caller must have locked the run for every public function except `get_next_canary_time`.
 """
@@ -64,11 +70,11 @@ log = get_logger(__name__)
 
 ACTOR = Actor(name="schedule")
 MAX_CANDIDATES = 20
-"""The maximum number of items that one step tries as its canary. An item is passed over if it is held or changed."""
+"""The maximum number of items that one step tries as its canary. If an item is skipped, the step tries the next."""
 MAX_BACKOFFS_ENDED = 5_000
-"""When a gate opens, at most this many letters become due at once. Any others wait until their backoff ends."""
+"""Opening a gate ends the backoff of at most this many letters. Any others wait for their full backoff."""
 MAX_OTHER_OUTCOMES = 1_000
-"""A success outside the run also opens its gate. This many of the latest outcomes are searched for such a success."""
+"""How many of the latest recovery outcomes are searched for a success outside the run, which also opens its gate."""
 
 _IS_PERIODIC = Q(origin__contains={"is_periodic": True})
 """Matches the letters of tasks that beat has sent."""
@@ -86,11 +92,11 @@ HAS_CANARY_WORK = Q(_HAS_WAITING_ITEM, _IS_CANARY_DUE) | Q(_HAS_DELIVERED_CANARY
 def step(run: RecoveryRun, plan: Plan) -> bool:
     """Take the next step of a run whose gate is closed. Return False if there is nothing to do yet."""
     now = database_now()
-    # Read this first, because an outcome can arrive at any time. Suppose that the checks below found no outcome, then
-    # the last outcome arrived, and then this query found no sent item. The run would finish without acting on that
-    # outcome.
+    # Read this before looking for outcomes. In the other order, the last outcome could arrive between the two, and the
+    # run would finish without acting on it.
     has_sent_items = run.items.filter(state=ItemState.SENT).exists()
     store.withdraw_blocked_items(run.pk)
+    # Once the newest of several identical calls is recovered, give up the letters that were skipped as its duplicates.
     close_result = duplicates.close_older(run)
     if close_result is not CloseResult.NOTHING_TO_CLOSE:
         return close_result is CloseResult.BATCH_PROCESSED
@@ -101,12 +107,12 @@ def step(run: RecoveryRun, plan: Plan) -> bool:
         return True
     if not _has_letters_to_send(run):
         if has_sent_items:
-            return False
+            return False  # Their outcomes may still open the gate.
         return _finish(run)
     if run.next_canary_at and now < run.next_canary_at:
         return False
     if not run.items.filter(state=ItemState.WAITING).exists():
-        return False
+        return False  # The remaining letters have not joined again yet.
     return _send_canary(run, plan, now)
 
 
@@ -119,22 +125,22 @@ def get_next_canary_time(run: RecoveryRun, plan: Plan, now: datetime) -> datetim
 def _select_candidates(run: RecoveryRun, plan: Plan, now: datetime) -> QuerySet[RecoveryItem]:
     """Return the items that could be sent as a canary at `now`."""
     items = store.get_sendable_items(run, plan).filter(store.IS_FIRST_IN_STREAM, NOT_RETURNED_TO_SCHEDULER)
-    # A task that waits for its ETA would not show whether the error has cleared.
+    # A task that waits for its ETA (`delayed_until`) would not show whether the error has cleared.
     return items.exclude(delayed_until__gt=now)
 
 
 def _send_canary(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
     """Send one letter through a closed gate. Return True if any item was sent or skipped."""
-    if not lock_calls():
+    if not lock_calls():  # This lock keeps two transactions from sending identical calls.
         wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
         return False
     items = _select_candidates(run, plan, now)
-    # The first canary is the oldest letter, which keeps the run in order if the error has already cleared. Later
-    # canaries come from the letters with the most sends left, shuffled. Letters that can never succeed are
-    # often adjacent, and trying them in order would keep the gate closed.
     if run.canary_count == 0:
+        # Try the oldest letter first, which keeps the run in order if the error has already cleared.
         items = items.order_by("-is_canary", "position")
     else:
+        # Shuffle the letters that have the most sends left. Letters that can never succeed are often adjacent, and
+        # trying them in order would keep the gate closed.
         items = items.order_by("-sends_left", RANDOM_ORDER)
     candidates = list(items.values_list("pk", flat=True)[:MAX_CANDIDATES])
     if not candidates:
@@ -151,7 +157,7 @@ def _send_canary(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
                 wakeups.wake(source)
             return True
         if not skipped:
-            return False  # For example, `store.lock_groups` has failed.
+            return False  # Try again later. For example, an operator is saving a hold of the group.
     store.skip_rejected_items(run.pk, plan)  # Every candidate was skipped, so the whole group is probably held.
     return True
 
@@ -163,6 +169,7 @@ def _has_letters_to_send(run: RecoveryRun) -> bool:
 
 def _will_be_added_again() -> Q:
     """Return a filter for the failed or timed-out items whose letters are scheduled to join the run again."""
+    # `current_item_id` shows that no other run has sent the letter since this item did.
     letters = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), current_item_id=OuterRef("pk"))
     scheduled = letters.filter(recovery_status=OPEN, due_since__isnull=False).exclude(next_recovery_at=None)
     return Q(Exists(scheduled), state__in=[*FAILED, ItemState.TIMED_OUT])
@@ -190,8 +197,8 @@ def _has_unreturned_letters(run: RecoveryRun) -> bool:
 def _awaits_unconfirmed_canary(run: RecoveryRun) -> bool:
     """Return True if the run must stay active because an unconfirmed canary may still turn out to have failed.
 
-    The canary would then come back as a letter, which this run must try again. The run waits until the deadlines of its
-    canaries have passed.
+    A failed canary would come back as a letter, which this run must try again. The run waits until every canary has
+    passed its `deadline_at`, which is the plan's timeout for an outcome.
     """
     canaries_without_failure = _get_unconfirmed_canaries(run).filter(~_has_failed_as_new_letter())
     canaries_before_deadline = run.get_canaries().filter(deadline_at__gt=Now())
@@ -199,10 +206,11 @@ def _awaits_unconfirmed_canary(run: RecoveryRun) -> bool:
 
 
 def _awaits_duplicates(run: RecoveryRun) -> bool:
-    """Return True if the run must stay active to close the duplicates of a periodic task that it has recovered.
+    """Return True if the run must stay active to give up duplicates of a periodic task once they become due.
 
     For example, a task fails at 10:00 and at 10:04, and its policy first waits for 5 minutes. The run recovers the
-    first letter at 10:05. When the second is due at 10:09, this run closes it as a duplicate. A new run would send it.
+    first letter at 10:05, which also does the work of the second. When the second is due at 10:09, this run gives it up
+    as a duplicate. If this run had finished, a new run would send that letter.
     """
     periodic = DeadLetter.objects.filter(_IS_PERIODIC, pk=OuterRef("dead_letter_id"))
     recovered_items = run.items.filter(Exists(periodic), state=ItemState.RECOVERED)
@@ -237,8 +245,8 @@ def _get_unconfirmed_canaries(run: RecoveryRun) -> QuerySet[RecoveryItem]:
 def _has_passed_observation(canaries: QuerySet[RecoveryItem], source: str, now: datetime) -> bool:
     """Return True if one of the unconfirmed `canaries` has gone `observation_seconds` without failing again.
 
-    If the connector of `source` polls, it learns of a failure only when it imports. The time after its last complete
-    import therefore does not count.
+    A connector that polls learns of a failure only when it imports. For such a `source`, the time is measured up to the
+    last complete import (`caught_up_at`), instead of up to `now`.
     """
     connector = get_connectors().get(source)
     checked_at: datetime | None = now
@@ -247,7 +255,8 @@ def _has_passed_observation(canaries: QuerySet[RecoveryItem], source: str, now: 
     if checked_at is None:
         return False
     cutoff = checked_at - timedelta(seconds=conf().observation_seconds)
-    # A message that became due after the cutoff has not had the whole time to fail.
+    # A canary has had the whole time to fail only if it was delivered (`ended_at`) and due by the cutoff. The `due_at`
+    # of its `RecoveryToken` is the message's ETA, or the time of the consumer's next attempt.
     recently_due = RecoveryToken.objects.filter(dead_letter=OuterRef("dead_letter_id"), due_at__gt=cutoff)
     return canaries.filter(~Exists(recently_due), ~_has_failed_as_new_letter(), ended_at__lte=cutoff).exists()
 
@@ -258,8 +267,10 @@ def _has_failed_as_new_letter() -> Exists:
     A recovery's message carries a token that links it to the original letter. If the message comes back without the
     token, it becomes a new letter.
     """
-    # The new letter has the same source and message digest as the original, and was imported after the recovery. It has
-    # also inherited a count of recovery attempts.
+    # The `OuterRef`s in `copies` refer to the original letter. Another letter is a copy if all of these hold:
+    # - It has the same source and message hash (`digest`, in the JSON column `origin`).
+    # - It has inherited a count of `recovery_attempts`.
+    # - It was imported after the original was last sent.
     copies = DeadLetter.objects.alias(
         digest=KT("origin__digest"), imported_at=Cast(KT("origin__imported_at"), DateTimeField())
     ).filter(
@@ -278,6 +289,7 @@ def _has_other_success(run: RecoveryRun) -> bool:
 
     This finds the successes outside this run, such as those of an operator or a build retry.
     """
+    # An `Occurrence` is one failure of a letter. It also records the recovery that followed that failure.
     latest = Occurrence.objects.filter(recovery_ended_at__gte=run.waiting_since).order_by("-recovery_ended_at")
     recovered = Occurrence.objects.filter(
         pk__in=latest.values("pk")[:MAX_OTHER_OUTCOMES],
@@ -297,7 +309,7 @@ def _select_group_letters(run: RecoveryRun) -> DeadLetterQuerySet:
 
 
 def _open(run: RecoveryRun, now: datetime) -> None:
-    """Open the gate. Letters of the group that are waiting out a retry delay become due, and join the run at once."""
+    """Open the gate. Letters of the group that are waiting out their backoff become due, and join the run at once."""
     store.update_run(run.pk, waiting_since=None, next_canary_at=None, opened_at=now)
     sent_before = _select_group_letters(run).filter(recovery_attempts__gt=0, recovery_status=OPEN)
     in_backoff = sent_before.filter(next_recovery_at__isnull=False).exclude(_is_at_gate())
@@ -306,13 +318,15 @@ def _open(run: RecoveryRun, now: datetime) -> None:
     apply_policies(letter_ids)
     decisions = decide(letter_ids, now=now)
     run.refresh_from_db()
+    # Add only the letters that are due now, and that the policies assign to this run.
     due_decisions = {
         letter_id: decision
         for letter_id, decision in decisions.items()
         if decision.run_id == run.pk and decision.is_due(now)
     }
     add_letters(run, due_decisions)
-    duplicates.skip_older_periodic(run)  # Periodic letters may have joined while the canary was running.
+    # Identical calls of a periodic task are sent only once. More of them may have joined while the canary was running.
+    duplicates.skip_older_periodic(run)
     if _has_letters_to_send(run):
         _record(run, "run_continue", canaries=run.canary_count)
 
@@ -321,12 +335,12 @@ def should_close(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
     """Return True if an open gate must close, because too many letters have failed or none are left to send."""
     if _has_too_many_failures(run, plan, counts):
         return True
-    if not counts.in_flight:
+    if not counts.in_flight:  # No outcome is expected, so close unless an item can be sent now.
         return not store.get_sendable_items(run, plan).filter(store.IS_FIRST_IN_STREAM).exists()
     if counts.waiting:
-        return False  # Even an item that cannot be sent now may only be waiting for an item that is in flight.
-    # Every item has been sent, and some are still in flight. If one has failed, close the gate now. When that letter
-    # joins again, it is then sent as a canary, and not through the open gate.
+        return False  # Stay open even if no item can be sent now. The next outcome may unblock one.
+    # Every item has been sent, and some are still in flight. If a letter has failed, close the gate now, so that the
+    # letter is sent as a canary when it joins again.
     return counts.failed > 0
 
 
@@ -356,7 +370,7 @@ def close(run: RecoveryRun, counts: ItemCounts) -> None:
 
 
 def add_letters(run: RecoveryRun, decisions: Mapping[UUID, LetterDecision]) -> None:
-    """Add locked letters that are due to their policy's run, as waiting items."""
+    """Add due letters to their policy's run, as waiting items. The caller must have locked the letters."""
     sends_left = {letter_id: decision.sends_left or 0 for letter_id, decision in decisions.items()}
     snapshot.add_letters(run, sends_left)
     letters = DeadLetter.objects.filter(pk__in=decisions)
@@ -368,12 +382,13 @@ def add_letters(run: RecoveryRun, decisions: Mapping[UUID, LetterDecision]) -> N
 
 def return_skipped_to_scheduler(run: RecoveryRun) -> bool:
     """Hand a batch of skipped letters, except duplicates, back to the scheduler. Return True if there were any."""
+    # Duplicates stay in the run, which gives them up once the identical call has been recovered.
     skipped_items = run.items.filter(state=ItemState.SKIPPED).exclude(reason=Decision.DUPLICATE)
     return _return_to_scheduler(skipped_items) > 0
 
 
 def return_or_hold_letters(run: RecoveryRun) -> int:
-    """Hand a batch of an ending run's skipped letters back to the scheduler, and return the size of the batch.
+    """Hand a batch of skipped letters back to the scheduler as their run ends. Return the size of the batch.
 
     If a user has stopped the run, hold its letters instead. Otherwise the scheduler would start another run for them.
     """
@@ -391,7 +406,7 @@ def _hold_letters(run: RecoveryRun) -> int:
     scheduled = _select_group_letters(run).filter(recovery_status=OPEN, next_recovery_at__isnull=False)
     held_ids: list[UUID] = []
     for selection in (runs.select_recovering(run), scheduled):
-        letters = selection.filter(operator_disposition=Disposition.NONE)
+        letters = selection.filter(operator_disposition=Disposition.NONE)  # Keep an operator's earlier decision.
         held_ids += letters.locked().values_list("pk", flat=True)[: store.SKIP_BATCH_SIZE - len(held_ids)]
     hold = {"operator_disposition": Disposition.HOLD_INDEFINITELY}
     DeadLetter.objects.filter(pk__in=held_ids).update(**hold, row_version=F("row_version") + 1)
@@ -423,14 +438,7 @@ def _record(run: RecoveryRun, action: str, **values: object) -> None:
     log.info(action, run_id=str(run.pk), **values)
 
 
-# How waiting at the gate is stored
-#
-# A letter has no column that says so. The state follows from `next_recovery_at`, the time at which the scheduler checks
-# the letter next:
-#
-#                   letter.next_recovery_at    item.sends_left
-#     at the gate   due_since + MAX_WAIT       a number
-#     returned      due_since                  NULL
+# The remaining functions read and write the three columns that the module docstring describes.
 
 
 def _is_at_gate() -> Q:

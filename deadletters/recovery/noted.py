@@ -47,17 +47,19 @@ def _hold_letters(letter_ids: Sequence[UUID], actor: Actor, reason: str) -> None
     recovered manually.
     """
     letters = DeadLetter.objects.filter(pk__in=letter_ids)
-    list(letters.locked().values_list("pk"))
+    list(letters.locked().values_list("pk"))  # Evaluated only to lock the rows.
+    # `held_by_group` is set if the letter has only inherited the hold of its group.
     has_own_hold = Q(operator_disposition=Disposition.HOLD_INDEFINITELY, held_by_group=None)
     letters = letters.exclude(has_own_hold).exclude(operator_disposition=Disposition.MARK_PERMANENTLY_FAILED)
 
-    # A policy or a deploy may have sent a letter while the operator was reading the run's preview.
+    # A policy or a deploy may have sent a letter while the operator was reading the run's preview. `current_item_id`
+    # is the item that is recovering the letter.
     automatic_items = RecoveryItem.objects.filter(pk=OuterRef("current_item_id")).exclude(run__kind=RunKind.MANUAL)
     cancellation = cancel_recoveries(letters.filter(Exists(automatic_items)))
     if cancellation:
-        cancel_unwanted_recoveries()  # Later letters of their streams must not overtake them.
-    # A recovery that could not be cancelled will still get an outcome, which would clear a hold for inspection. Its
-    # letter therefore gets an operator's hold, which lasts until an operator releases it.
+        cancel_unwanted_recoveries()  # Later letters of a stream must not overtake a cancelled letter.
+    # A recovery that could not be cancelled will still get an outcome, which would clear the hold `INSPECT` that is
+    # used below. Its letter therefore gets `HOLD_INDEFINITELY`, which lasts until an operator releases it.
     too_late = letters.filter(pk__in=cancellation.too_late)
     too_late.update(operator_disposition=Disposition.HOLD_INDEFINITELY, held_by_group=None)
 

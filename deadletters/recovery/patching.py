@@ -103,8 +103,8 @@ def dry_run(run: RecoveryRun, patch: Patch) -> DryRun:
 def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int], int]:
     """Edit and send up to `limit` items of a locked run. Return the number sent by source, and the number skipped.
 
-    Only one letter of each stream is in flight at a time. So if that letter fails again, the later letters of its
-    stream have not been edited yet.
+    Only one letter of each stream is in flight at a time. If that letter fails again, the later letters of its stream
+    are therefore still unedited.
     """
     return send_batch(run, plan, store.choose_items(run, plan, min(limit, MAX_ITEMS_PER_STEP)))
 
@@ -164,8 +164,9 @@ def _edit_and_send(
         exists = DeadLetter.objects.filter(pk=item.dead_letter_id).exists()
         raise PatchMismatch(ItemReason.LOCKED if exists else ItemReason.GONE)
 
-    # Two kinds of item are not edited. If `sent_at` is set, the item was edited and sent before, and then withdrawn by
-    # a pause. If the letter has changed since the snapshot, `store.send_batch` skips the item with a specific reason.
+    # The condition excludes two kinds of item from the edit:
+    # - `sent_at` is set. The item has already been edited and sent, and was then withdrawn by a pause.
+    # - `cycle` or `row_version` differs. The letter has changed since the snapshot, so `store.send_batch` skips it.
     if item.sent_at is None and letter.cycle == item.cycle and letter.row_version == item.row_version:
         payload = versions.get_first_bytes(letter.pk, MAX_PAYLOAD_BYTES + 1)
         result, encoded = _apply(patch, letter, payload, versions.get_parameters(letter.pk))
@@ -181,7 +182,7 @@ def _edit_and_send(
             RecoveryItem.objects.filter(pk=item.pk).update(row_version=F("row_version") + 1)
 
     sent, skipped = store.send_batch(run, plan, [item.pk])
-    if skipped:
+    if skipped:  # Raise, so that the edit of a letter that was not sent is rolled back.
         item.refresh_from_db()
         raise PatchMismatch(item.reason, **(item.reason_params or {}))
     return sent
@@ -195,7 +196,7 @@ def _apply(patch: Patch, letter: DeadLetter, payload: bytes, parameters: str) ->
     Raises:
         PatchMismatch: The letter may not be edited in this way, the patch does not fit, or the result is too large.
     """
-    if letter.source_table == Source.PERSPECTIVE:
+    if letter.source_table == Source.PERSPECTIVE:  # The payload is an event, which must not change.
         raise PatchMismatch(ItemReason.IMMUTABLE_EVENT)
     # Only a letter that was imported from another system has an `origin`.
     if letter.origin and letter.origin.get("is_read_only"):

@@ -1,6 +1,8 @@
 """Pause and resume all recovery, for some sources or for every source.
 
-A pause is a `SourcePause` row for one user and source. `lifecycle/pauses.py` reads and describes these rows.
+A pause is a `SourcePause` row for one user (`paused_by`) and one source (`value`). That table also stores the pauses of
+queues. To tell the two apart, a pause of recovery has the constant `RECOVERY` in the columns `source` and `kind`.
+`lifecycle/pauses.py` reads these rows.
 
 Pausing also withdraws the recoveries that are still queued. Their letters normally go back to waiting in a run or for
 their policy, so they are sent again after `resume` without further action. `Withdrawals.need_attention` counts the
@@ -135,7 +137,7 @@ def resume(
         reason: A comment for the audit log.
         force: Also end the pauses of other users. A deploy script can pass False, so that it does not end an operator's
             emergency pause.
-        seen_at: When the newest pause on the user's page began. Pauses that began later remain, even with `force`.
+        seen_at: The start of the newest pause that the user has seen. Later pauses remain, even with `force`.
 
     Raises:
         PermissionDenied: The user may not recover the letters of these sources.
@@ -187,6 +189,7 @@ def _authorize(user: Any, names: Sequence[str]) -> tuple[Actor, set[str]]:
     that is the single value `ALL_SOURCES`.
     """
     if not names:
+        # `allowed` is empty if the permission covers every source, or none. `authorize` rejects the second case.
         allowed = set(get_allowed_sources(user, permissions.RECOVER).names or ()) - {ALL_SOURCES}
         actor = authorize(user, permissions.RECOVER, sources=allowed or None)
         return actor, allowed or {ALL_SOURCES}
@@ -194,7 +197,8 @@ def _authorize(user: Any, names: Sequence[str]) -> tuple[Actor, set[str]]:
     actor = authorize(user, permissions.RECOVER, sources=tables)
     if "" in tables or any(table != make_storable(table) for table in tables):
         raise field_error("sources", _("must each name one source"))
-    if INBOX in tables:  # The `BROKER` letters were rejected on their way to the inbox, and are recovered into it.
+    # The inbox includes `BROKER`, whose letters were rejected on their way to the inbox and are recovered into it.
+    if INBOX in tables:
         return actor, tables | {BROKER}
     return actor, tables
 
@@ -210,13 +214,15 @@ def withdraw_queued(sources: Collection[str] = (ALL_SOURCES,)) -> Withdrawals:
     recovering = DeadLetter.objects.filter(paused.as_filter(), recovery_status=RECOVERING)
     if ALL_SOURCES not in sources:
         recovering = recovering.filter(source_table__in=sources)
+    # `redelivered_at` is set once another system has accepted the message, which can then no longer be withdrawn.
     queued = recovering.filter(redelivered_at=None).order_by("-last_recovery_at")
     withdrawn, need_attention = _withdraw(list(queued.values_list("pk", flat=True)[:MAX_CANCELLED]))
+    # `recovering` is evaluated only now, so it counts the letters that were not withdrawn.
     return Withdrawals(withdrawn=withdrawn, need_attention=need_attention, too_late=recovering.count())
 
 
 def withdraw_returned(*, letter_ids: Sequence[UUID], **_kwargs: Any) -> None:
-    """Withdraw the recoveries of these letters, which are back in their queue, if their source is paused.
+    """Withdraw the recoveries that have returned to their queue after a failed attempt, if their source is paused.
 
     A pause cannot withdraw a recovery that is already running. If that attempt fails, the message returns to its queue,
     and the signal `recoveries_returned` calls this function to prevent another attempt.
@@ -227,8 +233,8 @@ def withdraw_returned(*, letter_ids: Sequence[UUID], **_kwargs: Any) -> None:
 def _withdraw(letter_ids: Sequence[UUID]) -> tuple[int, int]:
     """Withdraw the recoveries of these letters, if they are still queued and their source is paused.
 
-    After the pause, most letters are sent again by their run or their policy. Letters that an operator has sent may
-    have neither, so this function starts a run for them.
+    After the pause, most letters are sent again by their run or their policy. A letter that an operator has sent may
+    have no active run and no policy, so this function starts a run for such letters.
 
     Return the number of withdrawn recoveries, and how many of them an operator must still start again by hand.
     """
@@ -236,9 +242,13 @@ def _withdraw(letter_ids: Sequence[UUID]) -> tuple[int, int]:
     for start in range(0, len(letter_ids), CANCEL_BATCH_ROWS):
         batch = uuid_array(letter_ids[start : start + CANCEL_BATCH_ROWS])
         rows += fetch_all("SELECT * FROM deadletters_withdraw_paused(%s::uuid[])", [batch])
+    # Each row is a withdrawn letter, in one of three cases:
+    # - `is_waiting`: Its run or policy will send it again.
+    # - `needs_run`: It gets a new run below.
+    # - Neither: An operator must recover it again.
     waiting = len([row for row in rows if row.is_waiting])
-    # A run has one actor and one plan, so group the letters. `is_due` means that a task must not wait for its ETA
-    # again.
+    # A run has one actor and one plan, so group the letters. `is_due` means that a task's ETA has passed or was
+    # overridden by an operator, so the new run must not wait for it.
     without_run = defaultdict(list)
     for row in rows:
         if row.needs_run:

@@ -55,11 +55,11 @@ class Plan:
         include_held: Also send held letters, whatever the reason for their hold.
         skip_warned: Skip letters that have warnings, instead of acknowledging them.
         skip_noted: When the run is started, skip and hold the letters that have a note. See `noted`.
-        by_name: A worker can refuse a letter's positional arguments if the task's parameters have changed. With this
-            option, it passes those arguments under the parameter names that were stored with the letter.
+        by_name: Make the worker pass a task's positional arguments by the parameter names stored with the letter. This
+            is for letters that a worker has refused, because the task's parameters have changed since the failure.
         by_position: The alternative to `by_name`. The worker passes the arguments in their stored order.
-        refused_signatures: Identifies the letters to which `by_name` or `by_position` applies, by source, task and
-            parameter names. The list is stored because sending a letter removes the record of its refusal.
+        refused_signatures: The signatures (source, task and parameter names) to which `by_name` or `by_position`
+            applies. The list is stored because sending a letter removes the record of its refusal.
         starts_at: The start time, or None to start immediately.
     """
 
@@ -128,6 +128,7 @@ class Plan:
         """Return how many letters may be in flight after the canary, once `succeeded` letters have succeeded."""
         if self.canary == 0 or self.ramp == 0:
             return self.in_flight
+        # Each success adds `ramp - 1` places. With a `ramp` of 4, 5 successes turn a window of 5 into 5 + 3 * 5 = 20.
         return min(self.canary + int((self.ramp - 1) * succeeded), self.in_flight)
 
     def get_success_limit(self) -> int:

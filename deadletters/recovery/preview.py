@@ -151,6 +151,7 @@ class Preview:
     """The summary of a prepared run's letters and risks. A section is None if its query failed or timed out.
 
     Attributes:
+        unsendable: Counts the letters that the run would probably skip, because they are changed, held or in flight.
         call_choices: A worker can refuse a letter's arguments if the task's parameters have changed. These are the
             operator's choices for passing such arguments, such as by name.
         scan_limit: For a run that is too large to examine fully, the number of letters examined. Otherwise None.
@@ -241,9 +242,10 @@ def _load(query: Callable[..., T], *args: Any) -> T | None:
 
 
 def _find_call_choices(run_id: UUID) -> list[CallChoice]:
-    """Return the choices for passing arguments that a worker has refused, such as by name or by position.
+    """Return the ways in which the operator can pass refused arguments, such as by name or by position.
 
-    Letters with the same source, task and parameter names share their choices, so only one of them is read.
+    A worker can refuse a letter's arguments if the task's parameters have changed. Letters with the same *signature*
+    (source, task and parameter names) have the same choices, so one letter is read for each signature.
     """
     choices: list[CallChoice] = []
     for row in queries.find_refused_signatures(run_id):
@@ -269,9 +271,9 @@ def _find_risks(
     run_id: UUID, type_counts: Sequence[TypeCount], errors: Sequence[ErrorCount] | None, now: datetime
 ) -> Iterator[Risk]:
     """Yield each risk that affects at least one letter, and each risk whose check has failed."""
-    task_risks = _load(risks.find_task_risks, run_id)
+    task_risks = _load(risks.find_task_risks, run_id)  # One query checks the four risks on the next line.
     failed_task_risks = dict.fromkeys(["linked", "unchecked", "unnamed", "refused"])
-    results = {  # None means that the check has failed.
+    results = {  # `_RISK_LABELS` explains each key. A value of None means that the check has failed.
         "handled_before": _load(risks.find_handled_before, run_id),
         "scheduled": _load(risks.find_scheduled, run_id, now),
         "expected": _load(risks.find_expected, run_id),
@@ -291,6 +293,7 @@ def _find_risks(
     if workers is None:
         results["unhandled"] = None
     elif any(worker.is_alive for worker in workers):
+        # `get_handled_lanes` returns the message types and perspectives that the live workers handle.
         results["unhandled"] = risks.find_unhandled(type_counts, get_handled_lanes(workers))
     else:
         yield _build_risk("no_worker", Affected(count=sum(row.count for row in type_counts)))

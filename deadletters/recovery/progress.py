@@ -111,6 +111,7 @@ class Progress:
         if self.is_waiting_for_canary:
             text = _("Waiting for the error to clear")
         elif self.canary:
+            # `size` is the number of canaries to expect. A small run may have fewer letters than its plan has canaries.
             # Leave out the canaries that timed out, because the run may have sent other letters in their place.
             timed_out = self.counts.get(ItemState.TIMED_OUT, 0)
             size = min(self.canary, self.total - timed_out - self.counts.get(ItemState.SKIPPED, 0))

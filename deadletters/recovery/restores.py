@@ -35,8 +35,8 @@ class RestoreResult(NamedTuple):
 def hold_backup(*, user: Any, reason: str = "") -> RestoreResult:
     """After a database restore, stop all recovery runs, hold every unresolved letter, and add a note to each letter.
 
-    Celery tasks that were running at the time of the backup are flagged too, because they may have finished since. If a
-    flagged task is later reported as lost, its letter is held as well.
+    Celery tasks that were running at the time of the backup may have finished since, so they are flagged with
+    `is_restored`. If a flagged task is later reported as lost, its letter is held as well.
 
     Each batch is its own transaction, and it is safe to call this function again.
 
@@ -47,6 +47,7 @@ def hold_backup(*, user: Any, reason: str = "") -> RestoreResult:
     TaskDelivery.objects.running().update(is_restored=True)
     held = 0
     cancellation = Cancellation()
+    # A run that has a `stop_reason` is already stopping.
     runs = RecoveryRun.objects.filter(stop_reason="").exclude(state__in=[RunState.STOPPED, RunState.FINISHED])
     run_ids = list(runs.values_list("pk", flat=True))
     for run_id in run_ids:

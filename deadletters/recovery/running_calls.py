@@ -1,8 +1,11 @@
 """Keep a run from sending a call while an identical call may still be running.
 
-A call may be running if it is in flight, or if its *outcome is unknown*: the recovery has ended, for example with a
-timeout, but its message may have reached a consumer that has not reported a result. A *recovery token* is the row that
-tracks one such message, and the SQL function `deadletters_awaits_outcome` tells whether its result is still missing.
+A call may be running in two cases:
+
+- It is in flight.
+- Its *outcome is unknown*. The recovery has ended, for example with a timeout, but a consumer may still have its
+  message. A *recovery token* tracks that message, and the SQL function `deadletters_awaits_outcome` tells whether the
+  token still awaits the consumer's result.
 
 `RawSQL` accepts only positional parameters, so each subquery is returned together with its parameters. `OFFSET 0` keeps
 PostgreSQL from flattening a subquery into a join, so that it looks up each row by its key.
@@ -31,6 +34,7 @@ def has_no_running_call(run: RecoveryRun) -> RawSQL:
     # Calls in flight are read from both the items and the letters, because each table misses some:
     # - After a patch has edited a letter, only its item has the original `call_id`.
     # - If a recovery has no run, or its item has timed out, only the letter shows that it is still under way.
+    # `array_remove` drops the NULLs, because a single NULL would keep `NOT IN` from matching any item.
     unknown_calls_sql, params = _select_unknown_calls(run)
     sql = f"""
         call_id IS NULL OR call_id NOT IN (SELECT unnest(array_remove(ARRAY(
@@ -62,9 +66,12 @@ def _select_unknown_calls(run: RecoveryRun) -> Subquery:
 def _select_own_unknown_calls(run: RecoveryRun) -> Subquery:
     """Return SQL that selects the calls which `run` itself has sent, and whose outcome is unknown.
 
-    The outcome is unknown if the item has timed out, or if sending failed but the message may have been published
-    anyway. There is no time limit, so the run never repeats these calls. For a policy's run, the SQL selects nothing.
+    There is no time limit, so the run never repeats these calls. For a policy's run, the SQL selects nothing.
     """
+    # An item's outcome is unknown in two cases:
+    # - It has timed out.
+    # - It was refused or interrupted ('refused'), or has failed as a separate letter ('other_letter'), but one of its
+    #   tokens still awaits a result. That token's message may yet run.
     sql = """
         SELECT i.call_id FROM deadletters_recovery_items i
          WHERE i.run_id = %s AND i.state IN ('timed_out', 'failed_differently') AND i.call_id IS NOT NULL
@@ -85,13 +92,15 @@ def _select_recent_unknown_calls(run: RecoveryRun) -> Subquery:
     The recovery may belong to any run, or to none. A call is left out if the operator who started `run` has accepted
     the risk of repeating it.
     """
-    # The first subquery yields the call id of an open or held letter, and NULL for any other letter.
+    # An occurrence (`o`) records one failure of a letter and the recovery that followed. `EXISTS` keeps the recoveries
+    # whose token still awaits a result. Each yields its letter's call id, or NULL if the letter is neither open
+    # (PENDING) nor held.
     #
-    # `NOT EXISTS` checks whether the operator has accepted the risk. That needs all of these:
+    # `NOT EXISTS` leaves out a letter if the operator has accepted the risk. That needs all of these:
     # - `run` is a manual run that selected the letter after its recovery had ended. By starting the run, the operator
     #   has acknowledged the letter's warnings.
-    # - The run has not skipped the letter because of a warning.
-    # - None of the letter's warnings says to wait ('in_flight'). No run may override such a warning.
+    # - The run has not skipped the letter because of a warning (`i.reason`).
+    # - The letter has no warning with the restriction 'in_flight', which operators cannot override.
     sql = f"""
         SELECT (SELECT deadletters_get_call_id(l, l.destination) FROM wh_dead_letters l
                  WHERE l.dead_letter_id = o.dead_letter_id

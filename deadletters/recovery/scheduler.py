@@ -92,7 +92,7 @@ def process_letters(letter_ids: Sequence[UUID], now: datetime) -> None:
     decisions = decide(letter_ids, now=now)
     due = {letter_id: decision for letter_id, decision in decisions.items() if decision.is_due(now)}
     other_ids = list(decisions.keys() - due.keys())
-    apply_policies(other_ids, reschedule=False)
+    apply_policies(other_ids, reschedule=False)  # Do not compute the delays again.
     requested_ids = [letter_id for letter_id, decision in decisions.items() if decision.is_requested]
     if requested_ids:
         _start_requested_run(requested_ids, now)
@@ -138,7 +138,8 @@ def _lock_or_start_run(group_id: UUID, source: str, now: datetime) -> RecoveryRu
     assert run_id is not None  # `start_automatic` returns None only for a build retry.
     # The run starts as RUNNING and takes no snapshot of its scope, because policies may cover only some of its letters.
     # Its gate starts closed (`waiting_since`). The gate sends its own canaries, so the run skips the usual canary phase
-    # (`has_passed_canary`).
+    # (`has_passed_canary`). It inherits two times from the previous run: when the next canary may be sent, and when the
+    # gate last opened.
     RecoveryRun.objects.filter(pk=run_id).update(
         state=RunState.RUNNING,
         sources=[source],

@@ -70,7 +70,7 @@ def prepare(*, user: Any, scope: Scope, reason: str = "", group_id: UUID | None 
     sources = get_allowed_sources(user, permissions.RECOVER)
     if not sources.is_all and user.has_perm(permissions.RECOVER):  # The permission is limited to some sources.
         actor = authorize_selection(user, permissions.RECOVER, *snapshot.get_querysets(scope))
-    else:
+    else:  # The user has the permission for all sources or for none, so the letters make no difference.
         actor = authorize_selection(user, permissions.RECOVER)
 
     is_small = isinstance(scope, Letters)
@@ -82,6 +82,8 @@ def prepare(*, user: Any, scope: Scope, reason: str = "", group_id: UUID | None 
         actor=actor, action="run_prepare", run_id=run.pk, group_id=group_id, after=scope.as_json(), reason=reason
     )
     if destination:
+        # The destination is checked against `run.sources`. Until the snapshot, that field lists the sources that the
+        # user may recover, so narrow it to the sources of the selected letters.
         run.sources = sorted(source for source in _find_sources(scope) if source in sources)
         _save_destination(user, run, destination, reason)
     if is_small:
@@ -268,6 +270,7 @@ def _count_to_skip(run_id: UUID, plan: Plan) -> int:
 def pause(*, user: Any, run_id: UUID, reason: str = "") -> None:
     """Stop sending until the run is resumed, and withdraw the recoveries that are still queued."""
     actor, run = _authorize_and_lock(user, run_id)
+    # A READY run with `starts_at` has been started, and only waits for its start time or for the dispatcher.
     if run.state != RunState.RUNNING and not (run.state == RunState.READY and run.starts_at):
         raise _state_error(_("The run is not running."), "not_running")
     store.update_run(run_id, state=RunState.PAUSED)
@@ -281,17 +284,21 @@ def pause(*, user: Any, run_id: UUID, reason: str = "") -> None:
 def resume(*, user: Any, run_id: UUID, reason: str = "") -> None:
     """Continue a paused run.
 
-    The run may have paused itself, because its canaries might have failed unnoticed. Resuming then accepts the canaries
-    as passed. If too many are known to have failed by now, the run stops instead.
+    A run pauses itself if its canaries might have failed unnoticed. Resuming such a run accepts its canaries as passed,
+    unless too many are known to have failed by now. In that case, the run stops.
     """
     actor, run = _authorize_and_lock(user, run_id)
     if run.state != RunState.PAUSED:
         raise _state_error(_("The run is not paused."), "not_paused")
     state = RunState.RUNNING if run.started_at else RunState.READY
-    if run.pause_reason:
+    if run.pause_reason:  # The run has paused itself. A user's pause has no `pause_reason`.
         plan = runs.get_plan(run)
         has_passed = plan is not None and not ItemCounts.load(run, plan).get_stop_reason(run, plan)
         store.update_run(run_id, pause_reason="", has_passed_canary=has_passed)
+    # Reset these fields, so that the time spent paused does not count:
+    # - `interrupted_at` restarts the time limit for the letters that wait in a policy's run.
+    # - `rate_tokens` and `rate_refilled_at` empty the rate limiter's token bucket, which prevents a burst.
+    # - `failing_since` is cleared. The dispatcher stops a run whose steps have kept raising errors since that time.
     refilled_at = Now() if run.started_at else None
     store.update_run(
         run_id, state=state, interrupted_at=Now(), rate_tokens=0, rate_refilled_at=refilled_at, failing_since=None
@@ -307,7 +314,7 @@ def end_wait(*, user: Any, run_id: UUID, reason: str = "", seen_at: datetime | N
     - A policy's run that waits for an error to clear sends its next canary, if a letter is due.
     - A run that waits to see whether unconfirmed canaries fail again ends its canary phase. It still pauses if those
       canaries might have failed unnoticed.
-    - If the run waits for outcomes, the items in flight time out. They count neither as failures nor as successes, so
+    - A run that waits for outcomes times out its items in flight. They count neither as failures nor as successes, so
       the run replaces any canaries among them with other letters.
 
     `seen_at` is when the user saw the wait. A wait that began later, and letters that were sent later, are not
@@ -351,19 +358,22 @@ def stop(*, user: Any, run_id: UUID, reason: str = "") -> Cancellation:
         return cancellation
     unsent = runs.count_waiting(run_id)
     store.set_stop_reason(run_id, StopReason.BY_USER, user=actor.name)
-    store.update_run(run_id, state=RunState.RUNNING)  # The dispatcher continues if there is more than one batch.
+    # `continue_stopping` skips only one batch of waiting items. Set RUNNING, so that the dispatcher handles the rest.
+    store.update_run(run_id, state=RunState.RUNNING)
     continue_stopping(RecoveryRun.objects.get(pk=run_id))
     _audit_and_wake(actor, run, "run_stop", {"not_sent": unsent, **cancellation.as_json()}, reason)
     return cancellation
 
 
 def describe_unconfirmed_calls(run: RecoveryRun) -> str:
-    """Return the names of the run's sources in which a call's success would not be confirmed, or "" for none.
+    """Return the names of the run's sources whose consumers do not report successes, or "" if there are none.
 
     The plan option `Duplicates.NEWEST` cannot work in these sources, because the run would never learn that the newest
     call has succeeded. A source is listed only if it has a waiting item with a `call_id`.
     """
     calls = run.items.filter(state=ItemState.WAITING, call_id__isnull=False).values("dead_letter_id")
+    # A receipt is a consumer's report of a success. The three built-in sources below need none, because this project's
+    # own workers handle their messages.
     with_receipts = {name for name, connector in load_all_connectors().items() if connector.sends_receipts}
     confirming_sources = with_receipts | {INBOX, BROKER, PERSPECTIVES}
     unconfirmed = set(run.sources or ()) - confirming_sources
@@ -373,7 +383,8 @@ def describe_unconfirmed_calls(run: RecoveryRun) -> str:
 
 
 def _create_run(scope: Scope, plan: Plan, actor: Actor, reason: str, **fields: Any) -> RecoveryRun:
-    if isinstance(scope, Matching):  # The preview must show the boundaries that the snapshot uses.
+    # Make relative times in the filter absolute, so that the preview shows the same period that the snapshot uses.
+    if isinstance(scope, Matching):
         scope = Matching(filters=scope.filters.with_absolute_times(timezone.now()))
     with translation.override("en"):  # Stored text must not depend on the current user's language.
         description = scope.describe()
@@ -457,13 +468,15 @@ def _check_plan(user: Any, run: RecoveryRun, plan: Plan) -> None:
 def _get_chosen_signatures(run_id: UUID, plan: Plan) -> list[str]:
     """Return the signatures of the letters to which the plan's option `by_name` or `by_position` applies.
 
-    These options say how to pass arguments that a worker has refused. A signature is a source, a task and the stored
-    parameter names. The option applies to every letter that has the same signature as a refused letter of the run.
+    A *signature* is a letter's source, task and stored parameter names. If the task's parameters have changed, a worker
+    can refuse the letter. The chosen option tells the worker how to pass the arguments instead. It applies to every
+    letter that has the same signature as a refused letter of the run.
 
     Raises:
         ValidationError: The option would apply to none of the letters that the run sends.
     """
     option = "by_name" if plan.by_name else "by_position"
+    # Each row is one signature. `fits_by_name` means that the worker would accept its arguments by name.
     rows = [row for row in preview.find_refused_signatures(run_id) if plan.by_position or row.fits_by_name]
     if not rows:
         raise field_error(option, _("applies only if a worker refused a letter's arguments and offered this option"))

@@ -34,15 +34,23 @@ MAX_FINGERPRINTS = 100
 """A run without a group stores up to this many error fingerprints, so that the pages of its groups can find it."""
 MAX_WARNINGS = 100
 
-# Creates an item for each selected letter. Returns the number of letters, and the list of their sources. That list
-# omits the sources that the user may not recover. The query has three steps:
+# Creates an item for each selected letter. `_insert_items` describes the result. The query has three steps:
 #   letters   reads the letters, and decides which ones are skipped from the start.
-#   numbered  gives them their positions. Tasks that are scheduled for later come last.
+#   numbered  gives them their positions. Tasks that are scheduled for later (they have an `eta`) come last.
 #   inserted  writes the items.
 #
-# `_insert_items` fills in the braces: {selection} is a query for the letters' ids, {recoveries} is `_RECOVERIES_SQL` or
-# 0, and {status} is `RecoveryStatus`. The ORM compiles the selection with positional parameters, which cannot be mixed
-# with named ones. Each %s therefore has its name in a comment.
+# Three of the skip reasons need an explanation:
+#   not_permitted   The letter's source is not in `run.sources`, which are the sources that the user may recover.
+#   no_destination  An imported letter (one with an `origin`) has no queue to go to. Such a letter is skipped if the
+#                   run names no destination either, or if the import has marked the letter as unrecoverable.
+#   in_flight       A warning says that recovery must wait. This reason comes from the last branch of the CASE. That
+#                   branch ignores the result 'has_warnings', because an operator can acknowledge ordinary warnings.
+#
+# `_insert_items` fills in the braces:
+#   {selection}   A query for the letters' ids. The ORM compiles it with positional parameters, so the other parameters
+#                 are positional too. Each %s has its name in a comment.
+#   {recoveries}  A sort key: `_RECOVERIES_SQL` for a build retry, and 0 for any other run.
+#   {status}      The enum `RecoveryStatus`.
 #
 # An item's id is a hash of the run id followed by the item's number, which keeps a run's index entries adjacent.
 # "LATERAL (... LIMIT 1)" forces a lookup by key. With outdated statistics, a join may take quadratic time.
@@ -94,7 +102,8 @@ SELECT count(*), array_agg(DISTINCT source_table) FILTER (WHERE skip_reason IS D
 """
 
 # A build retry first sends the letters that have had the fewest recoveries, so that letters which can never succeed do
-# not use up its canaries after every deploy. The running maximum keeps a letter behind the earlier ones of its stream.
+# not use up its canaries after every deploy. Within a stream, the sort key is the running maximum, which keeps the
+# stream in order. For example, letters with 0, 3 and 1 recoveries get the keys 0, 3 and 3.
 _RECOVERIES_SQL = """
 max(recoveries_total) OVER (
     PARTITION BY coalesce(stream_id, dead_letter_id) ORDER BY queue_position, dead_lettered_at, dead_letter_id)
@@ -115,7 +124,8 @@ SELECT gen_random_uuid(), %(run)s, selected.id, %(offset)s + row_number() OVER (
 # 7 becomes 2**40 + 7. `position % TRIED_POSITION` gives back the original position.
 #
 # This query returns the highest original position in a run. To use the index on (state, position), it looks at each
-# state separately. For each state it takes two maxima (`bound`): of the items that have not moved, and of all items.
+# state separately, and takes two maxima. The first `bound` gives the last unmoved item, and the second gives the last
+# moved item. Either can have the higher original position.
 _LAST_POSITION_SQL = """
 SELECT coalesce(max(last.position %% %(tried)s), 0)
   FROM unnest(%(states)s::text[]) AS s(state), unnest(ARRAY[%(tried)s, 2 * %(tried)s::bigint]) AS bound
@@ -125,7 +135,9 @@ SELECT coalesce(max(last.position %% %(tried)s), 0)
 """
 
 # Makes the items of a policy's run wait again, with the current version of their letters. See `gate` for such runs.
-# The parameter `counts` is a JSON object that maps each letter id to its remaining sends.
+# The parameter `counts` is a JSON object that maps each letter id to its remaining sends, and `tried` is
+# `TRIED_POSITION`. Items in flight are left alone. "IS TRUE" hides two conditions from the planner, so that it looks
+# up the items by their letter ids.
 _WAIT_AGAIN_SQL = """
 UPDATE deadletters_recovery_items i
    SET (cycle, row_version, call_id) = (
@@ -154,8 +166,8 @@ _WARNED_ITEMS_SQL = """
        AND cardinality(w.warnings) > 0
 """
 
-# One row for each distinct warning, blocking ones first, with one letter that has it. Every row repeats two totals: the
-# number of distinct warnings, and the number of letters with a blocking warning.
+# Returns one row for each distinct warning, with an example letter. Blocking warnings come first, and then the most
+# frequent. Every row repeats two totals: `distinct_warnings`, and the number of `letters` with a blocking warning.
 _WARNINGS_SQL = f"""
 WITH items AS MATERIALIZED ({_WARNED_ITEMS_SQL})
 SELECT warning, min(dead_letter_id::text)::uuid AS letter_id,
@@ -197,6 +209,7 @@ def take_snapshot(run: RecoveryRun) -> None:
     elif count == 0:
         _end(run, RunState.FINISHED, StopReason.NO_MATCHES)
     else:
+        # A run without a group stores its letters' most common fingerprints. See `MAX_FINGERPRINTS`.
         counts = run.items.exclude(fingerprint=None).values("fingerprint").annotate(count=Count("*"))
         most_common = counts.order_by("-count", "fingerprint")[:MAX_FINGERPRINTS]
         fingerprints = [] if run.group_id else [row["fingerprint"] for row in most_common]
@@ -233,12 +246,15 @@ def _end(run: RecoveryRun, state: RunState, reason: StopReason, **params: object
 def _insert_items(run: RecoveryRun, scope: Scope, after: int = 0) -> tuple[int, list[str] | None]:
     """Create an item for each letter in `scope`, with positions that start at `after` + 1.
 
-    Return the number of items, and a list of the letters' sources. The list omits the sources that the user may not
-    recover, and is None instead of empty. At most `MAX_ITEMS` + 1 letters are read, so that the caller can tell if
-    there are too many.
+    At most `MAX_ITEMS` + 1 letters are read, so that the caller can tell if there are too many.
+
+    Returns:
+        `(count, sources)`. `count` is the number of items. `sources` lists those of the letters' sources that the user
+        may recover, or is None if there are none.
     """
     querysets = get_querysets(scope)
     for queryset in querysets:
+        # Update any destinations that a change to a connector's settings has made out of date.
         destinations.refresh(queryset, MAX_ITEMS)
 
     selects = []

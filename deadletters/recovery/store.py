@@ -60,7 +60,7 @@ def choose_items(run: RecoveryRun, plan: Plan, limit: int) -> list[UUID]:
     """Return the ids of up to `limit` waiting items that may be sent now, and may be in flight together.
 
     Of several identical calls, only the first is chosen. A plan with `Duplicates.CONCURRENT` lifts that limit.
-    Automatic runs and runs with a patch also get only one item of each stream.
+    For an automatic run, or a run with a patch, at most one item of each stream is chosen.
     """
     # This lock keeps two transactions from sending the same call. If another transaction has the lock, the loop below
     # stops at the first item that needs it.
@@ -85,8 +85,8 @@ def choose_items(run: RecoveryRun, plan: Plan, limit: int) -> list[UUID]:
 
 
 def _select_first_in_streams(items: QuerySet[RecoveryItem], limit: int) -> QuerySet[RecoveryItem]:
-    """Narrow `items` to those that are first in their stream."""
-    # The next `limit` items usually include such an item. Checking them first saves reading all the later items.
+    """Narrow `items` to those that are first in their stream, preferably among the next `limit` items."""
+    # The next `limit` items usually include a match. The later items are searched only if they do not.
     first_items = items.filter(IS_FIRST_IN_STREAM)
     next_ids = list(items.values_list("pk", flat=True)[:limit])
     next_items = first_items.filter(pk__in=next_ids)
@@ -147,17 +147,17 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
     if not lock_groups(item_ids):
         return {}, 0
     letter_ids = RecoveryItem.objects.filter(pk__in=item_ids).values("dead_letter_id")
-    if not run.destination:
+    if not run.destination:  # Each letter goes to its own destination, which may be out of date.
         destinations.refresh(DeadLetter.objects.filter(pk__in=letter_ids))
     # `warn_of_rerouting` adds the warning `MAY_NOT_RETURN` to a letter whose destination has changed since its import.
-    # A policy's run calls it before sending, so that the warning stops the send. Other runs call it afterwards, so that
+    # A policy's run calls it here, so that the warning stops the send. Other runs call it below, after sending, so that
     # the warning only affects how their canaries are judged.
     if run.has_gate:
         destinations.warn_of_rerouting(DeadLetter.objects.filter(pk__in=letter_ids))
     if plan.is_in_canary(run):
         RecoveryItem.objects.filter(pk__in=item_ids, is_canary=False).update(is_canary=True)
 
-    build = run.generation if run.is_build_retry else None
+    build = run.generation if run.is_build_retry else None  # `generation` is the name of the deployed build.
     timeout = timedelta(seconds=plan.deadline_seconds)
     params: list[Any] = [item_ids, run.actor, run.kind, build, timeout, plan.include_held]
     counts = dict(fetch_all("SELECT * FROM deadletters_send_recovery_items(%s, %s, %s, %s, %s, %s)", params))
@@ -177,8 +177,9 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
 def _save_argument_choice(plan: Plan, item_ids: list[UUID]) -> None:
     """Copy the plan's `by_name` and `by_position` to the `RecoveryToken` of each item that was just sent.
 
-    These options say how to pass arguments that a worker has refused. They apply only to the letters whose source, task
-    and parameter names are in `plan.refused_signatures`.
+    A `RecoveryToken` is the row that tracks one sent message. The options tell the worker how to pass a task's
+    arguments after its parameters have changed. They apply only to the letters whose signature (source, task and
+    parameter names) is in `plan.refused_signatures`.
     """
     letter_ids = RecoveryItem.objects.filter(pk__in=item_ids).values("dead_letter_id")
     letters = DeadLetter.objects.alias(signature=RawSQL(SIGNATURE_SQL, [], TextField()))  # noqa: S611 - a constant
@@ -205,7 +206,7 @@ def lock_groups(item_ids: list[UUID]) -> bool:
 # 3. The UPDATE orders by that `rank`, and so takes one letter of each type and target before a second of any.
 #
 # There are three special cases:
-# - If a destination keeps messages in order, its oldest letters are chosen whatever their type.
+# - If a destination keeps messages in order (`KEEPS_ORDER_SQL`), its oldest letters are chosen whatever their type.
 # - Letters that may not return get their own canary, because the success of other letters says nothing about them.
 # - In a build retry, letters that have been retried before are chosen last (`goes_last`). Letters that may not return
 #   are exempt, because the run would pause if they had no canary.
@@ -254,6 +255,8 @@ def get_items_with_eta(run: RecoveryRun) -> QuerySet[RecoveryItem]:
 
     Items that are delayed for another reason, such as a retry or `Delay`, are left out.
     """
+    # `delayed_until` is set for every kind of delay. Only an ETA or a retry also sets `due_at` on the item's
+    # `RecoveryToken`, and `is_retrying=False` rules out the retry.
     tokens = RecoveryToken.objects.filter(dead_letter=OuterRef("dead_letter_id"), item_id=OuterRef("pk"))
     items = run.items.filter(state=ItemState.SENT, delayed_until__isnull=False, is_retrying=False)
     return items.filter(Exists(tokens.filter(due_at__isnull=False)))
@@ -282,9 +285,10 @@ def withdraw_items(run_id: UUID) -> int:
 
 
 def time_out_items(run_id: UUID, sent_by: datetime) -> int:
-    """Time out up to `MAX_ENDED_ITEMS` items in flight that were sent by the time `sent_by`. Return their number.
+    """Time out the items in flight that were sent at or before `sent_by`, and return their number.
 
-    This is for an operator who ends a run's wait, so the items do not count as failures.
+    This is for an operator who ends a run's wait, so the items do not count as failures. One call ends at most
+    `MAX_ENDED_ITEMS` items.
     """
     return int(fetch_value("SELECT deadletters_end_wait(%s, %s, %s)", [run_id, sent_by, MAX_ENDED_ITEMS]))
 

@@ -47,7 +47,8 @@ def sweep() -> int:
     # First withdraw any recoveries that are still queued for a paused source, so that they do not time out below.
     with transaction.atomic():
         total = pausing.withdraw_queued().withdrawn
-    # End the recoveries for remote workers whose claim has expired or is obsolete, or whose source has been removed.
+    # The workers of other services claim their recoveries over HTTP. End such a recovery if its claim has expired or is
+    # obsolete, or if its source has been removed.
     for _ in range(MAX_BATCHES):
         with transaction.atomic():
             count = claims.end_abandoned(BATCH_ROWS)

@@ -1,7 +1,9 @@
 """Explain what a run is waiting for.
 
-`get_wait` describes the wait to the user. The dispatcher also relies on `get_observation` and `may_hide_failure` to
-decide whether a run may pass its canary phase.
+Start with `get_wait`, which finds the reason that is shown to the user.
+
+The dispatcher uses two other functions to decide whether a run may pass its canary phase. `get_observation` says
+whether unconfirmed canaries could still fail. `may_hide_failure` says whether a failure could go unnoticed.
 """
 
 from collections.abc import Sequence
@@ -110,7 +112,7 @@ def get_wait(run: RecoveryRun) -> Wait | None:
         return Wait(kind=WaitKind.SCHEDULE_DISABLED, since=run.started_at or now)
     if wait := _get_pause_wait(run, plan):
         return wait
-    if gate_closed_at := run.waiting_since:
+    if gate_closed_at := run.waiting_since:  # Set only while the gate of a policy's run is closed.
         return _get_gate_wait(run, plan, now, since=gate_closed_at)
     return _get_window_wait(run, plan, now)
 
@@ -118,8 +120,10 @@ def get_wait(run: RecoveryRun) -> Wait | None:
 def _get_pause_wait(run: RecoveryRun, plan: Plan) -> Wait | None:
     """Return a `Wait` if a pause of recovery keeps the run from sending any of its letters. Otherwise None."""
     pause = get_recovery_pauses().filter(value__in=[ALL_SOURCES, *(run.sources or ())]).first()
+    # A pause matters only to a run with letters left to send. A policy's run can gain letters at any time.
     if pause is None or not (run.has_gate or run.items.filter(state=ItemState.WAITING).exists()):
         return None
+    # If only some sources are paused, the run may still be able to send the letters of the others.
     if pause.value != ALL_SOURCES and store.get_sendable_items(run, plan).exists():
         return None
     return Wait(kind=WaitKind.RECOVERY_PAUSED, since=pause.paused_at)
@@ -130,13 +134,15 @@ def _get_window_wait(run: RecoveryRun, plan: Plan, now: datetime) -> Wait | None
     counts = ItemCounts.load(run, plan)
     can_judge_canaries = counts.can_judge_canaries(run, plan)
     if not run.has_gate and counts.get_stop_reason(run, plan):
-        return None
-    if can_judge_canaries and counts.waiting:
+        return None  # The run stops in its next step. A policy's run would close its gate instead.
+    if can_judge_canaries and counts.waiting:  # The canaries have their outcomes, but some may be unconfirmed.
         return get_observation(run, plan)
     can_send = counts.waiting and counts.get_capacity(run, plan) > 0
-    if not can_send:
+    if not can_send:  # Everything has been sent, or the window is full.
         return _get_outcome_wait(run, plan, now, counts.next_extra_at)
     if not store.get_sendable_items(run, plan).exists():
+        # The window has room, but every waiting item is blocked. If the run has nothing in flight, assume that the
+        # cause is an identical call outside this run.
         wait = _get_outcome_wait(run, plan, now)
         return wait or Wait(kind=WaitKind.SAME_CALL, since=run.started_at or now)
     return _get_rate_wait(run, plan, now)
@@ -170,6 +176,7 @@ def _get_gate_wait(run: RecoveryRun, plan: Plan, now: datetime, *, since: dateti
 def _get_rate_wait(run: RecoveryRun, plan: Plan, now: datetime) -> Wait | None:
     """Return a `Wait` if the rate limit does not allow another letter yet. Otherwise None."""
     if plan.rate and run.rate_refilled_at:
+        # The limit is a token bucket, which held `rate_tokens` at `rate_refilled_at`. A letter needs one whole token.
         until = run.rate_refilled_at + timedelta(seconds=max(1 - run.rate_tokens, 0) / plan.rate)
         if until > now:
             return Wait(kind=WaitKind.RATE, since=run.rate_refilled_at, until=until)
@@ -177,19 +184,21 @@ def _get_rate_wait(run: RecoveryRun, plan: Plan, now: datetime) -> Wait | None:
 
 
 def may_hide_failure(run: RecoveryRun) -> bool:
-    """Return True if the run's canaries could seem successful although some of its letters fail unnoticed.
+    """Return True if some of the run's letters could fail again without the run noticing.
 
-    This concerns letters with the warning `MAY_NOT_RETURN`. If such a letter fails again, the failure may never be
-    reported, so silence does not mean success. The result is True in either of these cases:
+    Only letters with the warning `MAY_NOT_RETURN` are considered, because their failures may never be reported. The
+    result is True in either of these cases:
 
-    - Such a letter was sent, and is unconfirmed or has no outcome.
-    - Such letters are waiting, and none has had an outcome yet.
+    - One of these letters was sent, and is unconfirmed or has no outcome.
+    - Some of these letters are waiting to be sent, and none has had an outcome yet.
     """
     items = _get_items_that_may_not_return(run)
+    # An item that was lost with its worker (`CLAIM_LOST`) does not count for the first case.
     has_no_outcome = Q(state__in=[ItemState.SENT, ItemState.TIMED_OUT]) & ~Q(reason=ItemReason.CLAIM_LOST)
     if items.filter(_IS_UNCONFIRMED | has_no_outcome).exists():
         return True
     outcomes = [ItemState.RECOVERED, ItemState.REDELIVERED, ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY]
+    # A recovery that was refused or interrupted (`REFUSED`) does not count as an outcome for the second case.
     has_outcome = items.filter(state__in=outcomes).exclude(reason=ItemReason.REFUSED).exists()
     return not has_outcome and items.filter(state=ItemState.WAITING).exists()
 
@@ -206,16 +215,17 @@ def get_observation(run: RecoveryRun, plan: Plan) -> Wait | None:
     the setting `observation_seconds`. If a canary's connector polls for failures, the run then also waits for the
     connector's next complete import.
     """
-    # The outcomes of other letters say nothing about a canary that may not return, so wait for its own outcome or
-    # timeout.
+    # A canary with the warning `MAY_NOT_RETURN` is still in flight. The outcomes of other letters say nothing about
+    # it, so wait until it has its own outcome or times out.
     if _get_items_that_may_not_return(run).filter(state=ItemState.SENT).exists():
         return _get_outcome_wait(run, plan, database_now())
     canaries = run.items.filter(_IS_UNCONFIRMED)
     redelivered_at = canaries.aggregate(latest=Max("ended_at"))["latest"]
     if redelivered_at is None:
         return None
+    # A `RecoveryToken` tracks one sent message. Its `due_at` is the message's ETA, or the consumer's next attempt.
     tokens = RecoveryToken.objects.filter(dead_letter__in=canaries.values("dead_letter_id"), item_id__in=canaries)
-    # If a worker has reported that it will retry a canary, the observation starts when that retry is due.
+    # The observation starts only when the last canary is both delivered and due.
     due_at = tokens.aggregate(latest=Max("due_at"))["latest"] or redelivered_at
     observed_until = max(redelivered_at, due_at) + timedelta(seconds=conf().observation_seconds)
     if database_now() < observed_until:
@@ -223,6 +233,7 @@ def get_observation(run: RecoveryRun, plan: Plan) -> Wait | None:
     sources = DeadLetter.objects.filter(pk__in=canaries.values("dead_letter_id")).values_list("source_table", flat=True)
     connectors = get_connectors()
     polled = {source for source in sources if source in connectors and connectors[source].polls}
+    # `caught_up_at` records a connector's last complete import.
     imported = ConnectorState.objects.filter(caught_up_at__gte=observed_until).values_list("name", flat=True)
     # These sources have not yet imported all the failures of the observation period.
     if unobserved := polled - set(imported):
@@ -248,7 +259,7 @@ def _get_outcome_wait(run: RecoveryRun, plan: Plan, now: datetime, next_send_at:
         kind = WaitKind.PAUSED_QUEUE
     elif retrying:
         kind = WaitKind.RETRY
-    elif not sent.exclude(delayed_until__gt=now).exists():
+    elif not sent.exclude(delayed_until__gt=now).exists():  # Every item in flight is delayed.
         kind = WaitKind.DELAY
     elif plan.is_in_canary(run):
         kind = WaitKind.CANARY

@@ -45,13 +45,16 @@ FAILED = (ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY)
 # could move to a state that has been counted already, and its place in the window would seem free.
 #
 # Nearly all items are waiting or have succeeded, and counting them all would slow every step of a large run. Those two
-# counts therefore have a LIMIT, above which the exact number changes no decision. `ItemCounts` describes each column.
+# counts therefore have a LIMIT, above which the exact number changes no decision. Counting too few successes would
+# inflate the failure rate and could stop the run, so the limit for successes grows with each failure.
 #
-# The subquery `facts` names three conditions on an item:
-# - `keeps_place`: if the item is sent, it fills a place in the window. `ItemCounts.delayed` counts the others.
+# `ItemCounts` describes each column. The subquery `facts` names three conditions on an item:
+# - `keeps_place`: the item fills a place in the window while it is in flight. See `ItemCounts.delayed` for the rule.
 # - `is_recent`: the item was sent since the gate last opened. This is always true if the run has no `opened_at`.
-# - `is_excused`: the item does not count as a failure. An operator has ended the wait for it, its worker was lost, or
-#   it is a canary of a build retry that has passed its canary phase.
+# - `is_excused`: the item does not count as a failure, for one of these reasons:
+#     'wait_ended'        An operator has ended the wait for the item's outcome.
+#     'claim_lost'        The worker that had claimed the item's message was lost.
+#     `excuses_canaries`  The item is a canary of a build retry that has passed its canary phase.
 _COUNTS_SQL = """
 SELECT totals.*, waiting.count AS waiting, succeeded.count AS succeeded
   FROM (SELECT count(*) FILTER (WHERE state = 'sent' AND keeps_place) AS in_flight,
@@ -87,12 +90,14 @@ class ItemCounts:
     Attributes:
         waiting: Unsent items, counted up to the plan's in-flight limit.
         in_flight: Sent items without an outcome, excluding the delayed ones.
-        delayed: Sent items that have an ETA, or whose handler raised `Delay`. They take no place in the window.
-            Canaries count as `in_flight` instead. So do items that are retrying, because they may be about to fail.
+        delayed: Sent items that take no place in the window, because they have an ETA or their handler raised `Delay`.
+            Two kinds of items count as `in_flight` despite a delay: all items in the canary phase, and items that wait
+            for a retry, which may be about to fail.
         succeeded: Recovered and unconfirmed items. Counting stops once more successes would change no decision.
         failed: Failed and timed out items. Some are excused, for example if an operator has ended the wait for them.
-        lost: Items whose worker claimed the message and was then lost. They have neither succeeded nor failed.
-        overtaken: Items in flight that are probably lost, because they are overdue and a later item has an outcome.
+        lost: Items that timed out because their worker was lost after claiming the message. They are not `failed`.
+        overtaken: The `in_flight` items that are probably lost, because they are overdue and an item that was sent
+            later has an outcome. Unlike the `lost` items, they have not timed out yet.
         extra: The number of items that may be sent beyond the window, because an outcome is overdue.
         next_extra_at: When `extra` grows by one, if there is still no outcome.
         run_timestamp: The run's `dispatched_at` after this process's last step. If the run now has another value,
@@ -127,8 +132,8 @@ class ItemCounts:
         counts = cls(**fetch_all(_COUNTS_SQL, params)[0]._asdict())
         if _is_build_retry_in_canary(run, plan) and counts.failed + counts.in_flight >= MAX_BUILD_CANARIES:
             return counts  # No extra letter may be sent.
-        # `_count_overdue` can read the whole run, so call it only if its result could let another item be sent. The
-        # window of a large run soon reaches the plan's in-flight limit, which extra letters may not exceed.
+        # `_count_overdue` can read the whole run, so call it only if an extra letter could be sent. That requires a
+        # waiting item, and room below the plan's in-flight limit (`plan.in_flight`), which extra letters cannot exceed.
         is_below_limit = 0 < counts.in_flight < plan.in_flight
         if counts.waiting and is_below_limit and counts.get_window(run, plan) < plan.in_flight:
             counts._count_overdue(run, plan)
@@ -156,7 +161,8 @@ class ItemCounts:
 
         with_outcome = run.items.filter(state__in=[*_SUCCEEDED, *FAILED])
         last_sent_at = with_outcome.aggregate(at=Max("sent_at"))["at"]
-        # If no item has an outcome, nothing is overtaken, because no item is due before `oldest_due_at`.
+        # An item is overtaken if it is overdue, and became due before `last_sent_at`. If no item has an outcome,
+        # nothing is overtaken. `oldest_due_at` then serves as a cutoff that matches no item.
         overtaken_before = min(last_sent_at, overdue_cutoff) if last_sent_at else oldest_due_at
         is_overtaken = Q(due_at__lt=overtaken_before)
         totals = in_flight.aggregate(
@@ -194,7 +200,7 @@ class ItemCounts:
         return None
 
     def _keeps_losing_claims(self, run: RecoveryRun, plan: Plan) -> bool:
-        """Return True if the run should stop because workers keep crashing while they have claimed its messages.
+        """Return True if the run should stop because workers keep crashing after they claim its messages.
 
         Both of these must have happened since the run's latest success or failure:
 
@@ -208,9 +214,10 @@ class ItemCounts:
         if not (self.waiting and plan.stop_failures and self.lost >= plan.stop_failures):
             return False
         lost = run.items.filter(state=ItemState.TIMED_OUT, reason=ItemReason.CLAIM_LOST)
-        # Find the shortest series of recent losses that meets both conditions. Its first loss must have ended before
-        # the last lost item was sent, and the series must have `stop_failures` losses. Then check that no success or
-        # failure has come since the series began.
+        # A loss begins a series of crashes if it meets both conditions:
+        # - `precedes_another_lost_send`: another item was sent after this loss, and was lost too.
+        # - `starts_enough_losses`: there are at least `stop_failures` losses from this one onwards.
+        # The run stops if it has had no success or failure since the latest series began.
         last_sent_at = lost.order_by("-sent_at").values("sent_at")[:1]
         precedes_another_lost_send = Q(ended_at__lt=last_sent_at)
         loss_times = lost.order_by("-ended_at").values("ended_at")
@@ -254,9 +261,10 @@ class ItemCounts:
         Overdue outcomes enlarge the window (see `extra` and `overtaken`), but never beyond the plan's in-flight limit.
         """
         if self.can_judge_canaries(run, plan):
-            return 0
+            return 0  # Send nothing until the dispatcher has judged the canaries.
         max_in_flight = min(self.get_window(run, plan) + self.extra + self.overtaken, plan.in_flight)
         if _is_build_retry_in_canary(run, plan):
+            # Stay within `MAX_BUILD_CANARIES`, even if every canary in flight fails too.
             max_in_flight = min(max_in_flight, MAX_BUILD_CANARIES - self.failed)
         return max_in_flight - self.in_flight
 

@@ -13,6 +13,9 @@ Terms:
 - An *incident* (`Incident`) is one wave of an error in one lane. Each alert rule has its own incidents. A message can
   join an incident while it is still being retried. It stays in the incident as a dead letter, until it is *finished*:
   for example, recovered, given up or deleted.
+- *Earlier letters* are letters that existed already, and have now been held or have failed a recovery. They are not
+  new failures, so they get separate incidents, whose `has_own_failures` is False.
+- Messages are *open* if they are unfinished, and no operator has held or muted them.
 - An incident's *category* (`IncidentCategory`) is one of these:
   - an *outage*, which is a failure that is expected to clear by itself;
   - a `Terminal` failure, which the application has declared permanent;
@@ -21,7 +24,7 @@ Terms:
 - A failure is *lasting* if its message is a dead letter, or has kept failing for `rules.REPORT_AFTER`.
 - A handler *has its own backoff* if it sets its retry delays with `backoff`. Such a handler expects long outages.
 - A *cohort* is the set of an incident's messages that have the same error and state.
-- A *verdict* is the severity that a check decides for an incident. The highest severity is an *emergency*.
+- A *verdict* is the severity that a check decides for an incident: none, retrying, needs attention or *emergency*.
 - A *page* is the open `Alert` about an emergency, not a web page. Several incidents can share one page.
 - The *quiet period* (INCIDENT_QUIET_SECONDS) is the time without new failures after which the same error can start a
   new incident.

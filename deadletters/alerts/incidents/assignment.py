@@ -9,6 +9,9 @@ An `IncidentMessage` row links a message to its incident. The rows come about in
 Each alert rule keeps at most one assigned row for a message. A queued message stays in its incident when it becomes a
 letter, so it cannot page an operator twice. It moves only if its error changes category (`rules.leaves_incident`).
 
+Not every noted letter is a new failure. An *earlier letter* existed already, and has now been held or has failed a
+recovery. Unless it already belongs to an incident, it goes to a separate incident that has only earlier letters.
+
 The caller must lock the alert rule.
 """
 
@@ -60,15 +63,20 @@ UNREACHABLE_TITLE = "Destination unreachable"
 NOT_DRAINED_TITLE = "Overdue messages"
 
 # Reads a batch of the rows that the triggers have noted (`n`), each with its letter (`l`) and group (`g`). `known` is
-# the row that already links the same letter, or its queued message, to an incident. The computed columns are:
+# the row that already links the same letter, or its queued message, to an incident.
 #
-# - logged_failing_since: when the message began to fail, according to the delivery log.
-# - regressed_at: when the group was marked as regressed, if this failure is part of that regression.
-# - awaits_roll_up: the group is resolved, but the job that updates groups may be about to mark it as regressed.
+# `n.failed_at` is set for a new failure, and is NULL for an earlier letter. The computed columns are:
+#
+# - logged_failing_since: when the message began to fail, according to the delivery log. It is NULL for an imported
+#   letter (one with an `origin`), and for a letter that already has a `known` row.
+# - regressed_at: when the group was marked as regressed. It is NULL if the letter failed before the regression began,
+#   or before the last upgrade that regrouped errors (`upgraded_at`).
+# - awaits_roll_up: the group is resolved, but has changes in `deadletters_group_deltas` that the *roll-up* job has not
+#   applied yet. That job may mark the group as regressed.
 # - failed_again_after_deploy: an automatic retry after a deploy has failed with the same error as before.
-# - is_removed_without_block: an operator has removed the message from its queue, and it blocks no stream.
+# - is_removed_without_block: an operator has dead-lettered the message by hand. The letter blocks no stream, and the
+#   system does not hold it.
 #
-# `n.failed_at` is set for a new failure. It is NULL for other events, such as a failed recovery or a hold.
 # `rule_id + 0` keeps the planner from reading all rows of the rule. `docs/sql.md` explains `OFFSET 0`.
 _NOTED_LETTERS_SQL = f"""
 SELECT n.id, n.dead_letter_id, n.failed_at, n.first_failed_at AS noted_at,
@@ -126,7 +134,7 @@ class IncidentKey(NamedTuple):
 
     Attributes:
         error: The ID of the error's group. An error that has no group yet is identified by its fingerprint.
-        has_own_failures: True for incidents of new failures. False for incidents that only track older letters.
+        has_own_failures: True for incidents of new failures. False for incidents of earlier letters.
     """
 
     source: str
@@ -141,8 +149,8 @@ class Failure(NamedTuple):
 
     Attributes:
         fingerprint: Empty if the message's destination is unreachable.
-        is_new: True for a new failure. False for an older letter that has just been held, or has just failed a
-            recovery. Older letters are kept in separate incidents.
+        is_new: True for a new failure. False for an earlier letter, which has just been held or has just failed a
+            recovery. It becomes the `has_own_failures` of the incident.
     """
 
     source: str
@@ -158,6 +166,14 @@ class LatestIncidents:
 
     A failure either joins the latest incident with the same error and lane, or starts a new incident. Call `add` for
     each failure, and then `save` once.
+
+    Attributes:
+        groups: The failure group of each fingerprint.
+        latest: The latest incident for each key.
+        regression_times: When the rule last noticed a regression, for each `IncidentKey.error`.
+        known_errors: The errors that have had an incident of new failures in any lane, and so never count as new.
+        changed: The incidents that failures of this batch have joined or started.
+        replaced: The finished incidents whose error has returned and started a new incident.
     """
 
     def __init__(self, context: rules.Context, fingerprints: Collection[str], lanes: Mapping[LaneKey, LaneFacts]):
@@ -197,7 +213,7 @@ class LatestIncidents:
         if incident is None or not self._continues(incident, failure):
             incident = self.latest[key] = self._start(failure, previous=incident)
         incident.started_at = min(incident.started_at, failure.first_failed_at)
-        # `last_failed_at` stays None in an incident that only tracks older letters.
+        # `last_failed_at` stays None in an incident of earlier letters.
         if incident.last_failed_at:
             incident.last_failed_at = max(incident.last_failed_at, failure.first_failed_at)
         self.changed.add(incident)
@@ -207,9 +223,10 @@ class LatestIncidents:
         """Return True if `failure` belongs to `incident`, and False if it should start a new incident."""
         if incident.is_finished:
             return False
+        # An emergency of `Terminal` letters takes further letters only while they keep arriving in a burst.
         if incident.category == IncidentCategory.TERMINAL and incident.emergency:
             if incident in self.changed:
-                return True  # An earlier letter of this batch has joined, so the burst is still going on.
+                return True  # Another letter of this batch has joined, so the burst is still going on.
             return rules.continues_terminal_burst(self._count_recent_burst_letters(incident))
         return rules.continues(
             incident, failure.first_failed_at, self.lanes[failure.source, failure.lane], self.context
@@ -240,7 +257,8 @@ class LatestIncidents:
         )
         if previous:
             incident.notified_at = previous.notified_at
-            # The error has returned within the quiet period. Count its returns, so that flapping can be detected.
+            # If the error has returned within the quiet period, continue the count of its announced incidents, which
+            # shows whether it is flapping. Otherwise, the count restarts at 0.
             if not rules.is_quiet(previous, failure.first_failed_at, self.context):
                 incident.recurrences = previous.recurrences
                 if previous.is_announced:
@@ -276,6 +294,7 @@ def assign_queued_messages(
         summary = summaries_by_message[error.message_id]
         if not _covers(rule, lane, error):
             continue
+        # The failure of an unreachable destination is not specific to a message, so it has no fingerprint.
         if summary.state == QueueState.UNREACHABLE:
             category = categorize_unreachable(lane.name)
             failure = Failure(source, lane.name, category, fingerprint="", first_failed_at=summary.since)
@@ -310,7 +329,8 @@ def _covers(rule: AlertRule, lane: Lane, error: QueuedError) -> bool:
 def start_not_drained_incident(context: rules.Context, source: str, lane: Lane) -> None:
     """Start a `NOT_DRAINED` incident, which says that a lane has due messages that no worker runs.
 
-    Nothing happens if the lane already has such an incident, or if the rule is younger than `rules.REPORT_AFTER`.
+    Nothing happens if the lane already has an unfinished incident of this category, if the rule does not cover the
+    lane's messages, or if the rule is younger than `rules.REPORT_AFTER`.
     """
     rule, now = context.rule, context.now
     key = {"source": source, "lane": lane.name, "category": IncidentCategory.NOT_DRAINED, "fingerprint": ""}
@@ -340,9 +360,11 @@ def assign_letters(context: rules.Context, categorizer: Categorizer, *, deadline
 def _filter_noted_letters(rule: AlertRule, rows: Sequence[Row]) -> list[Row]:
     """Return the rows whose letters can be assigned to an incident now, with one row for each letter.
 
-    `rows` are unassigned `IncidentMessage` rows, as read by `_NOTED_LETTERS_SQL`. Those that need no incident are
-    deleted, such as duplicates and types that the rule does not cover. Those whose group is not ready yet are left for
-    a later check.
+    `rows` are unassigned `IncidentMessage` rows, as read by `_NOTED_LETTERS_SQL`. The rows that are not returned are
+    of two kinds:
+
+    - A row that needs no incident is deleted. For example, it repeats a letter, or the rule does not cover its type.
+    - A row whose group is not ready is left for a later check. For example, the group has no title yet.
     """
     message_types = {row.message_type for row in rows} - {None}  # A deleted letter has none.
     covered_types = {name for name in message_types if matches_type(rule, name)}
@@ -351,6 +373,8 @@ def _filter_noted_letters(rule: AlertRule, rows: Sequence[Row]) -> list[Row]:
     rows_by_letter = {}
     needless_ids = []
     for row in rows:
+        # These need no alert: a retry after a deploy that ended in the same error, and a message that an operator has
+        # dead-lettered by hand.
         is_expected = row.failed_again_after_deploy or row.is_removed_without_block
         if row.message_type not in covered_types or row.dead_letter_id in rows_by_letter or is_expected:
             needless_ids.append(row.id)
@@ -363,8 +387,8 @@ def _filter_noted_letters(rule: AlertRule, rows: Sequence[Row]) -> list[Row]:
 def _assign_batch(context: rules.Context, rows: Sequence[Row], categorizer: Categorizer) -> None:
     """Assign a batch of letters to incidents. `rows` are their unassigned `IncidentMessage` rows.
 
-    A letter may already have an older row that links it to an incident, for example from when its message was still
-    queued. In that case, the older row is updated, and the unassigned row is deleted.
+    A letter may already have an older row (`known_id`) that links it to an incident, for example from when its message
+    was still queued. In that case, the older row is updated, and the unassigned row is deleted.
     """
     if not rows:
         return
@@ -387,6 +411,7 @@ def _assign_batch(context: rules.Context, rows: Sequence[Row], categorizer: Cate
             if current_incident:
                 moved_letters[current_incident] += 1
         updates.append((row.known_id or row.id, incident.pk, row.dead_letter_id, first_failed_at))
+        # Record a regression only once, and only if it happened after the rule was created.
         if row.regressed_at and row.regressed_at > (incident.regressed_at or context.rule.created_at):
             regressed_ids.add(incident.pk)
 
@@ -402,9 +427,12 @@ def _assign_batch(context: rules.Context, rows: Sequence[Row], categorizer: Cate
 
 def _build_failure(row: Row, category: IncidentCategory) -> Failure:
     """Return the `Failure` for a row of `_NOTED_LETTERS_SQL`."""
-    first_failed_at = row.failed_at or row.noted_at
+    first_failed_at = row.failed_at or row.noted_at  # An earlier letter has no `failed_at`.
+    # The message may have been failing long before it became a letter. A `Terminal` failure counts from the letter's
+    # arrival, whatever failed before.
     if row.logged_failing_since and category is not IncidentCategory.TERMINAL:
         first_failed_at = min(first_failed_at, row.logged_failing_since)
+    # A letter that is moving out of another incident (`known_id`) counts as a new failure too.
     is_new = row.failed_at is not None or row.known_id is not None
     return Failure(row.source_table, row.lane, category, row.fingerprint, first_failed_at, is_new)
 
@@ -414,13 +442,14 @@ def _is_new_error(rule: AlertRule, group: FailureGroup) -> bool:
 
     If the rule is limited to a source or a message type, the error only has to be new for that source or type.
 
-    An upgrade can move an old error into a new group. For such a group, the first failure must also be later than the
-    upgrade.
+    A group with `upgraded_at` is never new as a whole, because its error was known before an upgrade regrouped the
+    letters. The error can still be new for a source or type, if it first occurred there after the upgrade.
     """
     # An imported failure can be much older than its group, so prefer the time at which the group became NEW.
     created_at = group.state_at if group.state == GroupState.NEW else group.first_seen_at
     if created_at >= rule.created_at and not group.upgraded_at:
         return True
+    # The group as a whole is not new. Its error may still be new to the rule's source or message type.
     since = max(rule.created_at, group.upgraded_at or rule.created_at)
     if rule.source and sources.get_changes(rule.source, since, limit=1, group_ids=[group.pk]).new:
         return True

@@ -1,7 +1,7 @@
 """Decide which change of an incident, if any, to announce in chat. Every function is pure.
 
 `facts.incident` has the severity that the last check stored, and the `Verdict` has the severity that this check has
-decided. `find_event` compares the two.
+decided. `find_event` compares the two. A cohort of messages is *open* if it is unfinished, and neither held nor muted.
 """
 
 from enum import StrEnum
@@ -13,7 +13,10 @@ from deadletters.models.alerts import IncidentCategory, Severity
 
 GROWTH_FACTOR = 10
 MIN_GROWN_SIZE = 100
-"""An incident is announced again when it has grown `GROWTH_FACTOR` times, to at least `MIN_GROWN_SIZE` messages."""
+"""An incident is announced again when it has grown to `GROWTH_FACTOR` times its last announced size.
+
+It must also have at least `MIN_GROWN_SIZE` messages.
+"""
 
 
 class Event(StrEnum):
@@ -59,6 +62,7 @@ def _find_event_at_new_severity(facts: IncidentFacts, verdict: Verdict) -> Event
         return Event.STARTED if facts.incident.severity == Severity.NONE else Event.ESCALATED
     if facts.open_cohorts:
         return None  # The severity has fallen, but the incident has not ended.
+    # No open messages are left, so the incident has ended. Stay silent if all of its messages are muted.
     is_muted = bool(facts.cohorts) and all(cohort.is_muted for cohort in facts.cohorts)
     return None if is_muted else Event.ENDED
 
@@ -67,16 +71,18 @@ def _find_event_at_same_severity(facts: IncidentFacts) -> Event | None:
     """Return the event for an incident whose severity has not changed, or None to announce nothing."""
     incident = facts.incident
     if incident.severity == Severity.NONE:
-        # The severity was and is NONE. That leaves one case to announce: new letters that are finished or held.
+        # At severity NONE, announce only new, unmuted letters, and only when no message is open. An incident without
+        # `has_own_failures` has no new letters: it tracks letters that had failed before it began.
         if facts.open_cohorts or not facts.has_unmuted_letters or not incident.has_own_failures:
             return None
         # All letters are finished. Either they were held until now, or they arrived and finished between two checks.
         if not facts.unfinished_cohorts:
             return Event.ENDED if incident.is_announced else Event.STARTED_AND_ENDED
-        # The unfinished letters are held or muted. New letters of a held group are announced all the same.
+        # The unfinished letters are held or muted, for example because their group is held. Announce them once.
         if not incident.is_announced:
             return Event.STARTED
 
+    # The error has regressed since the last notification.
     if incident.regressed_at and incident.notified_at and incident.regressed_at > incident.notified_at:
         return Event.REGRESSED
     if incident.is_announced and facts.size >= max(GROWTH_FACTOR * incident.announced_size, MIN_GROWN_SIZE):

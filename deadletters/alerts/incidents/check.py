@@ -96,12 +96,13 @@ def check_incidents(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[F
     triggered_pages = _assign_pages(new_emergencies, context)
     resolved_pages = _delete_resolved_pages(rule)
 
+    # An ordinary chat rule reports every change. A pager, or a chat rule for emergencies, reports only pages.
     if not is_pager and rule.scope != IncidentScope.EMERGENCIES:
         return texts.describe_changes(changes, context)
     findings = [texts.describe_resolution(page, former_emergencies[page.pk], rule) for page in resolved_pages]
     for page, emergencies in triggered_pages.items():
         # A pager adds a further notification to the open page without alerting anyone again. Chat cannot do that, so
-        # chat is notified only when the page opens.
+        # chat is notified only if this check has opened the page.
         if is_pager or page.opened_at == now:
             findings.append(texts.describe_page(page, emergencies, context))
     return findings
@@ -114,7 +115,7 @@ def forget_notifications(rule: AlertRule) -> None:
 
 
 def _read_facts(context: Context) -> list[IncidentFacts]:
-    """Add the new failures to incidents, and return the facts of as many due incidents as time allows."""
+    """Delete obsolete incidents, assign new failures, and return the facts of as many due incidents as time allows."""
     rule, now = context.rule, context.now
     categorizer = Categorizer()
     _delete_obsolete_incidents(context)
@@ -154,9 +155,10 @@ def _skip_on_timeout(log_event: str, **log_fields: object) -> Iterator[None]:
 def _delete_obsolete_incidents(context: Context) -> None:
     """Delete the incidents that a rule no longer needs.
 
-    - A finished incident is deleted after a day. The latest incident of each error is an exception, because it shows
-      that the error is not new. That incident is kept for as long as the error has a group.
-    - If the rule is limited to a source, the incidents of other sources are deleted.
+    A finished incident (`due_at` is None) is deleted once its start and its last notification are both a day old.
+    However, the latest incident of each error is kept while the error has a group, to show that the error is not new.
+
+    If the rule is limited to a source, the incidents of other sources are deleted too.
     """
     rule = context.rule
     has_group = Exists(GroupFingerprint.objects.filter(fingerprint=OuterRef("fingerprint")))
@@ -177,7 +179,8 @@ def _read_queues(context: Context) -> tuple[dict[LaneKey, Lane], set[str]]:
         The lanes that have failing, running or waiting messages, and the names of the queues whose query timed out.
     """
     rule = context.rule
-    # Only a group can tell whether an error is new, and queued messages have no group yet.
+    # This scope reports only new errors. Only a group can tell whether an error is new, and queued messages have no
+    # group yet.
     if rule.scope == IncidentScope.NEW:
         return {}, set()
     lanes: dict[LaneKey, Lane] = {}
@@ -205,7 +208,7 @@ def _assign_queued_messages(lanes: Mapping[LaneKey, Lane], categorizer: Categori
 def _list_due_incidents(context: Context) -> list[Incident]:
     """Return the incidents that this check should read, starting with the one that has been due longest.
 
-    Incidents with recent failures are read in every check. Older incidents take turns.
+    Due incidents with recent failures are read in every check. Older incidents take turns (see `OLDER_TURNS`).
     """
     rule = context.rule
     due = rule.incidents.filter(due_at__lte=context.now).order_by("due_at", "started_at")
@@ -213,18 +216,19 @@ def _list_due_incidents(context: Context) -> list[Incident]:
     recent = list(due.filter(is_recent)[:MAX_FINDINGS])
     all_older = due.exclude(is_recent)
     older = list(all_older[:MIN_OLDER_INCIDENTS])
-    if len(older) == MIN_OLDER_INCIDENTS:
+    if len(older) == MIN_OLDER_INCIDENTS:  # There may be more, so they take turns.
         older_limit = max(all_older.count() // OLDER_TURNS + 1, MIN_OLDER_INCIDENTS)
         older += all_older[MIN_OLDER_INCIDENTS:older_limit]
-        # An earlier failure in the same lane can turn a recent failure into an emergency, so read its incident now.
+        # The failures of one lane count together towards an emergency. So also read the older incidents of each lane
+        # that has a recent incident. Skip incidents that have already paged, or have only earlier letters.
         recent_lanes = {incident.lane for incident in recent}
         in_recent_lanes = all_older.filter(lane__in=recent_lanes, page=None, last_failed_at__isnull=False)
         older += in_recent_lanes.order_by("-last_failed_at")[:MIN_OLDER_INCIDENTS]
     incidents = sorted(dict.fromkeys(recent + older), key=attrgetter("due_at"))
     if len(incidents) < BACKLOG_INCIDENTS:
         return incidents
-    # The check may not reach the end of this long list. So that a flood in one source does not delay the alerts of
-    # another, alternate between the list and the incidents of each source's newest letters.
+    # The check may not reach the end of this long list, so a flood in one source could delay the alerts of another.
+    # Find the incidents of each source's newest letters, and give them every second place in the list.
     newest_ids = find_newest_work(_INCIDENT_SQL.format(rule_id=rule.pk), MAX_FINDINGS)
     by_id = due.filter(is_recent).in_bulk(newest_ids)
     newest = [by_id[pk] for pk in newest_ids if pk in by_id]
@@ -240,8 +244,9 @@ def _save(facts: IncidentFacts, verdict: Verdict, event: Event | None, context: 
     incident = facts.incident
     updates: dict[str, object] = {}
     if verdict.severity != incident.severity:
+        # Clear the page. If the incident has become an emergency, `_assign_pages` gives it a page afterwards.
         updates.update(severity=verdict.severity, emergency=verdict.emergency or "", page=None)
-    if event:
+    if event:  # An `announced_size` of 0 would mean that the incident has never been announced.
         updates.update(notified_at=context.now, announced_size=max(facts.size, 1))
     if facts.finished_row_ids:
         updates.update(outcomes=facts.outcomes)

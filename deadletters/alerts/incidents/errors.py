@@ -38,7 +38,7 @@ because the queues store their own exceptions without one.
 """
 
 # Returns a failure's cause, and whether a policy may recover it automatically. `awaits_error` means that the policy is
-# not known until the error has been parsed.
+# not known until the error has been parsed. Until then, the failure counts as recoverable.
 _POLICY_SQL = """
 SELECT deadletters_get_cause(%(cause)s, %(failure_reason)s, %(source_reason)s) AS cause,
        p.is_automatic AND p.max_recoveries > 0 OR p.awaits_error AS may_recover
@@ -56,10 +56,12 @@ class Categorizer:
         self._evaluate_policy = cache(_evaluate_policy)
 
     def get_category(self, failure: LetterFacts) -> IncidentCategory:
-        # If a handler may run only once, even an ordinary exception is stored as terminal.
+        # Two kinds of failure are stored as terminal without the application declaring them permanent: any exception
+        # of a handler that may run only once, and the `_QUEUE_ERRORS`.
         is_unexpected = failure.source_reason == RUNS_ONCE or failure.error_class in _QUEUE_ERRORS
         if self._evaluate_policy(failure).cause == Cause.TERMINAL and not is_unexpected:
             return IncidentCategory.TERMINAL
+        # A policy that recovers the failure automatically implies that it is expected to clear by itself.
         if failure.failure_reason in OUTAGE_REASONS or self.has_automatic_policy(failure):
             return IncidentCategory.OUTAGE
         return IncidentCategory.ERROR
@@ -133,7 +135,7 @@ def load_queued_errors(source: str, message_ids: Collection[UUID]) -> dict[UUID,
         text = row.error or ""
         cause = Cause.ATTEMPTS_EXHAUSTED
         reason = row.failure_reason
-        if reason == FailureReason.LEASE_EXPIRED:
+        if reason == FailureReason.LEASE_EXPIRED:  # The worker was lost while it ran the message.
             text = WORKER_LOST_MESSAGE
             cause = Cause.WORKER_LOST
         elif reason in (None, FailureReason.UNKNOWN):

@@ -49,18 +49,20 @@ class Cohort:
         category: The category of their current error, which can differ from the incident's category.
         size: The number of messages.
         failure_times: When each message began to fail. A large cohort has only the latest of these times.
-        failing_since: When the first message began to fail. For a letter that was held, the end of the hold counts.
+        failing_since: The earliest time at which any of the messages began to fail. Unlike in `failure_times`, a letter
+            that was held counts from the end of its hold.
         is_letter: True for dead letters, and False for messages that are still queued.
         has_automatic_retries: The messages are queued, or an automatic recovery policy covers them. This stays true
             after the policy has reached its limit.
         has_own_backoff: The messages are queued, and their handler sets their retry delays with `backoff`.
+        needs_attention: Automation will not finish the messages, or they are queued and have an unexpected error.
         blocked_messages: The largest number of messages that wait behind one of these messages in its stream. Counting
             stops at `rules.EMERGENCY_SIZE`.
         blocks_perspective: One of the messages blocks every event of a sequential perspective.
         outcome: Set only for finished letters.
         sample_id: The ID of the newest letter or queued message.
         decision: Why the unfinished letters have not been recovered yet. One sample letter stands for the cohort.
-        delay_cap: Set if the handler has delayed the messages more often than `max_delays` allows. It is that limit.
+        delay_cap: The handler's `max_delays`, if the messages became letters by exceeding that limit. Otherwise None.
         message_type, builds: The messages' type, and the builds on which they failed. Neither is masked.
     """
 
@@ -99,6 +101,7 @@ class Cohort:
 
     @property
     def has_succeeded(self) -> bool:
+        """True if the letters have been recovered, or the messages have left their queue without becoming letters."""
         return self.outcome is Outcome.RECOVERED or (self.state is State.FINISHED and not self.is_letter)
 
 
@@ -112,8 +115,8 @@ class LaneFacts:
         last_deploy_at: When the lane's source last changed its build, by a deploy or a rollback.
         last_retry_at: Shows how recently the lane has failed. Normally, it is the time of the latest scheduled retry.
             For a handler that sets its own `backoff`, it is the time of the latest failure.
-        has_due_work: Messages are running or waiting for a worker, and none has recently failed.
-        is_overdue: Messages have been due for `rules.REPORT_AFTER`, and no worker has attempted any.
+        has_due_work: Messages are running or waiting for a worker, however briefly, and none has recently failed.
+        is_overdue: Messages have been due for `rules.REPORT_AFTER`, and no worker has attempted any in that time.
     """
 
     reports_successes: bool = False

@@ -38,9 +38,9 @@ WATCH_AFTER = timedelta(minutes=1)
 WATCH_LIMIT = 50
 """Limits how many queued messages a check adds to incidents, which keeps a backlog cheap to check.
 
-For each error class in a lane, a check adds this many of the oldest messages, and this many of the newest. Together,
-they can reach the largest allowed `AlertRule.emergency_threshold`. The messages in between are added later, when others
-have finished or when they become letters.
+For each error class in a lane, a check adds this many of the oldest messages, and this many of the newest. That is
+enough for an emergency, even with the highest `AlertRule.emergency_threshold`. A message in between is added later,
+when other messages have finished or when it becomes a letter.
 """
 
 LaneKey = tuple[str, str]
@@ -65,10 +65,11 @@ class MessageSummary:
         message_id: The ID of the oldest message.
         since: When the oldest message began to fail. If none has failed, when the first message became due.
         due_at: When the first message can run, or None if a message is running.
-        last_due_at: Shows how recently a worker has attempted a message. The value depends on the state:
-            - Failing: when the last retry is due.
-            - Failing, with a handler that sets its own `backoff`: when the last failure happened.
-            - Any other state: when the first message can run.
+        last_due_at: For failing messages, an estimate of when a worker last attempted one. The exact value is:
+            - Failing: the latest due time among the retries, because each failed attempt schedules a retry.
+            - Failing, with a handler that sets its own `backoff`: the time of the latest failure, because the retry
+              can be hours away.
+            - Any other state: the earliest due time.
         failed_ids: The messages to add to incidents. They are unreachable, or have been failing for `WATCH_AFTER`.
             `WATCH_LIMIT` limits their number.
     """
@@ -122,9 +123,10 @@ def find_lanes(source: str, now: datetime) -> dict[LaneKey, Lane]:
     recoveries of connectors.
     """
     with_recent_success = _select_counts(source, now - MOVING_FOR, now).filter(last_success_at__gt=now - MOVING_FOR)
+    # Failures are counted only by the hour, so "recent" here means in the current or the previous hour.
     with_recent_failure = _select_counts(source, now, now).filter(failed_attempts__gt=0)
-    # A handler's own backoff can last for hours, so its failures may be missing from the recent counts. Look for a
-    # retrying message as well.
+    # An inbox handler can set its own backoff of several hours, so its failures may be missing from the recent counts.
+    # An inbox lane is therefore healthy only if it also has no retrying message.
     if source == INBOX:
         retrying = get_queued(INBOX).filter(message_type=OuterRef("task"), failing_since__isnull=False)
         first_failure = retrying.order_by("failing_since").values("failing_since")[:1]
@@ -133,11 +135,12 @@ def find_lanes(source: str, now: datetime) -> dict[LaneKey, Lane]:
         )
     healthy = with_recent_success.exclude(task__in=with_recent_failure.values("task"))
     healthy_names = list(healthy.values_list("task", flat=True))
-    # With the default backoff, every retry is due by this time.
+    # Look ahead to `until`, because with the default backoff, every retry is due by then.
     until = now + timedelta(seconds=conf().backoff_max_seconds)
     sql = f"""
         SELECT l.* FROM unnest(%s::text[]) AS q(name), queues_inspect_lanes_{source}(q.name, %s, %s, %s, %s, %s, %s) l
     """  # noqa: S608 - a constant
+    # The function skips the healthy lanes, and returns the fields of a `MessageSummary` in each row.
     params = [_list_queues(source), healthy_names, now, until, SCAN_LIMIT, now - WATCH_AFTER, WATCH_LIMIT]
     by_name = defaultdict(list)
     for row in fetch_all(sql, params):
@@ -165,6 +168,8 @@ def _exclude_unhandled(source: str, lanes: dict[str, Lane], now: datetime) -> di
     # After the grace period, a worker gets the usual `REPORT_AFTER` before the lane counts as overdue.
     cutoff = now - timedelta(seconds=conf().unhandled_grace_seconds) - REPORT_AFTER
     waiting = {name for name, lane in lanes.items() if not lane.failing and (lane.due_at or now) > cutoff}
+    # A handler exists if a worker has reported it in a heartbeat, or if this process has registered it. Outbox messages
+    # need no handler.
     if source == INBOX and waiting:
         unhandled = waiting - heartbeat.get_handled_types() - set(registry.types())
     elif source == PERSPECTIVES:
@@ -210,12 +215,14 @@ def read_lane_facts(
         names_by_source[source].add(name)
     facts = {}
     for source, names in names_by_source.items():
+        # `RETENTION` is how long the counts are kept, so this finds each lane's last known success.
         counts = _select_counts(source, now - RETENTION, now).filter(task__in=[get_task_name(name) for name in names])
         last_successes = dict(counts.values_list("task").annotate(Max("last_success_at")))
         paused = pauses.get_for_lanes(source, names, now) if source in SOURCES else {}
         last_deploy_at = _get_last_deploy_time(source)
         for name in names:
             lane_facts = LaneFacts(
+                # The built-in queues (`SOURCES`) always report successes. Any other lane needs a `TaskCount` row.
                 reports_successes=source in SOURCES or get_task_name(name) in last_successes,
                 last_success_at=last_successes.get(get_task_name(name)),
                 last_deploy_at=last_deploy_at,
@@ -225,6 +232,7 @@ def read_lane_facts(
                 lane_facts = replace(
                     lane_facts,
                     last_retry_at=max((summary.last_due_at for summary in lane.failing), default=None),
+                    # Failing messages count as due work only when no worker attempts them any more.
                     has_due_work=lane.is_overdue(now) or not lane.failing,
                     is_overdue=lane.is_overdue(now) and not lane_facts.has_succeeded_since(now - REPORT_AFTER),
                 )

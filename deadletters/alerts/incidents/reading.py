@@ -2,7 +2,8 @@
 
 A SQL function in `lifecycle/sql/triage/incident_messages.sql` returns one row for each *cohort*: the messages that have
 the same error and state. This module turns each row into a `Cohort`. It adds the category of the current error, the
-hold or mute of the error's group, and the reason why the letters wait.
+hold or mute of the error's group, and the reason why the letters wait. That reason is a `Decision`, such as "a recovery
+is scheduled" or "held".
 """
 
 from collections.abc import Collection, Sequence
@@ -48,7 +49,7 @@ _OUTCOMES = {
     None: Outcome.DELETED,  # A deleted letter has no status.
 }
 _DUE_NOW = (Decision.SCHEDULED, Decision.IN_RUN, Decision.QUEUED, Decision.SENT, Decision.RETRYING)
-"""If a letter has one of these decisions and no `waits_until`, its retry is reported as due now."""
+"""The decisions for which a retry is planned or under way. If its time is unknown, it is reported as due now."""
 
 
 def read_incident(incident: Incident, lane: LaneFacts, categorizer: Categorizer, now: datetime) -> IncidentFacts:
@@ -140,11 +141,15 @@ def _get_outcome(row: Row) -> Outcome | None:
 
 
 def _categorize_letters(cohort: Cohort, row: Row, incident: Incident, categorizer: Categorizer) -> Cohort:
-    """Return a cohort of unfinished letters with the category of their current error filled in."""
+    """Return a cohort of unfinished letters with `category` and `has_automatic_retries` set from their current error.
+
+    If the letters are about to move to another incident, their state becomes `WAITING`.
+    """
     facts = get_letter_facts(row)
     category = categorizer.get_category(facts)
     state = cohort.state
     if state is State.FAILING and leaves_incident(incident, category):
+        # A row without an incident is a failure that `assignment` has not processed yet.
         unassigned = IncidentMessage.objects.filter(rule=incident.rule_id, incident=None)
         if unassigned.filter(dead_letter_id__in=row.sample_ids).exists():
             state = State.WAITING  # The letters will move to another incident once their new error has a group.
@@ -160,6 +165,7 @@ def _categorize_queued(
 
     `error` is the last error of the cohort's newest message, or None if that message has just left its queue.
     """
+    # A message that has just left its queue has succeeded or become a letter. The next check will tell which.
     if error is None:
         return replace(cohort, state=State.WAITING) if cohort.is_open else cohort
     if incident.category == IncidentCategory.OUTAGE:
@@ -200,4 +206,5 @@ def _apply_decisions(cohort: Cohort, decisions: Sequence[LetterDecision], now: d
 
 
 def _is_in_run_paused_by_operator(decision: LetterDecision) -> bool:
+    # A run that has paused by itself needs attention, unlike one that an operator has paused.
     return decision.decision is Decision.RUN_PAUSED and not decision.needs_attention

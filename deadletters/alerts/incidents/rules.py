@@ -1,11 +1,22 @@
 """Decide the severity of each incident, and whether it is an emergency that pages an operator.
 
+An incident becomes an emergency for one of five reasons (`Emergency`):
+
+- `NOT_DRAINED`: no worker runs the lane's due messages.
+- `ERRORS`: `rule.emergency_threshold` messages of the lane have failed with unexpected errors (`_find_clusters`).
+- `TERMINAL_LETTERS`: the lane has had `EMERGENCY_SIZE` `Terminal` letters within an hour (`_find_clusters`).
+- `OUTAGE`: an outage has lasted for `rule.outage_time` (`_is_long_outage` and `_is_whole_lane_down`).
+- `BLOCKED`: a failed message blocks a perspective or a long stream (`_blocks_many`).
+
 Start reading at `decide`. The functions from `is_quiet` onwards answer three related questions: whether a failure
 continues an incident, whether a letter leaves its incident, and which page an emergency joins. Every function is pure.
 
 A *lane* is one message type, task, destination or perspective. A *cohort* is the set of an incident's messages that
 have the same error and state. A handler *has its own backoff* if it sets its retry delays with `backoff`, which means
-that it expects long outages. `docs/how-to/alerts.md` describes these rules for operators.
+that it expects long outages. A cohort is *open* if it is unfinished, and neither held nor muted. An incident without
+`has_own_failures` only tracks letters that existed already, and have now been held or have failed a recovery.
+
+`docs/how-to/alerts.md` describes these rules for operators.
 """
 
 from collections import defaultdict
@@ -25,7 +36,7 @@ CLUSTER_WINDOW = timedelta(hours=1)
 EMERGENCY_SIZE = 100
 """The number of `Terminal` letters, or of messages in a blocked stream, that makes an emergency."""
 CONSECUTIVE_FAILURES = 5
-"""For a handler with its own backoff, this many messages must fail in a row before the whole type counts as down.
+"""For a handler with its own backoff, this many messages must fail in a row before the whole lane counts as down.
 
 Fewer failures could all belong to one dead endpoint, because one event often causes several messages for an endpoint.
 """
@@ -63,6 +74,7 @@ def decide(all_facts: Sequence[IncidentFacts], context: Context) -> dict[UUID, V
 
     An existing emergency lasts until its work is resolved. Every other incident first gets a severity below emergency.
     Then the incidents of each lane are judged together, to find new emergencies. A paused lane gets no new emergency.
+    Finally, a small incident loses its emergency if a larger one is the real cause (`_find_bystanders`).
     """
     verdicts = {}
     candidates_by_lane = defaultdict(list)
@@ -96,6 +108,7 @@ def is_in_scope(incident: Incident, rule: AlertRule) -> bool:
 def _is_unresolved(facts: IncidentFacts, context: Context) -> bool:
     """Return True if an existing emergency still has unfinished work, and so stays an emergency."""
     if facts.incident.category == IncidentCategory.NOT_DRAINED:
+        # The emergency ends when a worker finishes a message, or when no message waits for a worker any more.
         return facts.lane.has_due_work and not facts.lane.has_succeeded_since(facts.incident.started_at)
     is_outage = facts.incident.emergency == Emergency.OUTAGE
     if is_outage and facts.lane.has_succeeded_since(context.now - context.rule.outage_time):
@@ -141,11 +154,11 @@ def _list_lasting_failures(cohort: Cohort, lane: LaneFacts, now: datetime) -> Se
     if lane.is_paused or lane.is_overdue:
         return []  # Without recent attempts, the error may have cleared.
     times = [time for time in cohort.failure_times if time <= now - REPORT_AFTER]
-    if cohort.state is State.FAILING:
+    if cohort.state is State.FAILING:  # The message has failed repeatedly, or is in a long backoff.
         return times
-    # The message awaits a retry, which a backlog or a missing worker can delay. One old failure therefore does not show
-    # that the error lasts. Count the message only if the lane was still failing `REPORT_AFTER` later, and has had no
-    # success since.
+    # The state is `AWAITING_RETRY`. A backlog or a missing worker can delay the retry, so one old failure does not show
+    # that the error lasts. Use the lane as evidence: since the message first failed, the lane must have had no success,
+    # and must have kept failing for `REPORT_AFTER`.
     if lane.last_retry_at is None:
         return []
     return [time for time in times if time <= lane.last_retry_at - REPORT_AFTER and lane.has_only_failed_since(time)]
@@ -163,8 +176,10 @@ def _find_clusters(
     """
     failures = []
     for facts in candidates:
+        # Skip the letters that existed before their incident: their failure times are close only because they were
+        # retried together. If a single failure is enough, closeness does not matter.
         if not facts.incident.has_own_failures and size > 1:
-            continue  # These are older letters, whose times show only that they were retried together.
+            continue
         for cohort in facts.cohorts:
             if cohort.category is category:
                 failures += [(time, facts.incident.pk) for time in _list_lasting_failures(cohort, facts.lane, now)]
@@ -177,7 +192,7 @@ def _find_clusters(
     # Test each sequence of `size` consecutive failures.
     for first in range(len(failures) - size + 1):
         last = first + size - 1
-        # A type that gets one message every few hours never fills the window, but can be broken too.
+        # A lane that gets one message every few hours never fills the window, but can be broken too.
         is_broken = category is IncidentCategory.ERROR and lane.has_only_failed_since(times[first])
         is_within_window = times[last] - times[first] <= CLUSTER_WINDOW
         if is_within_window or (is_broken and times[last] > now - COUNTS_TRUSTED_FOR):
@@ -207,7 +222,8 @@ def _find_bystanders(
         threshold = thresholds[emergency]
         small = [facts for facts in related if facts.size < threshold]
         has_main_error = any(facts.open_size >= threshold for facts in related)
-        # One incident is an emergency by itself, and the small ones would not be one even together.
+        # The small incidents are bystanders if another incident reaches the threshold alone, and they do not reach it
+        # even together. A small incident that blocks many messages stays an emergency.
         if has_main_error and sum(facts.size for facts in small) < threshold:
             bystanders += [facts for facts in small if not any(map(_blocks_many, facts.open_cohorts))]
     return bystanders
@@ -226,10 +242,12 @@ def _is_long_outage(failing: Sequence[Cohort], lane: LaneFacts, context: Context
     long_failing = [cohort for cohort in cohorts if cohort.failing_since <= cutoff]
     if not long_failing:
         return False
-    # Automatic retries have not finished these messages in all that time.
+    # It is an emergency if automatic retries have not finished these messages in all that time.
     if any(cohort.has_automatic_retries for cohort in long_failing):
         return True
 
+    # No automatic retry covers the long-failing letters. They are an emergency without further evidence if the rule
+    # pages for a single failure, or if the outage is large.
     if rule.emergency_threshold == 1 or sum(cohort.size for cohort in cohorts) >= EMERGENCY_SIZE:
         return True
 
@@ -238,7 +256,7 @@ def _is_long_outage(failing: Sequence[Cohort], lane: LaneFacts, context: Context
     times = [time for cohort in cohorts for time in cohort.failure_times if not lane.has_succeeded_since(time)]
     if len(times) < rule.emergency_threshold:
         return False
-    # The first failure must be old enough, and the last must be recent enough to trust the lack of successes.
+    # The first failure must be `outage_time` old. The last must be recent enough to trust the lack of successes.
     return min(times) <= cutoff and max(times) > cutoff - COUNTS_TRUSTED_FOR
 
 
@@ -277,6 +295,7 @@ def _is_whole_lane_down(cohorts: Sequence[Cohort], lane: LaneFacts, context: Con
     if has_long_queue and not lane.has_succeeded_since(context.now - DAY):
         return True
 
+    # Collect the evidence: the failures that began after the lane's last success, and the messages that they block.
     times: list[datetime] = []
     blocked_messages = 0
     for cohort in cohorts:
@@ -285,15 +304,16 @@ def _is_whole_lane_down(cohorts: Sequence[Cohort], lane: LaneFacts, context: Con
             times += new_times
             blocked_messages += cohort.blocked_messages
     if not times or max(times) <= cutoff - COUNTS_TRUSTED_FOR:
-        return False
+        return False  # There is no evidence, or it is too old to trust the lack of successes.
 
     started_at = min(times)
     if len(times) >= EMERGENCY_SIZE:  # The `failure_times` of a large cohort omit the earliest times.
         started_at = min(cohort.failing_since for cohort in cohorts)
     if started_at > cutoff:
-        return False
+        return False  # The outage has not lasted for `outage_time` yet.
     if rule.emergency_threshold == 1 or not lane.has_succeeded_since(started_at - DAY):
-        # One failure is enough if the rule says so, or if the lane has too little traffic to produce more evidence.
+        # One failure is enough if the rule says so. It is also enough if the lane had no success in the day before the
+        # outage, because such a lane has too little traffic to produce more evidence.
         return True
     return len(times) + blocked_messages >= max(rule.emergency_threshold, CONSECUTIVE_FAILURES)
 
@@ -318,7 +338,8 @@ def _get_severity(facts: IncidentFacts, context: Context) -> Severity:
         return Severity.NONE  # Such letters get a daily notification instead of a start and an end.
     severities = [Severity.NONE]
     if facts.open_cohorts:
-        # The severity does not fall during a retry. Otherwise each failed retry would be announced as an escalation.
+        # Keep the last check's severity, up to NEEDS_ATTENTION, while messages are open. If it fell during a retry,
+        # each failed retry would be announced as an escalation.
         severities.append(min(Severity(incident.severity), Severity.NEEDS_ATTENTION))
     if _is_flapping(facts, context):
         severities.append(Severity.RETRYING)
@@ -326,7 +347,7 @@ def _get_severity(facts: IncidentFacts, context: Context) -> Severity:
         if _list_lasting_failures(cohort, facts.lane, context.now):
             if cohort.needs_attention:
                 severities.append(Severity.NEEDS_ATTENTION)
-            elif incident.has_own_failures:
+            elif incident.has_own_failures:  # Letters that existed already count only if they need attention.
                 severities.append(Severity.RETRYING)
     return max(severities)
 
@@ -342,8 +363,11 @@ def _is_flapping(facts: IncidentFacts, context: Context) -> bool:
         return False
     if facts.unfinished_cohorts or is_quiet(incident, context.now, context):
         return False
+    # The messages finished before they were reported. Unmuted letters would then be announced as "started and ended",
+    # so keep the incident open if it has any.
     if incident.severity == Severity.NONE:
         return facts.has_unmuted_letters
+    # The end of an incident that has needed attention, or has paged, is announced without delay.
     return incident.severity == Severity.RETRYING
 
 
@@ -355,10 +379,12 @@ def is_quiet(incident: Incident, time: datetime, context: Context) -> bool:
 def continues(incident: Incident, failed_at: datetime, lane: LaneFacts, context: Context) -> bool:
     """Return True if a new failure joins `incident`, and False if it starts a new incident.
 
-    `incident` is unfinished, and has the same error as the failure. Joining is not automatic, because a single open
-    letter keeps an incident unfinished indefinitely. The next wave of the error would then never be announced.
+    `incident` is unfinished, and has the same error as the failure. A single open letter can keep an incident
+    unfinished indefinitely. If every failure joined it, the next wave of the error would never be announced.
     """
     last_failed_at = incident.last_failed_at
+    # Always join if the incident has no failures of its own, or if the lane has had no success since the incident's
+    # last failure.
     if last_failed_at is None or lane.has_only_failed_since(last_failed_at):
         return True
     was_quiet = is_quiet(incident, failed_at, context)
@@ -366,13 +392,13 @@ def continues(incident: Incident, failed_at: datetime, lane: LaneFacts, context:
         return not was_quiet
 
     # The incident has paged for a bug, and a new incident would page again. A quiet period alone does not show that the
-    # bug was fixed, because a bug may affect only a few messages. So start a new incident only after a deploy, after
-    # one of the messages has succeeded, or after a day.
+    # bug was fixed, because a bug may affect only a few messages.
     has_deployed = lane.last_deploy_at is not None and lane.last_deploy_at > last_failed_at
     if was_quiet:
+        # A new incident also needs a deploy, a success of one of the messages, or a day since `incident` started.
         return not (has_deployed or incident.has_successes or failed_at > incident.started_at + DAY)
-    # Without a quiet period, a new incident needs both a deploy and a success. It also needs a gap of `REPORT_AFTER`,
-    # because an earlier failure may be a late arrival from before a rollback.
+    # Without a quiet period, a new incident needs both a deploy and a success. The failure must also come more than
+    # `REPORT_AFTER` after the incident's last one. A failure within that gap may date from before a rollback.
     return not (has_deployed and incident.has_successes and failed_at > last_failed_at + REPORT_AFTER)
 
 
@@ -422,7 +448,8 @@ def choose_page(
         if context.now - page.opened_at <= JOIN_PAGE_WITHIN:
             return page
         if verdict.emergency == paged_incident.emergency == Emergency.OUTAGE:
-            # One outage often raises several errors, such as timeouts and then HTTP 503.
+            # One outage often raises several errors, such as timeouts and then HTTP 503. So share the page if the new
+            # incident would have continued the paged one, had their errors been the same.
             is_same_lane = (incident.source, incident.lane) == (paged_incident.source, paged_incident.lane)
             if (
                 is_same_lane

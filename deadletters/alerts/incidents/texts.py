@@ -4,7 +4,7 @@
 and resolve the page of an emergency. `_describe` assembles a finding, and most other helpers supply some of its lines.
 
 A *lane* is one message type, task, destination or perspective. A *cohort* is the set of an incident's messages that
-have the same error and state.
+have the same error and state. An *erasure* removes a subject's personal data, also from stored notifications.
 """
 
 from collections import Counter, defaultdict
@@ -66,6 +66,7 @@ def describe_changes(changes: Sequence[Change], context: Context) -> list[Findin
     batches = defaultdict(list)
     for change in changes:
         incident = change.facts.incident
+        # `incident.outcomes` counts the letters that finished before this check.
         has_letters = incident.outcomes or any(cohort.is_letter for cohort in change.facts.cohorts)
         group = groups.get(incident.fingerprint) if has_letters else None
         batches[change.event, change.verdict.severity, group or incident.source].append(change)
@@ -126,11 +127,13 @@ def _describe(changes: Sequence[Change], groups: Groups, context: Context) -> Fi
     lines += _describe_other_letters(changes, groups, rule)
     lines += _describe_queues(changes)
     lines += _describe_origin(changes)
-    if len(lanes) > MAX_NAMES:
+    if len(lanes) > MAX_NAMES:  # The lines above name only the first few lanes of each error.
         lines.append(f"Affected: {', '.join(lanes)}")
 
     retry_at = min((cohort.retry_at for cohort in open_cohorts if cohort.retry_at), default=None)
     outages = [cohort for cohort in open_cohorts if cohort.category is IncidentCategory.OUTAGE]
+    # `escalates_at` is when an outage will become an emergency: `rule.outage_time` after it began. Leave out messages
+    # whose handler sets its own `backoff`, because their age alone does not cause an emergency.
     outage_starts = [cohort.failing_since for cohort in outages if not cohort.has_own_backoff]
     is_finished = severity is Severity.NONE and not cohorts
     return Finding(
@@ -160,7 +163,9 @@ def _get_action(severity: Severity, unfinished: Sequence[Cohort], counts: Mappin
             return findings.ACTION_NEEDED
         if unfinished:
             return findings.HELD
+        # A moved letter still fails in another incident, so "No action needed" would be wrong.
         return findings.RESOLVED if Outcome.MOVED in counts else findings.NO_ACTION
+    # The severity is RETRYING. If all open messages wait for the same obstacle, name the obstacle instead.
     decisions = {cohort.decision.decision if cohort.decision else None for cohort in unfinished if cohort.is_open}
     if decisions == {Decision.STREAM_BLOCKED}:
         return findings.BLOCKED
@@ -175,7 +180,7 @@ def _get_label(event: Event, incidents: Sequence[Incident]) -> str:
     if event not in (Event.STARTED, Event.STARTED_AND_ENDED):
         return label
     if not any(incident.has_own_failures for incident in incidents):
-        return f"{label} (earlier letters)"
+        return f"{label} (earlier letters)"  # They existed already, and have now been held or failed a recovery.
     if any(incident.is_regression for incident in incidents):
         return f"{label} (regression)"
     if any(incident.is_new_error and not incident.is_announced for incident in incidents):
@@ -186,8 +191,8 @@ def _get_label(event: Event, incidents: Sequence[Incident]) -> str:
 def _name_errors(incidents: Sequence[Incident], groups: Groups) -> list[str]:
     """Return a masked text such as "KeyError in shop.PlaceOrder" for each error, in the order of `incidents`.
 
-    The caller must put each text after ": ". An error's title can contain personal data, and an erasure finds the title
-    in stored notifications by searching for ": TITLE in ".
+    The caller must put each text after a colon and a space. An error's title can contain personal data, and an erasure
+    finds the title in stored notifications by searching for ": <title> in ".
     """
     lanes_by_error: dict[FailureGroup | str, list[str]] = defaultdict(list)
     for incident in incidents:
@@ -223,7 +228,7 @@ def _choose_link_and_sample(change: Change, groups: Groups, rule: AlertRule) -> 
         group = FailureGroup.objects.filter(pk=cohorts[0].group_id).first() or group
     if group:
         return add_source(group.get_absolute_url(), rule), _quote_group(group)
-    # Only incidents that began in a built-in queue have a title of their own.
+    # There is no group. Link to the queue if the incident began in one, which is the case if it has an `error_title`.
     if incident.error_title:
         return _get_queue_path(incident), ""
     return add_source(reverse("deadletters:overview"), rule), ""
@@ -306,10 +311,10 @@ def _describe_changed_errors(changes: Sequence[Change], groups: Groups) -> Itera
 
 
 def _describe_other_letters(changes: Sequence[Change], groups: Groups, rule: AlertRule) -> Iterator[str]:
-    """Yield a line with the number of unfinished letters in the first incident's whole failure group.
+    """Yield a line with the group's total of unfinished letters, if some of them are outside these incidents.
 
-    The line is needed only if some of those letters are outside the incidents in `changes`. Without it, "No action
-    needed" would suggest that the whole group is finished.
+    Only the failure group of the first incident is counted. Without this line, "No action needed" would suggest that
+    the whole group is finished.
     """
     group = groups.get(changes[0].facts.incident.fingerprint)
     if group is None or rule.message_type:  # A group's counts cannot be filtered by message type.

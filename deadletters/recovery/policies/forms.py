@@ -3,6 +3,8 @@
 Saving can take two submissions. If the change could cause letters to be sent, the first submission only shows a preview
 of its effect. The page then includes a digest of the previewed values (`PREVIEWED`), and a second submission with the
 same values is valid.
+
+A policy's source is a built-in queue (one of `SOURCES`), the name of a connector or remote service, or "" for all.
 """
 
 import re
@@ -42,8 +44,9 @@ STALE_MESSAGE = _("Someone else has changed the policies since you opened this f
 
 # Matches a class name in any language, such as "shop.errors.Declined", "Net::ReadTimeout" or "Outer$Inner".
 _CLASS_NAME = re.compile(r"[\w$+`<>]+(?:(?:\.|::)[\w$+`<>]+)*")
-# `FailureReason` mirrors the reasons of the .NET library Whizbang. These are not offered for the built-in queues.
+# `FailureReason` mirrors the reasons of the .NET library Whizbang. The ones below are hidden for the built-in queues.
 _WHIZBANG_REASONS = (FailureReason.NONE, *range(10, 17))
+# The choices of `PolicyMode`, with a longer label for the repeat mode.
 _MODES = [
     *PolicyMode.choices[:2],
     (PolicyMode.REPEAT.value, _("Also recover tasks that may have done their work: a duplicate is better than a loss")),
@@ -127,11 +130,13 @@ class PolicyForm(_ModelForm):
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
+        # `version` detects concurrent edits: `clean` compares the submitted digest with that of the stored policy.
         self.initial["version"] = services.get_version(self.instance) if self.instance.pk else ""
         self.source_name = ""
         field = self.fields.get("source")
         if isinstance(field, forms.ChoiceField) and "cause" in self.fields:  # A read-only admin page lacks fields.
-            # `BROKER` is not offered, because the inbox's policies also cover the messages rejected on their way to it.
+            # The source `BROKER` has the messages that were rejected on their way from a broker to the inbox. It is not
+            # offered, because the inbox's policies cover those messages too.
             choices = [(name, label) for name, label in get_source_choices(self.instance.source) if name != BROKER]
             field.choices = [(name, source_label(name) if name else label) for name, label in choices]
             self.source_name = self["source"].value() if field.valid_value(self["source"].value()) else ""
@@ -176,7 +181,7 @@ class PolicyForm(_ModelForm):
 
     @property
     def previewed_version(self) -> str:
-        """A digest of the policy's values.
+        """A digest of the submitted values. (The `version` field is a digest of the stored values instead.)
 
         The page with the preview submits this digest. If it still matches, the user has seen the preview of exactly
         these values.
@@ -185,7 +190,7 @@ class PolicyForm(_ModelForm):
 
     @property
     def awaits_review(self) -> bool:
-        """True if the user pressed Save with valid values, so a redisplayed form only asks them to read the preview."""
+        """True if the user pressed Save with valid values. If the form is shown again, it only needs a review."""
         return self.is_bound and not self.errors and PREVIEW not in self.data
 
     def is_valid(self) -> bool:
@@ -252,6 +257,7 @@ class PolicyForm(_ModelForm):
         if not policy.max_recoveries:
             return ValidationError(_("This mode needs a limit of at least 1."), code="no_sends")
         was_repeat = self.instance.mode == PolicyMode.REPEAT
+        # The repeat mode must be chosen for each task separately, so an edit or a copy may not carry it to another.
         is_moved = was_repeat and bool({"source", "message_type"} & set(self.changed_data))
         if is_moved or "_saveasnew" in self.data:  # The admin's "Save as new" button.
             message = _("This mode cannot be moved or copied to another task. Add a policy for that task.")

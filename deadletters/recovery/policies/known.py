@@ -79,14 +79,16 @@ def list_tasks(source: str, pattern: str = "") -> list[tuple[str, str]]:
     # A task can have many rows of counts, so read more rows than for the letters.
     tasks.update(counts.values_list("task", "source")[: 10 * SAMPLE_SIZE])
 
-    # A worker's `routes` has its task names as keys. Many workers have the same routes, so read only one of each kind.
+    # A worker's `routes` has its task names as keys. Many workers have identical routes, and so the same `routes_hash`.
+    # Read only the newest worker for each hash.
     route_tables = SourceWorker.objects.filter(in_source).values("source", "routes_hash").annotate(newest=Max("pk"))
     workers = SourceWorker.objects.filter(pk__in=route_tables.order_by("-newest").values("newest")[:MAX_BUILDS])
     for routes, worker_source in workers.values_list("routes", "source"):
         tasks.update((name, worker_source) for name in routes)
 
     if source in ("", INBOX):
-        builds = Generation.objects.filter(source="").order_by("-last_seen_at")  # This project's own builds.
+        # A `Generation` with the source "" is a build of this project. `types` has the message types that it handles.
+        builds = Generation.objects.filter(source="").order_by("-last_seen_at")
         for message_types in builds.values_list("types", flat=True)[:MAX_BUILDS]:
             tasks.update((name, INBOX) for name in message_types)
     return _filter_tasks(tasks, pattern)
@@ -122,22 +124,25 @@ def get_selectors(letter: DeadLetter) -> dict[str, Any] | None:
 
     Return None if the letter's error class or code is masked, or could not be parsed.
     """
-    parse_errors([letter.pk])
+    parse_errors([letter.pk])  # Fills in `error_class` and `error_code`, which are None until the error is parsed.
     letter.refresh_from_db(fields=["error_class", "error_code", "cause", "source_reason"])
     error_class = letter.error_class
     error_code = letter.error_code
     if error_class is None or error_code is None or not _is_visible(letter.pk, error_class, error_code):
         return None
+    # Get the cause that policies compare. It can differ from `letter.cause`, for example if the message has expired.
     sql = "SELECT deadletters_get_cause(%s, %s::integer, %s) AS cause"
     cause = fetch_all(sql, [letter.cause, letter.failure_reason, letter.source_reason])[0].cause
     # Select by `failure_reason` only if there is no error class. The same error gets a different reason when it is
     # logged during a recovery, and the policy would then stop matching the letter.
+    # Also leave out the reason if the letter has expired (`cause` selects it), or if it is not a known `FailureReason`.
     needs_reason = not error_class and cause != EXPIRED_CAUSE and letter.failure_reason in set(FailureReason)
     return {
         "source": INBOX if letter.source_table == BROKER else letter.source_table,
         "message_type": letter.message_type,
         "error_class": error_class,
         "error_code": error_code,
+        # An empty cause matches all the ordinary causes.
         "cause": "" if cause in ORDINARY_CAUSES else cause,
         "failure_reason": letter.failure_reason if needs_reason else None,
     }

@@ -27,7 +27,7 @@ def list_causes(source: str) -> list[str]:
     """Return the causes that the letters of `source` can have, or all causes if `source` is ""."""
     if source in SOURCES:  # A built-in queue.
         return [cause for cause in Cause if cause != Cause.IMPORTED]
-    if source:
+    if source:  # An external source. `IMPORTED` is the cause of its ordinary failures.
         return [Cause.IMPORTED, Cause.TERMINAL, EXPIRED_CAUSE]
     return list(POLICY_CAUSES)
 
@@ -48,7 +48,7 @@ def overlap(first: RecoveryPolicy, second: RecoveryPolicy) -> bool:
         selectors += ["error_class", "error_code", "failure_reason"]
     for name in selectors:
         required_values = {getattr(first, name), getattr(second, name)} - {"", None}
-        if len(required_values) > 1:
+        if len(required_values) > 1:  # The policies require different values, and no letter has both.
             return False
     source = first.source or second.source
     if set(_list_matched_causes(first, source)).isdisjoint(_list_matched_causes(second, source)):
@@ -118,8 +118,8 @@ def place(policy: RecoveryPolicy, policies: Sequence[RecoveryPolicy]) -> list[Re
     """Return the list of policies as it would be after adding or changing `policy`.
 
     - A new policy that cannot send letters goes to the top, so that it overrides the others.
-    - A new policy that can send goes last, before the defaults. If automatic policies would hide it there, it goes
-      directly above the first of them instead.
+    - A new policy that can send goes last, before the defaults. If it would be hidden there, it goes directly above
+      the first automatic policy that hides it. If only manual policies hide it, it stays last.
     - A changed policy goes to the top if it stops sending, and goes last if it starts sending. Otherwise it keeps its
       place. A default policy never moves.
 
@@ -167,8 +167,8 @@ def swap(section: Sequence[RecoveryPolicy], seen_ids: Sequence[int]) -> list[Rec
     in which these two policies were neighbours.
 
     `section` normally has only those two. It is longer if another user has since moved a policy between them. That
-    policy keeps moving in the same direction: it ends up below the pair if it came from above, and otherwise above the
-    pair.
+    policy ends up below the pair if it came from above, and otherwise above the pair. For example, the user saw X, A, B
+    and swaps A with B. Meanwhile the order has become A, X, B. The result is B, A, X.
     """
     upper, *between, lower = section
     ids_seen_above = seen_ids[: seen_ids.index(upper.pk)]

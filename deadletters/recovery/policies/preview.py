@@ -61,15 +61,16 @@ def count_sends(policy: RecoveryPolicy, jitter: float) -> Sends:
 
     Args:
         policy: An automatic policy.
-        jitter: The factor that scales each doubled delay. Real letters have a random factor from 0.5 to 1. Pass 0 to
-            keep the delay from growing. That happens if other letters of the group keep succeeding, because a success
-            that opens the gate ends the letter's delay.
+        jitter: The factor that scales each doubled delay. Real letters have a random factor from 0.5 to 1.
+            With 0, the delay never grows, which gives the most sends possible. A real letter can come close to that,
+            because a success in its group can end its delay early.
     """
     first_delay = policy.first_delay_seconds
     times = 1
     elapsed = 0.0
     while times < policy.max_recoveries:
         doubled = min(first_delay * 2 ** min(times, 60), MAX_DELAY.total_seconds())
+        # A group that keeps failing sends one letter per `CANARY_INTERVAL` (a minute), so no delay is shorter.
         delay = max(first_delay, doubled * jitter, CANARY_INTERVAL.total_seconds())
         if elapsed + delay >= MAX_WAIT.total_seconds():
             break
@@ -97,7 +98,8 @@ class Preview:
     @cached_property
     def simulation(self) -> Simulation:
         change = PolicyChange(before=self.before, after=self.policy)
-        if not change.get_scopes():  # At most the name or position has changed. Show the policy as if it were new.
+        # If at most the name or the position has changed, there are no scopes. Preview the policy as if it were new.
+        if not change.get_scopes():
             change = PolicyChange(before=None, after=self.policy)
         return simulate(change, self.policies)
 
@@ -134,6 +136,8 @@ class Preview:
 
     def describe_letters(self) -> Iterator[str]:
         """Yield sentences that say what would happen to the letters that are open now."""
+        # `decisions` counts the policy's letters by `Decision`, which says what would happen to a letter next. The
+        # decisions in `SENDING` lead to a recovery. `EXHAUSTED` means that the letter has no recoveries or time left.
         decisions = self.simulation.decisions
         if self.policy.is_automatic:
             to_send = sum(decisions[decision] for decision in SENDING)
@@ -150,6 +154,7 @@ class Preview:
                 skips = _("For now, it skips %(letters)s:") % self._format_letters(count)
                 yield f"{skips} {decision.general_sentence}"
             elif decision is Decision.AWAITS_HANDLER:
+                # No worker knew the task. Even under a manual policy, the letter is sent once a worker knows it.
                 yield _("It still recovers %(letters)s once a worker has the task.") % self._format_letters(count)
         if unparsed := self.simulation.counts.get(Effect.UNPARSED):
             text = _("It may also apply to %(letters)s whose error no worker has parsed yet.")
@@ -167,7 +172,7 @@ class Preview:
             yield from self._describe_schedule()
         yield self._describe_deploys()
         if not policy.retries_after_deploy and not policy.max_recoveries:
-            return
+            return  # The policy never sends a letter, so the warnings below do not apply.
         if policy.cause == Cause.TERMINAL:
             yield _("These tasks raised Terminal, to say that another attempt cannot succeed. It sends them anyway.")
         if policy.cause == EXPIRED_CAUSE:
@@ -183,6 +188,7 @@ class Preview:
             return _("A deploy sends no letter.")
         if retry is DeployRetry.NO_BUILD:
             return _("A deploy sends no letter until the workers report a build name.")
+        # A global policy retries after a deploy only in the built-in queues.
         if self.policy.source:
             text = _("A deploy or a rollback sends a letter at most once for each build.")
         else:
@@ -201,6 +207,7 @@ class Preview:
         if not policy.max_recoveries:
             yield _("With a limit of 0, it holds each letter at once.")
             return
+        # Show a range. `slow` has the longest possible random delays, and `fast` the shortest.
         slow = count_sends(policy, jitter=1)
         fast = count_sends(policy, jitter=0.5)
         durations = [format_duration(seconds) for seconds in sorted([fast.seconds, slow.seconds])]
@@ -232,7 +239,8 @@ class Preview:
     def _count_gained_by_repeat_mode(self) -> int:
         """Count the additional open letters that the policy would send if its mode were `REPEAT`, not `RECOVER`.
 
-        Return 0 if the policy has another mode, or may not use the repeat mode.
+        Return 0 if the mode is not `RECOVER`, or if `REPEAT` is not available. `REPEAT` requires a policy for a single
+        task, outside the built-in queues (`SOURCES`).
         """
         policy = self.policy
         if policy.mode != PolicyMode.RECOVER or not policy.names_one_task or policy.source in SOURCES:
@@ -242,6 +250,7 @@ class Preview:
         return simulate(PolicyChange(before=policy, after=widened), self.policies).automated
 
     def _list_tasks(self) -> list[str]:
+        """Return the known tasks to which the policy would apply, judging by example failures of each task."""
         tasks = known.list_tasks(self.policy.source, self.policy.message_type)
         examples: list[LetterFacts] = []
         for name, source in tasks:
@@ -283,9 +292,11 @@ class Preview:
         error_filter = {name: value for name, value in selectors.items() if value}
         if error_filter and not known.list_errors(letters.filter(**error_filter)):
             return _describe_unseen_error(policy, known.list_errors(letters))
+        # The task and the error are known. Check whether a single letter matches all the selectors together.
         matches = list(self._find_matching_failures())
         if not matches and (error_filter or policy.cause or policy.failure_reason is not None):
             return _("No letter matches both the “Advanced” fields and the other fields.")
+        # Check whether earlier policies take all the failures that match.
         chosen_ids = choose_policies(matches, self.policies)
         chosen = [candidate for candidate in self.policies if candidate.pk in chosen_ids]
         if chosen and policy not in chosen:
@@ -307,7 +318,7 @@ def describe_deletion(policy: RecoveryPolicy) -> list[str]:
 
 
 def _describe_deploy_retries(change: PolicyChange, policies: Sequence[RecoveryPolicy]) -> Iterator[str]:
-    """Yield a sentence that says how many letters would be retried as soon as `change` is saved, if there are any.
+    """Yield a sentence that says how many letters saving `change` would retry at once. Yield nothing for zero.
 
     Saving a policy with `retries_after_deploy` takes effect at once: its letters are retried on the builds that are
     already running. The count includes letters that are held because they have reached their policy's limit.
@@ -325,7 +336,7 @@ def _describe_deploy_retries(change: PolicyChange, policies: Sequence[RecoveryPo
     # Count the letters that the changed policy retries, and those that another policy starts to retry.
     ids = [letter_id for letter_id, policy_id in after.items() if policy_id == own_id or letter_id not in before]
     if any(policy and policy.message_type for policy in (change.before, change.after)):
-        ids = exclude_masked_types(ids)  # The count must not reveal whether a masked name matches the pattern.
+        ids = exclude_masked_types(ids)  # Otherwise a user could guess a masked task name from the count.
     is_truncated = len(after) == MAX_COUNTED
     if ids or is_truncated:
         suffix = "+" if is_truncated else ""

@@ -153,6 +153,7 @@ def save_policy(policy: RecoveryPolicy, *, user: Any, version: str = "") -> Canc
     if before and get_version(before) == get_version(policy):
         return Cancellation()
 
+    # `order.place` needs the policy's ID. A changed policy is therefore placed before it is saved, and a new one after.
     if before:
         order.place(policy, policies)  # Sets `policy.position`.
     policy.save()
@@ -221,9 +222,11 @@ def move_policy(policy_id: int, *, is_up: bool, user: Any, seen_ids: Sequence[in
     if policy_id not in seen_ids:  # It is a default policy.
         return None
     seen_index = seen_ids.index(policy_id)
+    # Find the pair to swap in the order that the user saw. `upper_index` is the index of its upper policy.
     upper_index = seen_index - 1 if is_up else seen_index
     if not 0 <= upper_index < len(seen_ids) - 1:
         return None
+    # Find the same pair in the current order.
     start = current_ids.index(seen_ids[upper_index])
     end = current_ids.index(seen_ids[upper_index + 1])
     if start >= end:  # The two policies have already been swapped.

@@ -63,6 +63,7 @@ def simulate_retries(policies: Sequence[RecoveryPolicy], limit: int) -> dict[UUI
     Returns:
         The ID of the matching policy, by letter ID.
     """
+    # `UNVERSIONED` is the build name of code that reports none. A deploy of such code cannot be detected.
     # `b` is each deployed build that no later build has replaced, `c` is a letter to retry on that build, and `p` is
     # the letter's policy.
     sql = """
@@ -141,6 +142,7 @@ def summarize_recent_builds(limit: int = 10, source: str | None = None) -> Seque
     generations = get_builds(source).order_by("-first_seen_at", "-id")[:limit]
     builds = {generation.build for generation in generations}
     runs = RecoveryRun.objects.filter(kind=RunKind.BUILD_RETRY, generation__in=builds).order_by()
+    # A run identifies its build by `generation_source` and `generation` (the build's name).
     retried_groups = set(runs.values_list("generation_source", "generation", "group_id"))
     group_counts = Counter((build_source, build) for build_source, build, _group_id in retried_groups)
     items = RecoveryItem.objects.filter(run__in=runs).order_by()

@@ -69,12 +69,13 @@ def get_wait(letter: DeadLetter, *, now: datetime, with_error: bool = True) -> L
     letter_decision = decide([letter.pk], now=now).get(letter.pk)
     if letter_decision is None:
         return None
-    # A manual policy has no `max_recoveries`, because it never recovers a letter automatically.
+    # Only an automatic policy has a `max_recoveries`. A manual policy is recognised by the decision `MANUAL` instead.
     has_policy = letter_decision.max_recoveries is not None or letter_decision.decision is Decision.MANUAL
     is_explained_by_policy = has_policy and letter_decision.decision not in _NOT_BY_POLICY
     earlier_letter_id = None
     if letter_decision.decision is Decision.STREAM_BLOCKED:
         earlier_letter_id = fetch_value("SELECT deadletters_get_earlier_letter(%s)", [letter.pk])
+    # `RETRYING` means that the letter was sent, and its message has failed an attempt but will be tried again.
     needs_error = with_error and letter_decision.decision is Decision.RETRYING
     errors = read_retry_errors([letter.pk]) if needs_error else {}
     return LetterWait(
@@ -99,12 +100,13 @@ def _get_manual_actor(letter: DeadLetter, letter_decision: LetterDecision) -> st
     Return "" if a policy or a deploy is recovering the letter.
     """
     if letter.recovery_status == RecoveryStatus.RECOVERING:
-        # The letter's latest occurrence (failure) records who sent the recovery. Two kinds of recovery are automatic,
-        # and are left out: those that count towards a policy's limit, and those of an automatic run.
+        # The letter has been sent. Its latest occurrence (failure) records the sender. Leave out automatic recoveries:
+        # those that count towards a policy's limit (`is_recovery_counted`), and those of an automatic run.
         automatic_items = RecoveryItem.objects.filter(pk=OuterRef("recovery_item_id")).exclude(run__kind=RunKind.MANUAL)
         latest_failure = letter.occurrences.filter(number=letter.occurrence_count, is_recovery_counted=False)
         recovered_manually = latest_failure.exclude(Exists(automatic_items))
         return recovered_manually.values_list("recovery_actor", flat=True).first() or ""
+    # The letter has not been sent yet, but may be waiting in a user's run.
     if letter_decision.run_id is None:
         return ""
     manual_run = RecoveryRun.objects.filter(pk=letter_decision.run_id, kind=RunKind.MANUAL)

@@ -39,8 +39,8 @@ SELECT i.item_id, i.dead_letter_id, i.position, n.note_id
 """Selects the run's waiting items (its unsent letters) that have a note.
 
 An item gets one row for the newest note on its letter, and one row for the newest note on each of its subjects. The
-query also covers the items that were skipped only because their task might still be running, since automatic
-recovery may send those again.
+query also covers the items that were skipped because their task might still be running (the reasons 'recovering' and
+'in_flight'). Automatic recovery may send those letters again.
 """
 
 # Selects one page of the letters that have a note. One note can apply to many letters: a note on a customer applies to

@@ -25,6 +25,8 @@ MAX_ITEMS = 100_000
 MAX_TYPE_COUNTS = 1_000
 MAX_SIGNATURES = 20
 
+# An item's `cycle` and `row_version` are copies of the letter's two change counters, taken when the run selected the
+# letter. If either differs from the letter's current value, the letter has changed since.
 ITEMS_CTE = """
 WITH items AS MATERIALIZED (
     SELECT dead_letter_id, position, stream_id, cycle, row_version FROM deadletters_recovery_items
@@ -43,10 +45,10 @@ l.source_table = ANY (%(ordered_sources)s) AND l.origin ->> 'message_format' IS 
 """
 # True if the letter *may not return*. This means that a failed recovery might not be reported as a dead letter.
 MAY_NOT_RETURN_SQL = """(l.warnings @> '[{"code": "may_not_return"}]') IS TRUE"""
-# A worker can refuse a recovery because the task's parameters have changed. This expression is the worker's explanation
-# if the letter's last recovery was refused in that way, and otherwise NULL.
-# It is also NULL if the letter has changed since the run selected it (`row_version` differs). The refusal could then be
-# newer than the preview that the operator saw.
+# The worker's explanation, if it refused the letter's last recovery because the task's parameters have changed.
+# Otherwise NULL. The CASE also gives NULL for these letters:
+# - Letters that were never sent (`recoveries_total` is 0).
+# - Letters that have changed since the run selected them, whose refusal could be newer than the operator's preview.
 SIGNATURE_REFUSAL_SQL = f"""
 CASE WHEN l.recoveries_total > 0 AND l.row_version = items.row_version THEN (
      SELECT t.refusal_text FROM deadletters_get_refusal(l.dead_letter_id) t
@@ -220,8 +222,8 @@ def summarize_failures(run_id: UUID, now: datetime) -> tuple[Sequence[ErrorCount
 def summarize_order(run_id: UUID) -> Order:
     """Find out whether a run's letters will be processed in their original order. `Order` explains the result."""
     # `destinations` has one row for each destination that keeps its messages in order.
-    # The letters that may not return get a canary of their own. If a destination has both such letters and ordinary
-    # ones, that canary may overtake older letters (`has_early_canaries`).
+    # `has_early_canaries` is true if only some of a destination's letters match `MAY_NOT_RETURN_SQL`. Those letters get
+    # a canary of their own, which may overtake older letters.
     # `unordered` counts the letters without a stream, minus those that go to one of `destinations`.
     sql = f"""
         , destinations AS MATERIALIZED (
@@ -255,11 +257,11 @@ def count_identical_calls(run_id: UUID) -> IdenticalCalls:
 
 
 def find_refused_signatures(run_id: UUID) -> Sequence[Row]:
-    """Return the task signatures of a run's letters that a worker has refused to recover.
+    """Group the run's letters by signature, and return the signatures that have a letter which a worker has refused.
 
     A *signature* is a source, a task, and the parameter names that the task had when the letter failed. A worker can
-    refuse a recovery if those parameters have since changed. The operator can then choose to pass the arguments by name
-    or by position. That choice applies only to the signatures returned here, because the preview shows no others.
+    refuse a recovery if those parameters have since changed. For the signatures returned here, the operator can choose
+    to pass the arguments by name or by position.
 
     Returns:
         Up to `MAX_SIGNATURES` rows, most letters first, with these fields:
@@ -288,9 +290,18 @@ def find_refused_signatures(run_id: UUID) -> Sequence[Row]:
 
 def count_unsendable(run_id: UUID) -> Unsendable:
     """Count the letters that would be skipped if the run started now."""
-    # `deadletters_get_rejection` returns the reason why a letter cannot be recovered. The first call ignores a hold
-    # (`include_held` is true), and the second does not. A letter therefore counts as held only when the hold is the
-    # only reason.
+    # The CASE finds each letter's *rejection*: the reason why it cannot be recovered, or NULL if there is none.
+    #
+    # 1. A letter that was changed or deleted after the run selected it is 'changed'.
+    # 2. `deadletters_get_rejection` is called only if the letter could be rejected, which means one of these:
+    #    - Its status is not `PENDING` (open).
+    #    - It may have warnings, such as that its task is still running.
+    #    - An operator has asked to hold it or give it up, for example (`operator_disposition`).
+    #    - A background job is still applying some group's hold, or its release, to the letters.
+    #
+    # The first call of that function ignores holds (`include_held` is true). If it finds no rejection, a second call
+    # respects them. So a letter counts as held only if the hold is the only reason.
+    #
     # `OFFSET 0` keeps PostgreSQL from inlining the subquery, which would repeat the calls for each of the three counts.
     sql = f"""
         SELECT count(*) FILTER (WHERE rejection NOT IN ('held', 'in_flight')) AS changed,

@@ -6,6 +6,14 @@ has the title and description of each risk.
 Some checks take `type_counts`, the run's letter counts by source, message type and destination. Most others call
 `query_items`, which puts `WITH items AS (...)` in front of their SQL. `items` has the run's unsent letters. A query
 that needs more CTEs starts with a comma.
+
+The SQL uses these columns of a letter (`l`):
+
+- `source_table`: The letter's source. The built-in queues are 'wh_inbox', 'wh_outbox' and 'wh_perspective_events'. The
+  source 'broker' has the messages that were rejected on their way from a broker to the inbox.
+- `source_id`: The ID of the letter's message.
+- `source_row`: The message's other columns in its queue, as JSON. They include its `position` in the queue.
+- `origin`: Facts that were recorded when the letter was imported, as JSON.
 """
 
 import json
@@ -39,9 +47,9 @@ from queues.models import CircuitState, Destination
 RECENT_FAILURE_AGE = timedelta(minutes=5)
 MAX_NAMES = 20
 
-# True if the letter `l` is a Celery task with positional arguments whose names are unknown. For a large payload, this
-# reads the answer that is stored in the letter's search entry. A payload of up to 2,000 bytes fits in the letter's own
-# row, so examining it directly is quicker.
+# True if the letter `l` is a Celery task with positional arguments whose names are unknown. A payload of up to 2,000
+# bytes is quick to examine, because it fits in the letter's own row. For a larger payload, use the answer stored in the
+# search index, if the letter has been indexed.
 _IS_UNNAMED_SQL = """
 coalesce(CASE WHEN l.envelope_bytes > 2000 OR pg_column_size(l.metadata) > 2000 THEN (
               SELECT e.has_unnamed_arguments FROM deadletters_search_entries e
@@ -64,9 +72,9 @@ class Affected:
 
 
 class _Lane(NamedTuple):
-    """The part of a built-in queue that has one message type, destination or perspective.
+    """A part of a built-in queue.
 
-    `name` is the name of that message type, destination or perspective.
+    `name` is a message type for the inbox, a destination for the outbox, and a perspective for the perspectives' queue.
     """
 
     queue: str
@@ -79,8 +87,10 @@ def find_handled_before(run_id: UUID) -> Affected:
     Only the letters of the built-in queues are checked, because no other source records which messages it has
     processed.
     """
-    # The three alternatives: the outbox has published the message, the inbox has received it from a broker, or the
-    # delivery log records a success.
+    # A letter counts in any of three cases:
+    # - The outbox has published its message.
+    # - Its source is 'broker', and the inbox has accepted the same message (`wh_message_deduplication`).
+    # - The delivery log records a success. For the source 'broker', that success is logged under the inbox.
     sql = """
         SELECT count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
          WHERE l.source_table = ANY (%(sources)s) AND (
@@ -100,6 +110,8 @@ def find_overtaken(run_id: UUID) -> Affected:
     An inbox or outbox letter counts if a later letter of its stream has been recovered. A perspective's letter counts
     if the perspective has already applied a later event of the stream.
     """
+    # `recovered` has the position of the last recovered letter in each inbox or outbox stream. The final SELECT adds up
+    # the two cases. A perspective's cursor (`c`) has the version of the last event that it has applied in a stream.
     sql = f"""
         , letters AS MATERIALIZED (
             SELECT l.source_table, l.stream_id, l.perspective_name, l.source_row
@@ -171,7 +183,10 @@ def find_task_risks(run_id: UUID) -> dict[str, Affected]:
         - "refused": A worker has refused a recovery because the task's parameters have changed. All the letters with
             the same task and parameter names as the refused letter are counted.
     """
-    # The rows are ordered by their count (column 5), smallest first.
+    # The first four columns are the evidence for "linked", "unchecked", "unnamed" and "refused". The rows are ordered
+    # by their count (column 5), smallest first.
+    # The WHERE clause keeps only the letters that can have one of the risks. For example, a worker can only have
+    # refused a letter that has been sent before (`recoveries_total > 0`).
     sql = f"""
         SELECT l.origin ->> 'linked_tasks', l.origin ? 'is_unchecked', {_IS_UNNAMED_SQL}, {SIGNATURE_REFUSAL_SQL},
                count(*)
@@ -213,9 +228,10 @@ def find_warnings(run_id: UUID) -> dict[str, Affected]:
     Returns:
         A dictionary with one of these two keys:
 
-        - "notices": There are warnings, and all of them are notices. The count is the number of letters with a notice.
-        - "warnings": Every other case. The count is the number of letters whose warnings must be acknowledged.
+        - "notices", if the run has only notices. It counts the letters with a notice.
+        - "warnings" otherwise. It counts the letters whose warnings must be acknowledged, which may be none.
     """
+    # `run.warnings` includes the notices, but `run.warned_count` counts only the letters that need an acknowledgement.
     run = RecoveryRun.objects.only("warnings", "warned_count").get(pk=run_id)
     if run.warned_count or not run.warnings:
         return {"warnings": Affected(count=run.warned_count, names=run.warnings)}
@@ -268,12 +284,13 @@ def find_unclaimed(type_counts: Sequence[TypeCount]) -> Affected | None:
             return None
         for row in rows:
             if row.target in unconsumed:
+                # This is not a real lane. `_summarize` only shows its name.
                 counts[_Lane(OUTBOX, f"{source}: {row.target}")] += row.count
     return _summarize(counts)
 
 
 def find_rerouted(run_id: UUID) -> Affected:
-    """Count the letters that the run would redirect, because an operator has chosen another destination for it.
+    """Count the letters that the run would redirect, because an operator has chosen the run's destination.
 
     The result's `names` are the letters' original destinations.
     """
@@ -297,8 +314,10 @@ def find_moved(run_id: UUID, type_counts: Sequence[TypeCount]) -> Affected:
         current_queue = routes.get((row.source, row.type), row.target)
         if current_queue != row.target:
             moved.setdefault(row.source, {})[row.type] = current_queue
-    # `FAILED_ROUTE_SQL` is the queue to which Celery routed the task when it failed. If that is also the current queue,
-    # the route has not changed. The sender then chose the letter's different queue on purpose, so it is not counted.
+    # `queue` is where Celery routes the task now. A letter counts if `queue` differs from both of these:
+    # - `DESTINATION_SQL`: The queue to which the run would send the letter.
+    # - `FAILED_ROUTE_SQL`: Where Celery routed the task at the time of the failure. If this equals `queue`, the route
+    #   has not changed, and the task's sender had chosen another queue on purpose.
     sql = f"""
         SELECT queue, count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
          CROSS JOIN LATERAL (SELECT %(moved)s::jsonb -> l.source_table ->> l.message_type) AS moved(queue)
@@ -328,6 +347,7 @@ def find_unreachable(type_counts: Sequence[TypeCount]) -> Affected:
     """Count the letters whose outbox destination is unreachable, according to its circuit breaker."""
     lanes = _count_by_lane(row for row in type_counts if row.target)
     destinations = Destination.objects.filter(name__in=[lane.name for lane in lanes if lane.queue == OUTBOX])
+    # A closed circuit is the healthy state.
     names = destinations.exclude(state=CircuitState.CLOSED).values_list("name", flat=True)
     return _summarize({_Lane(OUTBOX, name): lanes[_Lane(OUTBOX, name)] for name in names})
 
@@ -342,11 +362,12 @@ def _count_by_lane(type_counts: Iterable[TypeCount]) -> Counter[_Lane]:
     counts: Counter[_Lane] = Counter()
     for row in type_counts:
         if connector := connectors.get(row.source):
+            # A remote connector is another service, whose workers fetch their recoveries over HTTP.
             prefix = REMOTE_PREFIX if isinstance(connector, RemoteConnector) else CONNECTOR_PREFIX
             lane = _Lane(OUTBOX, prefix + row.source)
         elif row.source in (INBOX, BROKER):
             lane = _Lane(INBOX, row.type)
-        else:
+        else:  # The outbox or the perspectives, whose `target` is the destination or the perspective.
             lane = _Lane(row.source, row.target or row.type)
         counts[lane] += row.count
     return counts

@@ -65,8 +65,9 @@ FAILURES_FIRST = (
 # are two kinds of such runs:
 # - A run that was created for the group. Its `group_id` is the ID of the group, or of a group that was merged into it.
 #   All its items are counted.
-# - A "mixed" run, which can cover several groups. It is found by the group's error fingerprints (`wanted`). Only its
-#   first `MAX_SCANNED_ITEMS` items are read, and those with a wanted fingerprint are counted.
+# - A "mixed" run, which can cover several groups. It is found if its most frequent error fingerprints (`fingerprints`)
+#   overlap those of the group (`wanted`). Only its first `MAX_SCANNED_ITEMS` items are read, and those with a wanted
+#   fingerprint are counted.
 # The `BETWEEN` lets the query read a run's first items from the primary key. This works because the ID of each item
 # starts with a hash of the run's ID (see `recovery.snapshot`).
 _GROUP_RUNS_SQL = """
@@ -101,9 +102,12 @@ SELECT r.run_id, r.kind, r.state, r.scope, r.scope_label, r.plan, r.group_id, r.
  ORDER BY r.created_at DESC LIMIT %(runs)s
 """
 
-# Selects a page of a run's items, ordered by the rank of their state and then by position. `list_items` gives each
-# state a rank, and states with equal ranks are interleaved. The index on a run's items is ordered by state first, so
-# the query reads one page for each state and merges those pages.
+# Selects a page of a run's items, ordered by the rank that `list_items` gives their state, and then by position. The
+# index on a run's items is ordered by state first, so the query reads one page for each state and merges those pages.
+# The cursor (`after_rank`, `after_position`) is the last item of the previous page:
+# - States with a lower rank than the cursor are skipped.
+# - States with the same rank continue after the cursor's position.
+# - States with a higher rank are read from their start (-1).
 _ITEM_PAGE_SQL = """
 SELECT i.*
   FROM unnest(%(states)s::text[], %(ranks)s::int[]) AS s(state, rank)
@@ -135,6 +139,7 @@ def list_runs(filters: RunFilter) -> CursorPage[RunRow]:
     matching = RecoveryRun.objects.filter(**{name: value for name, value in lookups.items() if value})
     queryset = matching.defer("fingerprints", "patch").order_by("-created_at", "-run_id")
     if after := filters.after:
+        # Keyset pagination. This filter is equivalent to `(created_at, run_id) < (after.at, after.id)`.
         queryset = queryset.filter(Q(created_at__lt=after.at) | Q(run_id__lt=after.id), created_at__lte=after.at)
     fetched = list(queryset[: filters.size + 1])  # The extra row shows whether there is a next page.
     runs = fetched[: filters.size]
@@ -176,6 +181,8 @@ def list_waiting_runs(group_id: UUID, source: str | None, now: datetime) -> Sequ
     `ENDED_WAIT_AGE`.
     """
     fingerprints = GroupFingerprint.objects.filter(group=group_id).values("fingerprint")[: lookup.MAX_FINGERPRINTS]
+    # A run belongs to the group if it was created for the group, was created for a group that has been merged into it
+    # (an alias), or has one of the group's error fingerprints.
     runs = RecoveryRun.objects.filter(
         Q(group_id=group_id)
         | Q(group_id__in=GroupAlias.objects.filter(group=group_id).values("alias"))
@@ -246,9 +253,9 @@ def list_items(run_id: UUID, filters: ItemFilter, *, failures_first: bool = Fals
 
 
 def get_retry_errors(letter_ids: Sequence[UUID]) -> dict[UUID, str]:
-    """Return the masked error line, by letter ID, of each letter whose recovery has failed and is being retried.
+    """Return the masked error line of each letter whose recovery has failed and is being retried.
 
-    The other letters in `letter_ids` are left out.
+    The keys are letter IDs. The other letters in `letter_ids` are left out.
     """
     errors = hide_in_letter_errors(read_retry_errors(letter_ids).items())
     return {letter_id: mask_error_line(error) for (letter_id, _original), error in errors.items()}
@@ -263,6 +270,7 @@ def read_retry_errors(letter_ids: Sequence[UUID]) -> dict[UUID, str]:
 def select_recovering(run: RecoveryRun) -> DeadLetterQuerySet:
     """Return the letters that this run has sent and that are still recovering, including those that have timed out."""
     items = run.items.filter(state__in=[ItemState.SENT, ItemState.TIMED_OUT])
+    # Another run may have sent the letter since. `current_item_id` is the item that is recovering it now.
     is_current = Exists(items.filter(dead_letter_id=OuterRef("pk"), pk=OuterRef("current_item_id")))
     return DeadLetter.objects.filter(is_current, recovery_status=RecoveryStatus.RECOVERING)
 
