@@ -2,6 +2,20 @@
 
 It checks the settings, the dashboard, the spool, the broker, the serializers and the running workers. It then sends a
 test task that fails on purpose (see `check_task`), and waits until the dashboard has a letter for that task.
+
+An app reaches the dashboard in one of two ways, and some steps differ between them:
+
+- Over HTTP, with a `RemoteDashboard`. The app's own workers fetch the recoveries, and publish them to the broker.
+- Through the dashboard's database. The workers of the built-in outbox queue publish the recoveries.
+
+The dashboard describes each connected worker with a dict, which comes from the worker's last heartbeat:
+
+- "name" and "warnings": the worker's name, and the problems that it has noticed.
+- "destinations": the queues that it consumes.
+- "brokers": the addresses of its broker, starting with the address that it publishes to.
+- "checks": flags for its behaviour. `check_task.NAME` means that the worker has the test task. `SERIALIZER_CHECK` means
+  that it refuses to publish a pickle.
+- "spool_id": the ID of its spool, or "" if it cannot write to the spool.
 """
 
 import json
@@ -98,6 +112,8 @@ class Check:
     The command sends no heartbeat, so the dashboard never counts it as a worker.
 
     Attributes:
+        capture: The app's options and spool. The first step of `run` sets it.
+        dashboard: The app's connection to the dashboard, which the same step sets.
         task_id: The ID of the test task.
         malformed_setting: The name of a setting whose URL looks malformed, or "". If there is one, the output omits the
             broker's address and the text of unexpected errors, because they may contain a password.
@@ -162,6 +178,8 @@ class Check:
             )
         self.needs_pickle = any(map(can_run_code, used))
         refused = ", ".join(sorted(filter(can_run_code, accepted)))
+        # Reading a task is not enough. A worker that connects over HTTP needs the option `allow_pickle` to recover a
+        # task whose content type can run code.
         if not refused or self.capture.options.allow_pickle or not isinstance(self.dashboard, RemoteDashboard):
             self.write("ok", "content", f"Tasks can be recovered as {', '.join(sorted(accepted))}.")
         elif self.needs_pickle:
@@ -174,7 +192,8 @@ class Check:
         """Check that the app's failed tasks could be recovered.
 
         - A worker must be available to publish recoveries.
-        - Every connected worker must allow the app's serializers, and should use the app's broker.
+        - If the app's tasks use pickle, no connected worker may refuse pickles.
+        - Every connected worker must use the app's broker. Over HTTP, another broker is only a warning.
         - Each queue to which tasks are routed should have a connected worker. A missing worker is only a warning.
         """
         is_remote = isinstance(self.dashboard, RemoteDashboard)
@@ -197,6 +216,7 @@ class Check:
                 raise CheckFailed(text)
             self.write("warning", "recovery", text)
 
+        # Find the queues of the captured tasks. The tasks of the built-in queues (`is_queues_task`) are never captured.
         routed = {
             queue
             for name, queue in list_routes(self.app).items()
@@ -219,7 +239,6 @@ class Check:
         chosen = self.options.queue
         if chosen and chosen not in queues:
             raise CheckFailed(f"No connected worker consumes “{chosen}”. They consume: {', '.join(sorted(queues))}.")
-        # A worker's "checks" lists the features that it supports, including the test task.
         without_task = [worker for worker in workers if check_task.NAME not in worker["checks"]]
         candidates = {chosen} if chosen else queues
         unsafe_queues = {name for worker in without_task for name in worker["destinations"]}
@@ -282,8 +301,8 @@ class Check:
             is_open = True
             yield connection
         except Exception as error:  # Each transport has its own exceptions.
-            # If a malformed URL may have caused the error, leave it to `step`, which hides the error's text. The URL of
-            # the result backend can be the cause only after the connection has opened, when a task is sent.
+            # Re-raise an error that a malformed URL may have caused, so that `step` hides its text. The broker's URL
+            # is used from the start. The result backend's URL is used only later, when the block sends a task.
             if self.malformed_setting.startswith("broker_") or (self.malformed_setting and is_open):
                 raise
             raise CheckFailed(f"{describe_broker(self.app)} cannot be used ({error}). Check broker_url.") from error

@@ -115,6 +115,7 @@ def _on_worker_init(sender: Any, **_: Any) -> None:
             from deadletters.client.hooks import worker  # Importing it connects signal receivers.
 
             worker.install(sender, *connection)
+        # `connect()` was called, but its opener has found no settings.
         elif hasattr(sender.app, _OPENER):
             setattr(sender, _PROBLEM, "DEADLETTERS_URL and DEADLETTERS_TOKEN are not set")
     except Exception as error:  # Celery would start the worker despite the error, so keep the reason for a warning.
@@ -127,7 +128,7 @@ def _warn_unless_capturing(sender: Any, **_: Any) -> None:
 
     The warning waits for the `worker_ready` signal, because the worker's log file is not open yet during `worker_init`.
     """
-    # `sender` is the worker's consumer, on which `hooks.worker.install` sets `capture`.
+    # `sender` is the worker's consumer. It has the attribute `capture` only if `hooks.worker.install` has run.
     if not hasattr(sender, "capture"):
         default = "connect() was not called for this app before its worker started"
         log.warning("Failed tasks are not captured, because %s.", getattr(sender.controller, _PROBLEM, default))

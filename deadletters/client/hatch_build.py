@@ -26,10 +26,11 @@ class ClientFilesHook(BuildHookInterface[Any]):
     """Adds the modules of `deadletters.client` and `deadletters.common` to the build, under `TARGET`."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        if version == "editable":  # `dev-mode-dirs` points at the checkout.
+        if version == "editable":  # No files are needed: `dev-mode-dirs` in pyproject.toml points at the checkout.
             return
         root = Path(self.root)
         is_sdist = (root / "PKG-INFO").exists()
+        # An sdist already has the modules under `TARGET`. In a checkout, they are in the parent directory.
         package = root / TARGET if is_sdist else root.parent
         modules = [*_find_modules(package / "client"), *_find_modules(package / "common")]
         for path in [package / "__init__.py", package / "py.typed", *modules]:

@@ -1,8 +1,11 @@
 """Validate and convert the option `logged_errors`, which gives letters to tasks that log an error and then return.
 
-The option maps patterns of task names to the errors that count, as in `{"mail.*": "all", "*": "exceptions"}`. The first
-pattern that matches a task decides. "all" counts every record of level ERROR or above, "exceptions" only the records
-that have an exception, and "none" no records.
+The option maps patterns of task names to values, as in `{"mail.*": "all", "*": "exceptions"}`. The first pattern that
+matches a task decides which of the task's log records count as a failure:
+
+- "all": every record of level ERROR or above.
+- "exceptions": only those of these records that have an exception.
+- "none": no record.
 """
 
 from collections.abc import Mapping, Sequence

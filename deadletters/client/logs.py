@@ -108,6 +108,7 @@ class ClientLog(logging.LoggerAdapter[logging.Logger]):
                 logger.handle(record)
                 if logger.filter(record) and _reaches_standard_error(logger, record):
                     return
+        # No handler has written the line to standard error, so write it there directly.
         line = _FORMATTER.format(logging.LogRecord(logger.name, level, __file__, 0, text, (), None))
         if stream := sys.__stderr__:  # Celery redirects sys.stderr to a logger.
             with suppress(OSError, ValueError, RuntimeError):  # It is closed, or a signal has interrupted a write.

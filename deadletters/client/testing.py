@@ -40,7 +40,7 @@ def replay(
 
     Raises:
         CannotReplay: A file is invalid, or the call needs `allow_pickle` or `by_position`. Also raised if the task
-            received masked arguments and returned. It may have skipped its work, so the test would prove nothing.
+            received masked arguments and returned. Such a task may have skipped its work, so the test proves nothing.
         NoHandler: The app does not have the task.
         TypeError: `app` is not a Celery app.
 

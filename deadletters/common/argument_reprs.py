@@ -7,6 +7,11 @@ Celery always writes both headers, and nothing says whether the sender has overr
 rebuilt for comparison, because serialization changes types. Instead, `_Reader` searches the header for each value of
 the arguments. A missing value means that the header hides it. There is one exception: Celery itself shortens long or
 deeply nested arguments, so a value that lies beyond Celery's default limits may be missing.
+
+For example, with the arguments `[42, "secret"]`:
+
+- The header "(42, 'secret')" hides nothing, because both values are found in order.
+- The header "(42, '***')" hides an argument, because "secret" is not found.
 """
 
 import ast
@@ -88,7 +93,8 @@ class _Reader:
     Attributes:
         is_cut: The header has been truncated, by Celery or at `_MAX_LENGTH`.
         position: The end of the last value that was found.
-        is_in_object: The last value was an object whose repr is only partly known, and may continue for any length.
+        is_in_object: `position` may be in the middle of the last value's repr. For a value such as a date or a set,
+            only a part of the repr can be predicted. The rest is unknown, and can have any length.
     """
 
     def __init__(self, header: Any) -> None:
@@ -102,6 +108,9 @@ class _Reader:
         """Return True if the header hides one of the values. A value that may merely be cut off does not count."""
         if self.find(values, level=0):
             return False
+        # A value is missing. In a truncated header, it may merely have been cut off, in two cases:
+        # - The search had already come close to Celery's length limit.
+        # - The search stopped inside an object's repr, whose unknown rest may reach that limit.
         may_be_cut_off = self.is_cut and (self.position >= _SHOWN_LENGTH or self.is_in_object)
         return not may_be_cut_off
 
@@ -112,6 +121,7 @@ class _Reader:
                 return self.find_string(value)
             case None | bool() | int() | float():
                 return self.find_any(str(value), json.dumps(value))
+            # kombu's JSON has two forms for bytes: "bytes" for text, and "base64" for binary data.
             case {"__type__": "bytes", "__value__": str(text)}:
                 return self.find_bytes(text)
             case {"__type__": "base64"}:
@@ -122,7 +132,7 @@ class _Reader:
                 return self.find_members(value, level)
             case bytes():
                 return self.find_bytes(value[:_MAX_LENGTH].decode(errors="replace"))
-            case set() | frozenset():
+            case set() | frozenset():  # The members have no fixed order, so they are not searched for.
                 return self.find_object("")
         return self.find_object(type(value).__name__)
 
@@ -134,7 +144,8 @@ class _Reader:
         if not bracket:
             return False
         self.position = bracket.end()
-        # At this depth, Celery writes "..." in place of the members.
+        # At this depth, Celery writes "..." in place of the members. With `is_in_object`, the bracket may belong to
+        # the previous value's repr, so the "..." is not required.
         if level >= _SHOWN_LEVELS and (self.is_in_object or self.text.startswith("...", self.position)):
             return True
         if not isinstance(value, dict):
@@ -168,16 +179,18 @@ class _Reader:
         Celery cuts such a string either at its length limit or at the last space before that limit.
         `escaped` is the whole string, with its single quotes escaped as in the repr.
         """
+        # Locate the string by its opening quote and its first few characters.
         first_word = escaped[:8].partition(" ")[0]
         quote = self.text.find(f"'{first_word}", self.position)
         start = quote + 1
+        # Fail if the string is missing, or if it would end before the length limit and so cannot have been cut.
         if quote < 0 or start + len(escaped) < _SHOWN_LENGTH:
             return False
         end = self.text.find("...'", start)
         if end < 0:
             return False
         shown = self.text[start:end]
-        # A cut that comes before the length limit must be at a space.
+        # Before the length limit, Celery cuts only at a space, so the whole string must have a space after `shown`.
         expected_prefix = shown if end >= _SHOWN_LENGTH else f"{shown} "
         if not escaped.startswith(expected_prefix):
             return False
@@ -196,7 +209,9 @@ class _Reader:
         for spelling in (f"b'{text}'", repr(text.encode(errors="replace"))):
             if self.text.startswith(spelling, start):
                 return self.find_any(spelling)
+        # There is no exact match. Accept a literal that starts like `text` and is long enough to have been cut.
         is_cut = start + len(text) >= _SHOWN_LENGTH and self.text.startswith(text[:8].partition("'")[0], start + 2)
+        # Also accept a binary literal for binary content. U+FFFD replaces the bytes that could not be decoded.
         is_binary = (not text or "\ufffd" in text) and bool(_BINARY.match(self.text, start))
         return (is_cut or is_binary) and self.find_object("b'")
 
@@ -205,6 +220,7 @@ class _Reader:
         if not self.find_any(text):
             return False
         self.is_in_object = True
+        # Skip the rest of a call such as "date(2026, 1, 2)". This does not apply to "" or to a bytes literal.
         if text not in ("", "b'") and (rest := _REST_OF_CALL.match(self.text, self.position)):
             self.position = rest.end()
         return True
@@ -226,7 +242,7 @@ def _get_typed_text(kind: str, value: Any) -> str:
                 return str(UUID(digits))
         case "decimal", str():
             return str(value)
-        case "date" | "datetime", str():
+        case "date" | "datetime", str():  # "2026-01-02" gives "(2026, ".
             return f"({value[:4].lstrip('0')}, "
         case "time", _:
             return "time("

@@ -5,11 +5,12 @@ the task's code therefore lists the names in a *parameters text*, such as "user,
 `parameters` in the message's metadata. A message can also contain other tasks, as a Celery chain does. The
 parameters of these *linked* tasks are appended: "order_id; shop.login(user, password)".
 
-For masking only, more sections can be appended to the text, in this order. Each starts with `BUILD_SEPARATOR`, and the
-functions in this module ignore them:
+The functions in this module read the text only up to the first ";;" (`BUILD_SEPARATOR`). The rest is only for masking.
+It can have these sections, in this order, each starting with ";;":
 
 1. `HIDDEN`, with the arguments that the sender has hidden from logs.
-2. The parameters texts of later builds of the application. A worker reports its text when it refuses a recovery.
+2. The task's parameters in later builds (releases) than the one that failed. A worker reports them when it refuses to
+   run a recovery.
 3. `UNREGISTERED`, if a worker has reported that it does not know the task.
 """
 
@@ -29,10 +30,10 @@ UNREGISTERED = f"{BUILD_SEPARATOR}?"
 The SQL function `deadletters_get_later_parameters` writes the same text, and must match.
 """
 HIDDEN = f"{BUILD_SEPARATOR}!"
-"""Starts the section with the metadata's `hidden_arguments`, which the sender has hidden from logs.
+"""Starts the section that says which arguments the sender has hidden from logs (`hidden_arguments` in the metadata).
 
-The section has "args", "kwargs" or both, followed by the arguments that stay visible. For example, "args kwargs args:0
-kwargs:order_id" hides everything except the first positional argument and `order_id`.
+The word "args" hides all positional arguments, and "kwargs" all keyword arguments. A word with a colon exempts one
+argument. For example, "args kwargs args:0 kwargs:order_id" hides all but the first positional argument and `order_id`.
 """
 MAX_HIDDEN_LENGTH = 1_000
 _MAX_NAME_LENGTH = 100

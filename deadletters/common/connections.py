@@ -16,7 +16,8 @@ HEARTBEAT_SECONDS = 20
 
 def get_database_options(host: str) -> dict[str, Any]:
     """Return libpq's options for a host, or for a comma-separated list of hosts."""
-    # The timeout is short, because every new connection has to wait for it while the first host is down.
+    # With several hosts, libpq tries each in turn until one accepts writes. Use a short timeout, because every new
+    # connection has to wait for it while the first host is down.
     if "," in host:
         return {"connect_timeout": 2, **KEEPALIVES, "target_session_attrs": "read-write"}
     return {"connect_timeout": 10, **KEEPALIVES}

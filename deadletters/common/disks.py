@@ -22,7 +22,7 @@ def is_temporary(directory: Path) -> bool:
     directory = directory.resolve()
     mount = next(path for path in (directory, *directory.parents) if os.path.ismount(path))
     for temporary in {Path(path).resolve() for path in (get_temporary_directory(), *_TEMPORARY_DIRECTORIES)}:
-        # The second condition is False on a volume that is mounted inside the temporary directory.
+        # The second condition excludes a volume that is mounted inside the temporary directory, such as /tmp/data.
         if directory.is_relative_to(temporary) and temporary.is_relative_to(mount):
             return True
     with suppress(OSError):

@@ -135,8 +135,8 @@ class JSONReader:
         """Return the value that a token starts. If no value can start with the token, stop and return the gap."""
         if kind == "string":
             return _read_string(token)
-        # A number at the end of an incomplete text is left out. It may be the beginning of a card number, which masking
-        # would not recognise. Up to two characters may follow the token of a cut number, as in "1.5e+".
+        # Accept a number only if it cannot have been cut off. The beginning of a card number would escape masking.
+        # In an incomplete text, more than two characters must follow, because the token in a cut "1.5e+" is "1.5".
         if kind == "number" and (self.is_complete or self.index < len(self.text) - 2):
             return RawJSON(token)
         if token in ("[", "{"):
@@ -169,6 +169,7 @@ def read_document(text: str, *, max_values: int, is_complete: bool = True) -> tu
     The gap is None if the whole text was read. Otherwise it says why reading stopped, and the value is the part that
     was read. `JSONReader` describes the arguments and the types in the value.
     """
+    # A text has at most one value per character, and at most one level of nesting per opening bracket.
     is_within_limits = is_complete and len(text) < max_values and text.count("[") + text.count("{") < MAX_DEPTH
     if is_within_limits:
         with suppress(ValueError):  # For valid JSON, the much faster standard parser gives the same value.

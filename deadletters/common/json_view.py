@@ -47,7 +47,9 @@ _NAME = re.compile(rb"[\w.\[\]-]{1,100}")
 """Matches bytes that look like the name of a value, such as b"password" or b"--api-key"."""
 _NAME_FIELDS = ("name", "key", "field", "header", "type", "parameterkey", "parametername")
 _VALUE_FIELDS = ("value", "values", "id", "parametervalue")
-"""In an object such as `{"name": "password", "value": "x"}`, one of `_NAME_FIELDS` names one of `_VALUE_FIELDS`.
+"""The keys of objects that keep a name and its value in separate fields, like `{"name": "password", "value": "x"}`.
+
+A key from `_NAME_FIELDS` holds the name, and a key from `_VALUE_FIELDS` holds the value.
 
 Both lists are copied from the masking rules, which the client does not have.
 """
@@ -124,6 +126,7 @@ class _ViewBuilder:
         """The items that are still to be converted, as (container, key or index, `id()` of each ancestor)."""
 
     def build(self, value: Any) -> View:
+        # Each pending item is replaced in place in its parent, so the top-level value needs a parent too.
         root = [_convert_scalar(value)]
         self.pending.append((root, 0, ()))
         while self.pending:
@@ -224,7 +227,7 @@ def _convert_container(value: Any, limit: int) -> tuple[list[Any] | dict[str, An
         pairs: Iterable[tuple[Any, Any]]
         if safe_isinstance(value, dict):
             pairs = dict.items(value)
-        elif type(field_names) is tuple:
+        elif type(field_names) is tuple:  # A named tuple.
             pairs = zip(field_names, tuple.__iter__(value), strict=True)
         elif cls := next((cls for cls in _SEQUENCES if safe_isinstance(value, cls)), None):
             return _convert_sequence(value, cls, limit)
@@ -262,8 +265,10 @@ def _read_attributes(value: object) -> Iterator[tuple[str, Any]]:
     Private attributes are left out, because they hold caches, and the content of classes that wrap secrets.
     """
     yield TYPE, class_name(value)
+    # Functions, classes, other callables and modules are shown by their class name alone.
     if callable(value) or safe_isinstance(value, ModuleType):
         return
+    # Read `__dict__` and `__slots__` through their built-in descriptors. `getattr` could run the application's code.
     for cls in _get_mro(type(value)):
         for name, descriptor in _get_namespace(cls).items():
             if name == "__dict__" and type(descriptor) in (GetSetDescriptorType, MemberDescriptorType):

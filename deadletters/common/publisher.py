@@ -79,6 +79,7 @@ class Publisher:
         is_verified = self._channel is not None and time.monotonic() - self._confirmed_at < trust_seconds
         if not is_verified:
             may_exist = self._prepare(routing_key)
+            # `may_exist` is False only on a broker without AMQP. On AMQP, `_on_return` detects a missing queue.
             if must_be_declared and not may_exist:
                 raise DestinationMissing(routing_key)  # Redis would create a list that nothing consumes.
         # Without AMQP, kombu routes the message itself, so it must know the exchange's type.
@@ -96,7 +97,7 @@ class Publisher:
                 ),
                 exchange=exchange.name,
                 routing_key=routing_key,
-                mandatory=True,
+                mandatory=True,  # An AMQP broker then returns a message that reaches no queue.
                 timeout=self._timeout,  # Also limits the wait for the confirmation.
             )
         except Exception as exc:

@@ -30,10 +30,10 @@ class Redelivery:
             source allows that, normally in the `TOKEN_HEADER` header.
         type: The message type or task name.
         destination: Where to send the message, usually a queue name.
-        identity: The source's own ID for the message, as in the letter's `ImportedMessage`.
+        identity: The source system's own ID for the message, which the connector stored when it imported the letter.
         body: The original bytes, or the edited payload.
         headers: The headers to send with the message.
-        properties: Any other values that the connector stored in `ImportedMessage.properties`.
+        properties: Any other values that the connector stored at the import, in `ImportedMessage.properties`.
         is_edited: The body was edited, so a consumer must not discard the message as a duplicate of the original.
         is_rerouted: An operator has chosen the destination, or it has changed since the import. The connector must then
             ignore any route in `properties`.

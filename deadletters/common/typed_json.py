@@ -53,7 +53,8 @@ def encode(value: Any, depth: int = MAX_DEPTH) -> Any:  # noqa: C901 - one case 
                     return {"$bytes": text}
             return {"$base64": b64encode(value).decode()}
         case float():
-            # jsonb has no NaN or infinity, and would return 1e+20 as an integer.
+            # jsonb has no NaN or infinity, and would return 1e+20 as an integer. It also drops the sign of -0.0, so
+            # zeros are tagged too.
             is_plain_number = value and repr(value).lstrip("-").replace(".", "").isdigit()
             return value if is_plain_number else {"$float": repr(value)}
         case Decimal():
@@ -69,6 +70,7 @@ def encode(value: Any, depth: int = MAX_DEPTH) -> Any:  # noqa: C901 - one case 
         case Mapping() if depth:
             if all(map(is_storable_text, value)) and not _is_tagged(value):
                 return {key: encode(item, depth - 1) for key, item in value.items()}
+            # A JSON object cannot have these keys, or `decode` would mistake the mapping for a tagged value.
             return {"$pairs": [[encode(key, 0), encode(item, depth - 1)] for key, item in value.items()]}
     return {APPROXIMATE: make_storable(safe_str(value))}
 

@@ -40,7 +40,8 @@ class Route(NamedTuple):
         rules_digest: The hash of the `destinations` option when `configured` was computed.
         guess: A queue where the message may have failed.
         doubt: The text of a warning that `failed_in` or `guess` may be wrong.
-        imported: The destination at the time of the import. The letter's stored properties route to this queue.
+        imported: The value of `destination` when the letter was imported. The message's stored properties, such as its
+            routing key, lead to this queue.
         type, routing_key: The message's values, against which the rules of `destinations` are matched.
     """
 
@@ -70,17 +71,17 @@ class Route(NamedTuple):
     def warnings(self) -> list[LetterWarning]:
         """Return a list with a warning that the destination may be wrong, or an empty list.
 
-        The warning's text is `doubt`. The doubt is settled, and the list is empty, if an operator has chosen a queue or
-        if the connector's `destinations` option confirms the doubtful queue.
+        The warning's text is `doubt`. It no longer applies once an operator has chosen a queue, or if the connector's
+        `destinations` option confirms the doubtful queue.
         """
         is_settled = self.chosen or self.configured == (self.failed_in or self.guess)
         return [LetterWarning(WarningCode.ROUTE, self.doubt)] if self.doubt and not is_settled else []
 
 
 class Triage(NamedTuple):
-    """The hold and the latest note that an operator has put on a failure in the system that it is imported from.
+    """The hold and the latest note that a failure already has in its source.
 
-    `actor` is that operator's name.
+    `actor` is the name of the operator who added them.
     """
 
     is_held: bool = False
@@ -141,9 +142,10 @@ class OriginalMessage:
 
 
 class Likeness(NamedTuple):
-    """A hash of a message's contents, by which the import recognises a recovered message that has failed again.
+    """Identifies a message by its contents.
 
-    It is needed if the consumer drops the recovery token when it dead-letters the message.
+    A consumer may drop the recovery token when it dead-letters a recovered message again. The import then uses the
+    likeness to find the message's letter.
 
     Attributes:
         digest: The hash of the message's contents.
@@ -156,12 +158,15 @@ class Likeness(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class ImportedMessage:
-    """One failure of a message in another system.
+    """One failure of a message in another system. Only `body`, `type` and `destination` are required.
+
+    Three attributes link a failure to an existing letter. `identity` says which message failed, `token` says which
+    recovery of that message failed, and `failure_id` tells repeated failures of that message or recovery apart.
 
     Attributes:
         body: The exact bytes. A JSON body can also be searched and edited.
-        decoded: For a body that is not JSON, the lists and dictionaries that its consumer has decoded. They are
-            shown, searched and read by subject rules in its place, but never sent.
+        decoded: For a body that is not JSON, the lists and dictionaries into which the consumer has decoded it. Pages,
+            searches and the rules that find subjects use this value instead of `body`. It is never sent.
         type: The message type or task name.
         destination: Where `Connector.redeliver` sends the message, usually a queue name. None means that an operator
             must choose one.
@@ -183,7 +188,8 @@ class ImportedMessage:
             otherwise counts as a new failure.
         is_first_fetch: True if the source knows that it has never returned this failure before. The failure is then
             never ignored as a duplicate.
-        is_rejected: The consumer that reports this failure has rejected the message, so its broker may report it too.
+        is_rejected: The consumer that reports this failure has also rejected the message. The broker may therefore
+            dead-letter the message, and report the same failure again.
         headers: Values can be strings, bytes, numbers, booleans, None, datetimes, lists and dictionaries. Their types
             are preserved.
         properties: Any other values that redelivery needs. They are stored like headers.
@@ -329,9 +335,9 @@ class Batch:
     Attributes:
         messages: The failures.
         receipts: Redelivered messages that their consumer has processed successfully. A plain token also works.
-        successes: The identities of messages that succeeded without a token, for example because the broker delivered
-            them twice. Their unrecovered letters get a warning that the work has been done, also if the failure is
-            imported later.
+        successes: Messages that succeeded without a token, for example on a second delivery. A plain identity also
+            works. The message's unrecovered letter is closed, or gets a warning that the work has been done (see
+            `Success`). This also applies if the failure is imported later.
         refusals: Redelivered messages that a worker has discarded.
         retries: Redelivered messages that a worker will try again.
         endings: Tasks that a worker had reported as running, and that have now ended.
@@ -364,8 +370,9 @@ class Batch:
 class SourceKind(Enum):
     """Where a connector's failures come from, and therefore which letters the connector may change.
 
-    A broker and a worker can see the same message, so one may have to update the other's letter. An HTTP report or a
-    file is untrusted input, so it changes only the letters of its own source.
+    A broker and a worker can both report the same message, so one source may have to update a letter of the other.
+    Only `BROKER` and `WORKER` are *trusted* to do that. The other kinds get their input from HTTP reports or files, so
+    they change only the letters of their own source.
 
     Attributes:
         BROKER: A dead-letter queue. It can also change the letters of the outbox, of a `WORKER` and of a
@@ -408,11 +415,12 @@ class Connector:
         reason_labels: A label, in the other system's terms, for each failure reason that its letters can have. If this
             is empty, they can have any reason.
         polls: Whether the periodic import and `dead_letters import` call `fetch`.
-        imports_exclusively: Whether only one import runs at a time. Turn it off if each host has its own failures to
-            import. Such a connector cannot use a cursor.
+        imports_exclusively: Whether only one import runs at a time. Set it to False if each host has its own failures
+            to import. The connector then cannot use a cursor.
         supports_edits: Whether `redeliver` can send an edited body, or to another destination.
         supports_dry_run: Whether `peek` leaves every message in the source.
-        uses_default_exchange: Whether `redeliver` replaces the AMQP exchange of a message, but keeps its routing key.
+        uses_default_exchange: Whether a redelivered message reaches its queue through AMQP's default exchange instead
+            of its original exchange. The message keeps its routing key.
         keeps_order: Whether a destination delivers all messages in the order in which they were sent, and not only the
             messages within each stream.
         carries_tokens: Whether a redelivered message still has its token if it fails again. If this is False, a later

@@ -6,6 +6,9 @@ read it in SQL.
 
 The stored value goes out of date when the `destinations` option changes. It is therefore recomputed by the next import,
 before a recovery run selects its letters, and before a letter is shown or sent.
+
+A letter's `origin` is a JSON object with the facts of its import, including the route. It is None for a letter of the
+built-in queues. A letter's `source_table` is the name of its connector.
 """
 
 import json
@@ -82,9 +85,10 @@ def decide(letter: DeadLetter, choice: str | None = None) -> None:
         headers, properties = (typed_json.decode(metadata.get(name, {})) for name in ("headers", "properties"))
         previous_doubt = route.doubt
         route = connector.update_route(route, dead_letter_queue, headers, properties)
+        # `doubt` is the text of the warning that the destination may be wrong. Drop a warning with outdated text.
         if route.doubt != previous_doubt:
             warnings = _remove_route_warnings(warnings)
-    elif choice is None:
+    elif choice is None:  # Neither the option nor the operator's choice has changed.
         return
     if choice is not None:
         route = route._replace(chosen=choice)
@@ -115,6 +119,7 @@ def warn_of_rerouting(letters: QuerySet[DeadLetter]) -> None:
     letters = _select_rerouted(letters).filter(unwarned).only("warnings", "row_version", "source_table")
     if rerouted := list(letters.select_for_update(skip_locked=True)):
         for letter in rerouted:
+            # Whether this warning stops automatic recovery depends on `has_receipts`.
             has_receipts = get_connectors()[letter.source_table].sends_receipts
             warning = REROUTED_WARNING._asdict() | {"since": timezone.now().isoformat(), "has_receipts": has_receipts}
             letter.warnings = [*(letter.warnings or ()), warning]
@@ -149,15 +154,17 @@ def refresh(letters: QuerySet[DeadLetter], limit: int | None = None) -> int:
     Returns:
         The number of outdated letters that were found, which is at most `limit`.
     """
+    # A letter is outdated if its route was computed with another version of its connector's `destinations` option.
     is_outdated = Q(pk__in=[])
     for name, connector in get_connectors().items():
         if isinstance(connector, BrokerConnector):
             is_current = Q(origin__contains={"route": {"rules_digest": connector.rules_digest}})
             is_outdated |= Q(source_table=name) & ~is_current
-    # The option matters only if the queue where the message failed is unknown or in doubt.
+    # The option matters only if the queue where the message failed is unknown or in doubt, or no route is stored.
     is_uncertain = (
         ~Q(origin__route__has_key="failed_in") | Q(origin__route__has_key="doubt") | ~Q(origin__has_key="route")
     )
+    # `IS_ROUTABLE` leaves out the letters that can never be sent.
     outdated = letters.filter(is_outdated, is_uncertain, IS_ROUTABLE).exclude(recovery_status__in=_SENT_STATUSES)
     letter_ids = list(outdated.order_by().values_list("pk", flat=True)[:limit])
     for start in range(0, len(letter_ids), BATCH_SIZE):
@@ -169,8 +176,8 @@ def refresh(letters: QuerySet[DeadLetter], limit: int | None = None) -> int:
 def _refresh_batch(letter_ids: list[UUID]) -> None:
     """Lock some letters, and save their recomputed destinations.
 
-    Policies are then applied again to the changed letters. A letter that is held after a refusal is released if its new
-    destination may help.
+    Policies are then applied again to the changed letters. A letter that is held because its recovery was refused is
+    released, if the recovery may succeed in the new destination.
     """
     batch = DeadLetter.objects.filter(pk__in=letter_ids).only(*COLUMNS, "source_table", "recovery_status", "metadata")
     letters = list(batch.select_for_update(skip_locked=True))
@@ -260,11 +267,13 @@ def get_notices(letter: DeadLetter) -> list[str]:
     except ConnectorError:
         notices.append(_("The consumers of the queue “%(queue)s” could not be checked."))
     notices = [notice % {"queue": mask_text(letter.destination)} for notice in notices]
-    # A change to a task's parameters can pass an argument to the wrong parameter. Only the workers that report
-    # `MOVES_CHECK` wait for an operator's consent in that case.
+    # After a task's parameters have changed, a stored argument can end up in a different parameter. Only the workers
+    # that list `MOVES_CHECK` in their `checks` detect this and wait for an operator's consent.
     workers = SourceWorker.objects.live().filter(source=letter.source_table)
     if letter.is_celery_task and workers.exclude(checks__contains=[MOVES_CHECK]).exists():
         notices.append(_("A worker does not check whether changes to the task's parameters move an argument."))
+    # `keeps_routing_key`: RabbitMQ would redeliver the message with its original routing key, not the queue's name.
+    # `has_unnamed_arguments`: the task may have positional arguments whose parameter names were not recorded.
     sql = """
         SELECT deadletters_keeps_routing_key(metadata, origin, destination),
                deadletters_has_unnamed_arguments(metadata, origin, envelope)

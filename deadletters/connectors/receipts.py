@@ -27,6 +27,8 @@ from queues.masking.text import mask_tokens
 
 log = get_logger(__name__)
 
+# Loads an `IssuedToken` for each secret. `edited_version` is the version of the payload that a recovery has sent, and
+# `l.origin IS NOT NULL` is true only for imported letters.
 # "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
 _FIND_TOKENS_SQL = """
 SELECT t.secret, t.id, t.cycle, t.occurrence_number, t.item_id,
@@ -84,8 +86,8 @@ class IssuedToken(NamedTuple):
     def has_succeeded_after(self, failed_at: datetime | None) -> bool:
         """Return True if a receipt shows that the message succeeded after the failure at `failed_at`.
 
-        `failed_at` must also be later than the letter's first failure. RabbitMQ gives every failure the time of the
-        first, so a failure with that time may really have happened after the success.
+        The result is False unless `failed_at` is later than the letter's first failure. RabbitMQ repeats the time of
+        the first failure for later ones, so a failure with that time may really have happened after the success.
         """
         return bool(failed_at and self.succeeded_at and self.first_failed_at < failed_at < self.succeeded_at)
 
@@ -132,13 +134,14 @@ def confirm_recovery(token: str | bytes | None, *, consumer_group: str = "") -> 
 
 def is_intended_consumer(token: IssuedToken, consumer_group: str) -> bool:
     """Return whether the letter's connector accepts a receipt from this consumer group."""
-    if token.source == OUTBOX:
+    if token.source == OUTBOX:  # An outbox letter has no connector, so any consumer may confirm it.
         return True
     letter = DeadLetter.objects.filter(pk=token.dead_letter_id).only("destination", "metadata").first()
     if letter is None:
         return False
     properties = typed_json.decode(json.loads(letter.metadata).get("properties", {}))
-    if (connector := get_connectors().get(token.source)) is None:  # A consumer's settings may lack CONNECTORS.
+    if (connector := get_connectors().get(token.source)) is None:
+        # A consumer's settings may lack CONNECTORS. Accept the receipt unless the letter names another consumer group.
         return bool(properties.get("consumer_group", consumer_group) == consumer_group)
     return connector.accepts_receipt(letter.destination or "", properties, consumer_group)
 
@@ -172,6 +175,7 @@ def store_receipts(connector: Connector, receipts: Sequence[Receipt]) -> None:
 def store_retries(connector: Connector, retries: Sequence[Retry]) -> None:
     """Extend the deadline of each recovery whose consumer will try the message again. See `progress.sql`.
 
+    Only a source that sends receipts has such a deadline. For other sources, the retry is just stored in the token.
     Reports with an invalid token are ignored.
     """
     if not (tokens := find_tokens((retry.token for retry in retries), connector)):
@@ -206,6 +210,7 @@ def _confirm(times: Mapping[int, datetime | None], warnings: Mapping[int, str]) 
         for token_id, time in times.items()
     ]
     ended_items = fetch_value("SELECT deadletters_confirm(%s)", [json.dumps(rows)])
-    # A recovery run was waiting for these outcomes, and may now be able to send more letters.
+    # The receipts have completed items of a recovery run. Wake the dispatcher, which may now send the run's next
+    # letters.
     if ended_items:
         wakeups.wake_dispatcher()

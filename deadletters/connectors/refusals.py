@@ -4,6 +4,8 @@ A worker refuses a recovered task when it discards the task without running it, 
 parameters have changed. If new code can solve the problem, the letter's `hold_reason` is "needs_build".
 `release_deployed` ends such holds after a deploy, and `release_rerouted` ends holds after a change of destination.
 
+A *build* is the version of the code that a worker reports. A build is *named* unless the worker reports `UNVERSIONED`.
+
 A release does not send the letter. The letter keeps its warnings and its other holds, and follows its policy.
 """
 
@@ -47,6 +49,11 @@ build, or if the workers restart with unchanged code.
 #   `build` is the named build that they all run, or '' if there is no such build.
 # - `t`: the token of the refused recovery.
 # - `e`: each of the letter's tokens. They record which builds have refused or released the letter before.
+#
+# The join uses the source of the worker that refused (`refusal_source`), or else the letter's own source.
+# The last condition checks `MAX_RELEASES_PER_BUILD`, and then its CASE applies one of the two rules:
+# - If `q.build` is '', the oldest live worker must have started after the refusal.
+# - Otherwise, `q.build` must never have refused the letter.
 _DEPLOYED_SQL = f"""
 WITH queues AS MATERIALIZED (
     SELECT w.source, destination, min(w.first_seen_at) AS started_at,
@@ -72,12 +79,12 @@ SELECT l.dead_letter_id, l.row_version, t.id AS token_id, q.build
  LIMIT %(limit)s
 """  # noqa: S608 - built from constants
 
-# Finds the held letters that another queue may help:
+# Finds the held letters whose recovery may succeed in another queue:
 # - Letters that need a new build.
-# - Letters whose recovery could not be sent, so that `refused_at` is NULL. The code 'operator' is left out, because it
-#   means that an operator removed the message.
-# Other refusals, such as that of a revoked task, would apply in any queue. "+ 0" keeps the planner from using an index
-# on the status.
+# - Letters whose recovery could not be sent. They are held as 'refused' but have no `refused_at`, which only a
+#   consumer's refusal sets. This excludes the code 'operator', which means that an operator removed the message.
+# Other refusals, such as that of a revoked task, would apply in any queue.
+# "+ 0" keeps the planner from using an index on the status.
 _REROUTED_SQL = f"""
 SELECT l.dead_letter_id FROM wh_dead_letters l
  WHERE l.dead_letter_id = ANY (%s::uuid[]) AND l.recovery_status + 0 = {HELD}
@@ -105,17 +112,20 @@ def store_refusals(connector: Connector, refusals: Sequence[Refusal]) -> None:
             "source": connector.name,
             "build": refusal.build and excerpt(mask_tokens(refusal.build), MAX_BUILD_LENGTH),
         }
+        # The task's parameters have changed. Store the worker's new parameter names, so that an operator can choose
+        # whether to pass the arguments by name or by position.
         if refusal.code == SIGNATURE_CHANGED and refusal.parameters is not None:
             row["parameters"] = get_parameters({"parameters": mask_tokens(refusal.parameters)})
             row["fits_by_name"] = refusal.fits_by_name
             ids_with_new_names.append(token.dead_letter_id)
         rows.append(row)
     if rows:
-        fetch_value("SELECT deadletters_refuse(%s, true)", [json.dumps(rows)])
+        fetch_value("SELECT deadletters_refuse(%s, true)", [json.dumps(rows)])  # "true": a consumer has refused.
         wakeups.wake_dispatcher()
     if ids_with_new_names:
-        # Arguments are masked by name, so the new parameter names can mask more of a group's sample letter. Mark those
-        # groups for masking again, but only after the commit: locking a group after its letters could deadlock.
+        # Arguments are masked by name, so the new parameter names may reveal more secrets in a group's sample letter.
+        # `PENDING` marks the group to be masked again. Set it only after the commit, because locking a group after its
+        # letters could deadlock.
         groups = FailureGroup.objects.filter(sample_letter_id__in=ids_with_new_names)
         transaction.on_commit(lambda: groups.update(rules_version=PENDING), robust=True)
 
@@ -126,15 +136,17 @@ def release_deployed(*, except_sources: Collection[str]) -> int:
 
     A worker has refused each of these letters. The live workers of the letter's queue decide whether it is released:
 
-    - If they all run the same named build, that build must be deployed, and must never have refused the letter.
+    - If they all run the same named build, that build must never have refused the letter. It must also count as
+      deployed, which means that all live workers of the source have reported it or a later build.
     - Otherwise, they must all have started after the refusal.
 
-    Locked letters are skipped, and the workers of the sources in `except_sources` are ignored.
+    Locked letters are skipped. The workers of `except_sources`, whose current build is uncertain, are ignored.
     """
     if not SourceWorker.objects.live().exclude(source__in=except_sources).exists():
         return 0
     with statement_timeout(QUERY_TIMEOUT_SECONDS):
         rows = fetch_all(_DEPLOYED_SQL, {"except": list(except_sources), "limit": BATCH_SIZE})
+    # The query took no locks, so lock the letters now, and leave out those that have changed since.
     letters = DeadLetter.objects.filter(pk__in=[row.dead_letter_id for row in rows])
     versions = dict(letters.select_for_update(skip_locked=True).values_list("pk", "row_version"))
     unchanged = [row for row in rows if versions.get(row.dead_letter_id) == row.row_version]

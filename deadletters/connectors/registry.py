@@ -17,6 +17,7 @@ from deadletters.models import RemoteSource
 from queues.core.sources import BROKER, SHORT_NAMES
 from queues.masking.text import mask_text
 
+# The names of the built-in sources, such as the inbox, and other names that a connector must not take.
 _RESERVED_NAMES = {*SHORT_NAMES, *SHORT_NAMES.values(), BROKER, "other", "file"}
 _KEYS = {"BACKEND", "OPTIONS", "RECEIPTS"}
 

@@ -28,8 +28,13 @@ from queues.core.outcomes import Terminal
 from queues.db import as_dict, fetch_all, uuid_array
 from queues.transports.base import OutgoingMessage
 
-# Loads a `_Letter` for each token whose recovery is still waiting to be sent.
+# Loads a `_Letter` for each token (`t`) whose letter (`l`) is still waiting for the outcome of that recovery.
+# - `l.origin` has the facts of the import, including the `Route`. It is NULL unless the letter was imported.
+# - `l.cycle < t.cycle`: a token starts with a higher cycle than its letter, which catches up when the outcome arrives.
 # - `body`: an edited payload may be stored only as jsonb, without the exact bytes in `envelope_raw`.
+# - `is_edited` compares the current version of the payload with version 1, the original.
+# - `by_position`: an operator has chosen to pass the task's arguments by position. `parameters` is then NULL, so that
+#   the worker does not check whether they have changed.
 # - The property "deadletters" exists if Deadletters' client captured the task in a worker.
 # - "LATERAL (... LIMIT 1)" forces a lookup by key.
 _LETTERS_SQL = f"""
@@ -135,13 +140,14 @@ def load_letters(secrets: Sequence[UUID], max_bytes: int | None = None) -> dict[
 class ConnectorTransport:
     """Publishes the outbox messages whose destination is `connector:NAME`, by calling that connector."""
 
-    atomic: ClassVar[bool] = False
+    atomic: ClassVar[bool] = False  # `publish` need not run in the transaction that deletes the outbox message.
 
     def publish(self, message: OutgoingMessage) -> None:
         """Redeliver the letter that the message's token refers to. See `Connector.redeliver` for the exceptions."""
         token = message.recovery_token or ""
         if (secret := parse_token(token)) is None:
             raise Terminal("Only recovered dead letters can be sent to a connector.")
+        # The outbox may have loaded the letter in advance. Otherwise, load it now.
         letter: _Letter | None = message.preloaded or load_letters([secret]).get(secret)
         if letter is None:
             return  # An earlier attempt was delivered after all, and its outcome has already been recorded.

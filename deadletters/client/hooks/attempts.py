@@ -11,6 +11,12 @@ The module has three parts:
 - Receivers of Celery's task signals, such as `_record_outcome`, fill in the current `Attempt`.
 - The `_pass_on_*` receivers add headers to the retries that the task publishes. Another worker may run a retry, and can
   learn about this attempt only from the headers, which `messaging.messages` defines.
+
+An attempt also reports its progress with *marks*, such as `journal.STARTED`. A mark is a status in the task's journal
+entry. Marks are in a file, so they can still be read after the task's process or the whole worker has been killed.
+
+The `*_WARNING` constants are letter warnings, which tell an operator why a recovery could do harm. They are unrelated
+to the warnings that a task logs.
 """
 
 import inspect
@@ -115,10 +121,9 @@ class Outcome:
         failure: The error, if `state` is FAILURE.
         reason: The reason that the failure's letter gets.
         warnings: The reasons why recovering that letter could do harm.
-        has_logged_error: The task logged an error and then returned, whether or not that counts as a failure.
-        has_returned: The failure is an error that the task logged or reported before it returned normally. Celery has
-            treated the task as a success.
-        error_classes: The dotted names of the class of the failure's exception, and of its base classes.
+        has_logged_error: The task logged an error and then returned. `state` can be SUCCESS or FAILURE.
+        has_returned: Celery saw a success, but `state` is FAILURE because the task logged or reported an error.
+        error_classes: The dotted names of the exception's class and its base classes.
         retry_at: When the retry of a recovered task is due.
         retry_error: A summary of the error that caused that retry.
         logged_warning: The first warning or error that a recovered or redelivered task logged before it returned.
@@ -143,10 +148,10 @@ class Outcome:
         return cls(states.FAILURE, attribution(error), reason, warnings, error_classes=list_error_classes(error))
 
     def has_logged_problem(self, recovery: Recovery | None) -> bool:
-        """Return True if the task logged a warning or an error, so that its success must not close an earlier letter.
+        """Return True if the task logged a warning or an error, so that its success is doubtful.
 
         For example, a redelivered task may find the lock of a crashed worker, log a warning, and return without doing
-        its work.
+        its work. Unlike an ordinary success, that must not close the letter of the earlier delivery.
 
         The result is always False for a recovered task, whose logged warning is reported in its receipt instead.
         """
@@ -175,7 +180,7 @@ class Attempt:
         logged_reason: Which logged errors are failures: all (`ERROR_LOGGED`), only those with an exception
             (`EXCEPTION_LOGGED`), or none (None).
         excluded_errors: The names of the exception classes that get no letter.
-        slot: The position of the task's entry in the journal, the file that is read after a worker has crashed.
+        slot: The position of the task's entry in the journal, where the marks are written.
         follows_delivery: The broker has delivered the task before, perhaps to a worker that crashed.
         is_periodic: Celery beat has sent the task.
         outcome: How the attempt ended, or None until that is known.
@@ -185,7 +190,7 @@ class Attempt:
         earlier_error: The exception that was already being handled when the attempt began. The task did not raise it.
             For example, Celery can fork a pool process while it handles a connection error. `sys.exception()` then
             returns that error for the whole life of the process.
-        retry_at: When the retry that a recovered task has published is due.
+        retry_at: If a recovered task has published a retry, the time when that retry is due.
     """
 
     task_name: str
@@ -227,7 +232,10 @@ class Attempt:
 
 
 class TraceResult(NamedTuple):
-    """The result of Celery's trace function, with the outcome of an attempt that was not a plain success."""
+    """The result of Celery's trace function, together with the attempt's outcome.
+
+    A plain success needs no `TraceResult`. Celery's own result is then returned alone.
+    """
 
     result: Any
     outcome: Outcome
@@ -266,9 +274,12 @@ class ObservedTrace:
             self._report_escape(error)
             raise
         outcome = self.attempt.outcome
-        if outcome is None:  # For example, Celery has skipped a duplicate. That is no evidence of a success.
+        if outcome is None:
+            # No signal has set an outcome, for example because Celery has skipped a duplicate. The main process would
+            # take the bare result for a success, so report RETRY, which records neither a success nor a failure.
             has_failed = result[0]  # Celery's result is (failed, return value, runtime).
             return result if has_failed else TraceResult(result, Outcome(states.RETRY))
+        # Note a success or a retry in the journal too, in case the main process crashes before it gets the result.
         if outcome.state == states.SUCCESS:
             has_logged_problem = outcome.has_logged_problem(self.attempt.recovery)
             journal.mark(self.attempt.slot, journal.LOGGED_PROBLEM if has_logged_problem else journal.SUCCEEDED)
@@ -288,6 +299,7 @@ class ObservedTrace:
         if outcome is None:
             outcome = Outcome.from_error(error)
         elif outcome.state == states.SUCCESS:
+            # The task succeeded, and the error came afterwards.
             outcome = Outcome.from_error(error, WORK_DONE_WARNING)
 
         if self.on_escape:
@@ -304,6 +316,8 @@ def take_outcome(error: BaseException, directory: str, task_id: str, pid: int | 
 
     The outcome is in a file in `directory`, or in an attribute of `error`. Return None if there is none.
     """
+    # A pool process writes a file for an error such as CancelledError. The main process then sees either that error
+    # or the loss of the process.
     if isinstance(error, WorkerLostError) or not isinstance(error, Exception):
         path = _get_outcome_path(directory, task_id, pid)
         with suppress(OSError, ValueError):
@@ -335,8 +349,10 @@ def _prepare_task(task: Task, task_id: str, **_: Any) -> None:
     if attempt and (errors := current_errors.get()):
         RecordFactory.install()
         errors.task = task
+    # Celery reuses the task object, so wrap its `retry` only once.
     if attempt and getattr(task.retry, "func", None) is not _retry_unless_terminal:
         task.retry = partial(_retry_unless_terminal, task.retry)
+    # Adjust the chord once for each recovery: in the recovered task's first attempt, not in a retry or a replacement.
     if attempt and attempt.recovery and not attempt.recovery.is_replacement and not task.request.retries:
         avoid_second_count(task)
 
@@ -344,8 +360,8 @@ def _prepare_task(task: Task, task_id: str, **_: Any) -> None:
 def _retry_unless_terminal(retry: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     """Stand in for a task's `retry()`: raise a `Terminal` error at once, and retry any other error as usual.
 
-    The error is an argument of `retry()`, or the exception that is being handled. Celery raises the error in the same
-    way when a task has no retries left.
+    The error is an argument of `retry()`, or the exception that is being handled. Raising it from `retry()` matches
+    what Celery does when a task has no retries left.
     """
     for error in (kwargs.get("exc"), *args, sys.exception()):
         if isinstance(error, BaseException) and is_terminal(error):
@@ -369,6 +385,7 @@ def _record_outcome(task: Task, task_id: str, state: str | None, retval: Any, **
         if errors.warning and attempt.outcome.state == states.SUCCESS:
             attempt.outcome = replace(attempt.outcome, logged_warning=errors.format_warning())
         errors.first = errors.chosen = errors.warning = None  # Their frames keep the task's variables alive.
+    # This attempt or an earlier one has sent another task with the same name, which may do the work.
     if attempt.outcome.failure and RESENT_WARNING in attempt.retry_warnings:
         attempt.outcome = replace(attempt.outcome, warnings=(*attempt.outcome.warnings, RESENT_WARNING))
 
@@ -391,7 +408,8 @@ def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
     Celery's own copying of `request.headers` is not enough, because instrumentation and the task itself can overwrite
     them.
 
-    This receiver also adds `REDELIVERED_HEADER` to the retry of a redelivered task.
+    This receiver also adds `REDELIVERED_HEADER` to the retry of a redelivered task, so that the retry's success can
+    close the letter of an earlier delivery.
     """
     attempt = _current.get()
     if attempt and attempt.follows_delivery and _get_fields(headers, body).get("id") == attempt.task_id:
@@ -399,13 +417,19 @@ def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
     if attempt is None or (recovery := attempt.recovery) is None:
         return
     task_id = str(_get_fields(headers, body).get("id"))
-    # A retry or a replacement keeps the task's ID. In a replacing workflow, the last step has that ID.
+    # Pass the token only to a message that continues the recovered task:
+    # - A retry or a replacement, which keeps the task's ID.
+    # - An earlier step of a replacement workflow. Its body contains the workflow's last step, which has that ID.
     if task_id in (attempt.task_id, recovery.task_id) or _contains_signature(body, recovery.task_id):
         headers.update({TOKEN_HEADER: recovery.token, RECOVERED_TASK_HEADER: recovery.task_id})
+        # The next worker needs these hashes to notice if the task logs the letter's error again.
         headers[ERROR_HEADER] = recovery.error_digests
         if recovery.is_replacement or (sender, task_id) != (attempt.task_name, attempt.task_id):
+            # The message is not a retry of the recovered task itself, so mark it as a replacement.
             headers[REPLACEMENT_HEADER] = task_id
         elif recovery.parameters:
+            # A retry may reach a worker with another release, in which the task has other parameters. Say which
+            # parameter names the arguments fit, and whether an operator has allowed matching them by name.
             headers[PARAMETERS_HEADER] = recovery.parameters
             if recovery.by_name:
                 headers[BY_NAME_HEADER] = "1"
@@ -415,7 +439,7 @@ def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
 def _pass_on_periodic_mark(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
     """Add `PERIODIC_HEADER` to the retry of a periodic task.
 
-    The retry could not be recognised otherwise, because it may have other headers, and it loses the message properties.
+    A retry can lose the headers and message properties which show that Celery beat has sent the task.
     """
     attempt = _current.get()
     if not attempt or not attempt.is_periodic:
@@ -434,19 +458,21 @@ def _pass_on_warnings(sender: str, headers: dict[str, Any], body: Any, **_: Any)
     if attempt is None:
         return
     is_retry = sender == attempt.task_name and fields.get("retries")  # A retry can have a new ID.
-    if not is_retry and fields.get("id") != attempt.task_id:
+    if not is_retry and fields.get("id") != attempt.task_id:  # A replacement keeps the task's ID.
         return
     if _has_reached_soft_limit(attempt):
         attempt.retry_warnings.add(INTERRUPTED_WARNING)
-    # If the task was killed, the main process sends the retry, and only the journal knows what the task did.
+    # `SENT_ITSELF` means that the task has sent another task with its own name. Read this from the journal, because the
+    # retry of a killed task is sent by the main process, which does not have the task's own `Attempt`.
     if journal.has_mark(attempt.slot, journal.SENT_ITSELF):
         attempt.retry_warnings.add(RESENT_WARNING)
+    # Each header names the task that it applies to, so that other tasks which inherit the header ignore it.
     headers.update({WARNING_HEADERS[warning]: fields.get("id") for warning in attempt.retry_warnings})
 
 
 def _has_reached_soft_limit(attempt: Attempt) -> bool:
     """Return True if the current exception or the journal shows that the attempt has exceeded its soft time limit."""
-    # Neither is enough alone. The task may have left its `except` block already, and the journal may be unusable.
+    # Check both, because the task may have left its `except` block already, or the journal may be unusable.
     error = sys.exception()
     if error is not None and any(isinstance(cause, SoftTimeLimitExceeded) for cause in walk(error)):
         return True
@@ -456,7 +482,8 @@ def _has_reached_soft_limit(attempt: Attempt) -> bool:
 @log_hook_errors
 def _find_reprs(task: Task, task_id: str, args: Any, kwargs: Any, **_: Any) -> None:
     """Remember the `argsrepr` and `kwargsrepr` headers if the sender has set them to hide the task's arguments."""
-    if attempt := _get_attempt(task, task_id):  # This runs first, because the task can change its arguments.
+    # Check this before the task starts, because the task can change its arguments.
+    if attempt := _get_attempt(task, task_id):
         attempt.hiding_reprs = find_hiding_reprs(vars(task.request), args, kwargs)
 
 
@@ -472,8 +499,8 @@ def _pass_on_reprs(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
 def _record_publish(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
     """Note a published message that will run the current task again.
 
-    The message is either the task's retry, or a new call of the same task. A new call adds a warning to the task's
-    letter, because that call may do the work.
+    The message is either the task's retry or a new call of the same task, perhaps as a step of a workflow. A new call
+    may do the work, so it adds a warning to the task's letter.
     """
     attempt, fields = _current.get(), _get_fields(headers, body)
     if attempt is None:
@@ -530,12 +557,15 @@ def _find_outcome(attempt: Attempt, task: Task, state: str | None, value: Any, e
     if state == states.SUCCESS:
         return Outcome.from_error(error, WORK_DONE_WARNING) if error else Outcome(states.SUCCESS)
 
+    # The task's own exception is normally `value`. If Celery failed before it reached a state, look for it in `error`.
     own_error = _find_first_error(error) if state is None and error else value
     if isinstance(own_error, Ignore):
+        # `Task.replace()` raises `Ignore` too. The replacement then decides the outcome, as a retry would.
         is_replaced = _was_raised_in(own_error, Task.replace)
         return Outcome(states.RETRY if is_replaced else states.IGNORED)
     if isinstance(own_error, Retry):
-        # The retry was published, but with an ID or a `retries` count that `is_retried` does not recognise.
+        # The task asked for a retry, but `is_retried` has not seen one. The retry may have been published with another
+        # ID or `retries` count. If it was not published at all, the task has failed.
         if own_error.sig is not None and own_error.sig.id in attempt.published:
             return Outcome(states.RETRY)
         return Outcome.from_error(own_error, RETRY_NOT_SENT_WARNING)
@@ -543,6 +573,7 @@ def _find_outcome(attempt: Attempt, task: Task, state: str | None, value: Any, e
 
 
 def _describe_retry(attempt: Attempt, value: Any) -> Outcome:
+    """Return a RETRY outcome. For a recovered task, it says when the retry is due and which error caused it."""
     cause = value.exc if isinstance(value, Retry) else value
     summary = ""
     if attempt.recovery and isinstance(cause, BaseException):
@@ -555,14 +586,16 @@ def _build_failed_outcome(
 ) -> Outcome:
     """Return the outcome of a task that failed with `own_error`, with warnings if a recovery could repeat work.
 
-    `error` is an exception that Celery has not handled, or None. For example, the task's `on_failure` hook may have
-    raised a second exception. Such an exception is added to the failure's detail.
+    `error` is an exception that Celery has not handled, such as one from the task's `on_failure` hook, or None. If it
+    differs from `own_error`, it is added to the failure's detail.
     """
     warnings: list[LetterWarning] = []
-    # If Celery cannot encode the result or publish the next task, it reports that as an error of the task itself.
+    # If Celery cannot encode the result or publish the next task, it reports that as an error of the task itself. The
+    # traceback tells the difference: if it does not pass through the task's code, then that code has succeeded.
     may_be_done = isinstance(own_error, EncodeError | OperationalError) and state is not None
     if may_be_done and not _was_raised_in(own_error, task.run, task.before_start):
         warnings.append(WORK_DONE_WARNING)
+    # The task has sent itself again with the same ID, but not as a retry.
     if attempt.task_id in attempt.published:
         warnings.append(REUSED_ID_WARNING)
     outcome = Outcome.from_error(own_error, *warnings)
@@ -576,10 +609,12 @@ def _find_caught_outcome(errors: CaughtErrors, state: str) -> Outcome:
     """Return the outcome of a task that logged or reported an error, and then returned or raised `Ignore`."""
     has_returned = state == states.SUCCESS
     has_logged_error = errors.has_logged and has_returned
+    # None of the errors counts as a failure.
     if errors.chosen is None:
         return Outcome(state, has_logged_error=has_logged_error)
     reason = errors.chosen.reason
     warning = CAUGHT_WARNING
+    # A recovered task has logged the same error that its letter has.
     if reason is SourceReason.RECOVERY_LOGGED_ERROR:
         if not has_returned:  # A recovery that raises Ignore reopens its letter anyway.
             return Outcome(state)
@@ -607,7 +642,8 @@ def _find_first_error(error: BaseException) -> BaseException:
     for _ in range(_MAX_DEPTH):
         if context is None:
             break
-        # A traceback begins at the frame that caught the exception, which here must be Celery's trace function.
+        # Keep the earliest exception that Celery's trace function (`frame`) has caught, and skip those that the task
+        # caught itself. A traceback begins at the frame that caught the exception.
         if context.__traceback__ and context.__traceback__.tb_frame is frame:
             first = context
         context = context.__context__

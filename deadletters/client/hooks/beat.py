@@ -40,4 +40,5 @@ def _mark_task(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> Non
         task_id = fields.get("id")
         # A one-off entry of django-celery-beat has no next run, so "" marks its task as not periodic.
         is_one_off = getattr(getattr(entry, "model", None), "one_off", False)
+        # The value is the task's ID, so that another task which inherits the header does not count as periodic.
         headers[PERIODIC_HEADER] = "" if is_one_off else task_id

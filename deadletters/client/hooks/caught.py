@@ -73,10 +73,10 @@ class CaughtError:
         return error_class(self.format_message())
 
     def get_callers(self) -> Stack:
-        """Return the frames from Celery's `trace_task` down to the caller of the function that caught the exception.
+        """Return the outer frames that the error's traceback lacks, starting at Celery's `trace_task`.
 
-        A caught exception's traceback lacks these frames, because it begins at the function that caught the exception.
-        For an error without a traceback, the frames go down to the call that logged or reported the error.
+        A traceback begins at the function that caught the exception, so the result ends just before that function.
+        For an error without a traceback, the result ends at the call that logged or reported the error.
         """
         trace = None if self.error is None else self.error.__traceback__
         stack = list(dropwhile(lambda entry: entry[0].f_code.co_name != "trace_task", self.stack)) or self.stack
@@ -95,12 +95,12 @@ class CaughtErrors:
         excluded_errors: The names of the exception classes that get no letter. Such errors are skipped at once, so that
             they cannot hide another error that needs a letter.
         keeps_warning: Whether to remember the task's first logged warning, in the attribute `warning`.
-        error_digests: In a recovery, the hashes that identify the letter's error. If the task logs that error again, it
-            has failed whatever `logged_reason` says.
+        error_digests: In a recovery, the hashes that identify the letter's error, and otherwise "". If the task logs
+            that error again, it has failed, regardless of `logged_reason`.
         task: The task while it runs, and otherwise None.
         warning: The task's first log record of level WARNING or above.
         has_logged: Whether the task has logged any error, even one that does not count as a failure.
-        first: The first error that counts as a failure.
+        first: The first error that counts as a failure. If it is not `chosen`, the letter's detail mentions it.
         chosen: The error for the letter. It has the highest `CaughtError.rank`. Among errors of equal rank the last
             wins, because that is usually the error at which the task gave up.
     """
@@ -120,7 +120,7 @@ class CaughtErrors:
         """Examine a log record of level WARNING or above, and collect it if the task's own code has logged it."""
         if self.keeps_warning and self.warning is None and _is_own_code(self.task, _get_stack()):
             self.warning = record
-        # If logged errors cannot be failures, the only job is to set `has_logged`. The first error has done that.
+        # Warnings end here. If no logged error can count as a failure, only the first error matters, for `has_logged`.
         if record.levelno < logging.ERROR or (self.has_logged and not self.logged_reason and not self.error_digests):
             return
         stack = _get_stack()
@@ -139,8 +139,8 @@ class CaughtErrors:
     def add_if_failure(self, error: Any, stack: Stack, record: logging.LogRecord) -> None:
         """Collect a logged error if it counts as a failure of the task.
 
-        It counts if the option `logged_errors` covers it. During a recovery, it also counts if it is the same error as
-        the letter's.
+        The error counts if `logged_reason` covers it. During a recovery, it also counts if it is the same error as the
+        letter's, and no other error has been collected yet.
         """
         if self.logged_reason and (error is not None or self.logged_reason is SourceReason.ERROR_LOGGED):
             self.add(CaughtError(self.logged_reason, error, stack, record))
@@ -162,7 +162,8 @@ class CaughtErrors:
         return bool(self.excluded_errors and self.excluded_errors.intersection(list_error_classes(error)))
 
     def add(self, caught: CaughtError) -> None:
-        # The same record arrives twice if two `RecordFactory` objects are installed, one wrapping the other.
+        # The same log record arrives twice if one `RecordFactory` wraps another. Replace `first` in that case too, so
+        # that `describe` does not mistake `first` and `chosen` for two different errors.
         if self.first is None or (caught.record and self.first.record is caught.record):
             self.first = caught
         if self.chosen is None or caught.rank >= self.chosen.rank:
@@ -215,6 +216,7 @@ def _add_record(record: logging.LogRecord) -> None:
         errors.add_record(record)
 
 
+# `RecordFactory` calls its listeners with every log record of level WARNING or above, from any logger.
 RecordFactory.listeners.append(_add_record)
 
 
@@ -252,6 +254,7 @@ def _is_own_code(task: Task, stack: Stack) -> bool:
         return False
     if _TRACE_MODULE not in modules:  # Another thread has the task's context, as with asyncio.to_thread().
         return True
+    # A signal receiver has logged the record.
     if _SIGNAL_MODULE in modules[modules.index(_TRACE_MODULE) :]:
         return False
     # The task's function is on the stack only while it runs, and not during hooks such as `on_success`.

@@ -10,7 +10,18 @@ process. It therefore writes every record to the spool, the local directory from
 - `ObservingPool` wraps each task, so that `hooks.attempts` can tell the request how the task ended.
 
 Before a task enters the pool, it is also written to the journal, a file from which another worker creates its letter if
-this whole worker crashes. See `storage.deliveries`.
+this whole worker crashes. See `storage.deliveries`. A *mark*, such as `journal.ACKNOWLEDGED`, is a status that is added
+to the task's journal entry later.
+
+For example, a task that raises an exception takes this path:
+
+1. `ObservingPool.apply_async` writes the task to the journal, and passes it to the pool.
+2. `CapturingRequest.on_result` receives the task's `Outcome`, and calls `end`, which remembers it.
+3. Once Celery acknowledges or rejects the message, `CapturingRequest.record` writes the failure to the spool and erases
+   the journal entry. Without `acks_late`, the message is already acknowledged, so this step follows at once.
+
+The `*_WARNING` constants tell an operator why recovering a letter could do harm. The `*_REFUSAL` constants tell an
+operator why the worker did not run a recovered task.
 """
 
 import os
@@ -204,20 +215,22 @@ class CapturingRequest(Request):  # type: ignore[misc]
     Attributes:
         consumers: The consumer of each Celery app in this process.
         running: The requests that have started and have no outcome yet.
-        end_if_killed: A callback that sets the outcome if the task's process or greenlet dies. It is None until Celery
-            tries to terminate or cancel the task.
-        can_expire: Whether Celery may treat the task as expired. The method `revoked` turns this off for a moment.
+        recovery: The recovery that the message is part of, or None for an ordinary task.
+        key: The task's name, ID and recovery token, under which its crashes are counted.
+        end_if_killed: None until Celery tries to terminate or cancel the task. It is then a callback, which sets the
+            outcome once the task's process or greenlet has died.
+        can_expire: Whether Celery may treat the task as expired. `revoked` turns this off for its first check.
         is_interrupted: The worker abandoned the task, because it shut down or lost its broker.
         delivery: The task's entry in the journal, or None until the task enters the pool.
         follows_delivery: The broker has delivered this task before, so it may have a letter already.
-        follows_crash: A worker or a pool process crashed during an earlier delivery of this task.
+        follows_crash: A worker or a pool process is known to have crashed during such an earlier delivery.
         has_lost_process: The pool process that ran the task has exited.
         has_lost_connection: The connection that delivered the message was lost before the message was acknowledged.
         time_limits: The message's hard and soft time limit, in seconds.
         parameters: For a recovery, the task's current parameter names, to which the arguments have been fitted.
         refusal: The reason why this recovered task must not run, or "".
         refusal_fields: Extra fields for the record of that refusal, which let an operator choose between recovering by
-            name and by position. See `messaging.binding`.
+            name and by position. See `bind_arguments`.
     """
 
     consumers: ClassVar[dict[Celery, "CapturingConsumer"]] = {}
@@ -240,27 +253,32 @@ class CapturingRequest(Request):  # type: ignore[misc]
     refusal_fields: dict[str, Any] | None = None
 
     def __init__(self, message: Message, *args: Any, **kwargs: Any) -> None:
-        # Remove the workflow here rather than in the pool, because the main process also notifies the workflow, after a
-        # time limit or a crash.
+        # If the later steps of a recovered task's workflow have already run, `decode_call` removes them from the body.
+        # The pool would be too late for that: after a time limit or a crash, the main process notifies the workflow.
         if skips_workflow(message):
             kwargs |= {"body": decode_call(message), "decoded": True}
+        # A recovery has this header, with the parameter names that the task had when it failed.
         if PARAMETERS_HEADER in message.headers:
             kwargs |= self.bind_arguments(message, kwargs["task"], kwargs["headers"].get("id"))
         super().__init__(message, *args, **kwargs)
         self.consumer = self.consumers[self.app]
         self.recovery = Recovery.from_headers(message.headers, self.id)
         self.key: TaskKey = self.type, str(self.id), self.recovery.token if self.recovery else None
+        # The broker flags a redelivery. The retry of a redelivered task is a new message, and has our header instead.
         self.follows_delivery = is_redelivered(message) or message.headers.get(REDELIVERED_HEADER) == self.id
         for name, value in message.headers.items():
             # Copy mutable headers. A task that runs in this process could otherwise change the message for its letter.
             if value and isinstance(value, dict | list) and self.request_dict.get(name) is value:
                 self.request_dict[name] = deepcopy(value)
-        # Remove our own headers from the request that the task sees. `message.headers` still has them.
+        # From here on, `pop` removes our own headers from the request that the task sees. `message.headers` keeps them.
         for name in WARNING_HEADERS.values():
             self.request_dict.pop(name, None)
+        # Show a recovered task the exchange and routing key of its original message.
         if self.recovery and isinstance(routing := self.request_dict.pop(ROUTING_HEADER, None), dict):
             self.delivery_info.update(routing)
         if self.recovery:
+            # If the task last failed by exceeding a time limit, give it more time. Do so only in the recovery's first
+            # attempt, because a retry inherits the extended limits.
             last_reason = self.request_dict.pop(REASON_HEADER, None)
             if last_reason in _TIME_LIMITS.values() and not self.get_retries():
                 with _log_errors():
@@ -276,6 +294,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
         The sender chose these limits, and they are stored in the message, so deploying a fix cannot change them.
         """
         options = self.consumer.pool.options
+        # Each of the message's limits is multiplied. If the task's or the worker's own limit is higher than the
+        # message's, that own limit is used instead.
         hard, soft = self.time_limits
         own_hard = self.task.time_limit or options.get("timeout")
         new_hard = extend_time_limit(hard, own_hard)
@@ -288,6 +308,10 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def bind_arguments(self, message: Message, task: Task, task_id: str | None) -> dict[str, Any]:
         """Fit the arguments of a recovered task to the task's current signature.
+
+        The signature may have changed since the task failed, for example from `(order, amount)` to `(amount, order)`.
+        An operator must then choose: recovering *by name* moves each argument to the parameter with its old name, and
+        recovering *by position* passes the arguments as they were sent.
 
         Returns:
             Keyword arguments for Celery's `Request.__init__` that replace the message's body, or {} to keep the body.
@@ -311,6 +335,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
             reason = error if is_expected else f"The call could not be checked ({type(error).__name__})."
             self.refusal = SIGNATURE_REFUSAL.format(reason)
             return {}
+        # Keep the original body if the parameter names have not changed.
         return {} if self.parameters == stored else {"body": (args, kwargs, workflow), "decoded": True}
 
     def get_retries(self) -> int:
@@ -322,7 +347,9 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def create_attempt(self) -> Attempt:
         warnings = set(get_earlier_warnings(self.message.headers, self.id))
-        if self.follows_crash:  # A redelivery alone is not enough: a restart also redelivers tasks that never started.
+        # After a crash, warn that an earlier attempt may have done the work. `follows_delivery` would not be enough,
+        # because a restart also redelivers tasks that never started.
+        if self.follows_crash:
             warnings.add(INTERRUPTED_WARNING)
         excluded_errors = self.consumer.capture.get_excluded_errors(self.recovery)
         return Attempt(
@@ -355,11 +382,13 @@ class CapturingRequest(Request):  # type: ignore[misc]
             "retries": self.get_retries(),
             "time_limits": self.find_sender_limits(SourceReason.WORKER_DIED),
             "warnings": [warning.text for warning in self.find_workflow_warnings()],
+            # If a workflow has replaced the recovered task, only its last step has the task's ID and sends a receipt.
             "needs_receipt": bool(self.recovery and self.recovery.task_id == self.id),
             "follows_delivery": self.follows_delivery,
         }
 
     def add_to_journal(self) -> None:
+        # Also store the delivery on the message, where `_mark_acknowledgement` looks for it.
         self.delivery = self.message.deadletters_delivery = self.consumer.deliveries.add(self, self.describe())
 
     def revoked(self) -> bool:
@@ -448,14 +477,16 @@ class CapturingRequest(Request):  # type: ignore[misc]
             error: The exception.
             outcome: The outcome that `ObservedTrace` has derived from the attempt.
         """
-        # The gevent pool treats every `gevent.Timeout` as the hard time limit, and calls `on_timeout`. If the task has
-        # set this timeout itself, set the outcome first, so that the letter shows the task's own error.
         if time_limit and type(error).__module__ == "gevent.timeout":
+            # The gevent pool will call `on_timeout` next, because it takes every `gevent.Timeout` for the hard time
+            # limit. If the length differs, the timeout is the task's own. End the task first, to keep its real error.
             if getattr(error, "seconds", None) != time_limit:
                 self.end(outcome)
         elif self.end_if_killed and type(error).__name__ == "GreenletExit":
+            # Celery has killed the greenlet to terminate or cancel the task.
             self.end_if_killed()
         else:
+            # The pool will not report this error, so record it now.
             self.end(outcome)
             self.record(is_queued=not self.acknowledged)
 
@@ -471,7 +502,9 @@ class CapturingRequest(Request):  # type: ignore[misc]
         error = exc_info.exception
         if isinstance(error, ExceptionWithTraceback):
             error = error.exc
+        # Prefer an outcome from the process that ran the task, which knows more than the pool's exception.
         outcome = take_outcome(error, self.get_spool_directory(), str(self.id), self.worker_pid) or self.outcome
+        # These errors mean that the task's process has ended. That is a crash, unless Celery itself tried to kill it.
         if self.end_if_killed and isinstance(error, Terminated | SystemExit | WorkerLostError):
             self.end_if_killed()
         else:
@@ -493,8 +526,9 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
         If Celery retries or requeues the task inside the block, the outcome becomes RETRY instead.
         """
+        # This attempt runs no task. It notices if Celery publishes a retry from the main process, and adds our headers.
         attempt = self.create_attempt()
-        if UNKNOWN_OUTCOME_WARNING in outcome.warnings:
+        if UNKNOWN_OUTCOME_WARNING in outcome.warnings:  # The task may have done its work, so pass a warning on.
             attempt.retry_warnings.add(INTERRUPTED_WARNING)
         try:
             with attempt.observe():
@@ -516,6 +550,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
         if requeue and not self.acknowledged:
             self.outcome = Outcome(states.RETRY)
             self.is_requeued = True
+            # Count the crash. Celery could otherwise requeue the task forever, and the task would never get a letter.
             if self.has_lost_process and self.delivery:
                 with _log_errors():
                     self.consumer.deliveries.count_lost_process(self.delivery, self.message.payload)
@@ -528,7 +563,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
             self.end(Outcome(states.RETRY))
         elif type == "task-revoked" and fields.get("expired") and (outcome := self.describe_expiry()):
             self.end(outcome)
-            state.revoked.discard(self.id)  # Otherwise this worker would discard the recovered task for three hours.
+            # Celery remembers an expired ID as revoked for three hours, and would discard a recovery with that ID.
+            state.revoked.discard(self.id)
         elif type == "task-revoked" and (self.end_if_killed or not fields.get("terminated")):
             # The "terminated" flag can be wrong. Suppose that Celery terminates one task, and its pool process
             # survives. If that process later dies during another task, Celery reports that task as terminated too.
@@ -594,6 +630,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
         with _log_errors():
             self.count(outcome)
             self.report_retry(outcome)
+            # An error that the option `exclude` lists gets no letter.
             if outcome.failure and capture.get_excluded_errors(self.recovery).intersection(outcome.error_classes):
                 outcome = self.outcome = Outcome(states.IGNORED)
             outcome = self.report_dropped_recovery(outcome)
@@ -604,18 +641,18 @@ class CapturingRequest(Request):  # type: ignore[misc]
         self.end_delivery(outcome.state)
 
     def report_dropped_recovery(self, outcome: Outcome) -> Outcome:
-        """Make sure that a recovered task which was ignored or revoked is reported, and return the outcome to record.
+        """Turn the outcome of an ignored or revoked recovery into a failure. Return any other outcome unchanged.
 
-        Such a task sends no receipt, so its letter would keep waiting. Its outcome is therefore converted to a failure.
-        A task that was revoked before it started is reported as a refusal instead, if the dashboard supports refusals.
-        All other outcomes are returned unchanged.
+        Such a task sends no receipt, so its letter would otherwise keep waiting.
+
+        A task that was revoked before it started gets a refusal instead of a failure, if the dashboard supports that.
         """
         if not self.recovery:
             return outcome
         if outcome.state == states.IGNORED:
             message, reason = "The recovered task raised Ignore.", SourceReason.TASK_IGNORED
         elif outcome.state == states.REVOKED:
-            is_discarded = self.delivery is None and self.time_start is None
+            is_discarded = self.delivery is None and self.time_start is None  # The task never entered the pool.
             # A dashboard that sends this header supports refusals.
             if is_discarded and REASON_HEADER in self.message.headers:
                 self.consumer.refuse(self.type, self.recovery, "revoked", REVOKED_REFUSAL)
@@ -636,6 +673,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
             app=self.app,
             queues=self.consumer.get_all_queues(),
             payload=self.message.payload,
+            # If the task returned, Celery has started the workflow's later steps, and a recovery must skip them.
             is_workflow_sent=self.has_returned and has_later_steps(self.message),
             time_limits=self.find_sender_limits(outcome.reason),
             worker=self.hostname,
@@ -664,6 +702,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
     def count(self, outcome: Outcome) -> None:
         """Add the outcome to the counts for each task name, which the worker's heartbeats report."""
         counter = self.consumer.capture.counter
+        # A task that returned after logging an error counts as "logged_error". If the error gave it an ordinary letter,
+        # which `CAUGHT_WARNING` shows, it counts as "failed" instead.
         if outcome.has_logged_error and CAUGHT_WARNING not in outcome.warnings:
             counter.add(self.type, "logged_error")
         elif outcome.state == states.SUCCESS:
@@ -677,8 +717,10 @@ class CapturingRequest(Request):  # type: ignore[misc]
         The mark is `EXPECTED_KEY` in the failure's detail. A letter warning would be unsuitable, because it would stop
         policies from recovering the letter automatically after an outage.
         """
-        # `throws` describes only the errors of the task's own code. The two warning codes below indicate other errors,
-        # such as a crash or a result that could not be stored. A caught error is always the task's own.
+        # `throws` applies only to errors from the task's own code. An error that the task caught is always its own.
+        # For any other error, these warning codes show that it came from elsewhere:
+        # - `DONE_BEFORE`: the error came after the task's code had succeeded.
+        # - `MAY_HAVE_RUN`: the task crashed, or was killed at its hard time limit.
         codes = {warning.code for warning in outcome.warnings}
         is_caught = outcome.has_returned or CAUGHT_WARNING in outcome.warnings
         is_own_error = is_caught or codes.isdisjoint([WarningCode.DONE_BEFORE, WarningCode.MAY_HAVE_RUN])
@@ -689,6 +731,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     @property
     def has_returned(self) -> bool:
+        """Whether the task failed only by logging or reporting an error, so that Celery treated it as a success."""
         return bool(self.outcome and self.outcome.has_returned)
 
     def end_delivery(self, state: str) -> None:
@@ -704,6 +747,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def find_workflow_warnings(self) -> Iterator[LetterWarning]:
         """Yield a warning if the task belongs to a chord, and another if its error callbacks may have run."""
+        # Neither warning applies if Celery saw a success, or if this run had no workflow.
         if not (self.has_returned or skips_workflow(self.message)):
             canvas = get_workflow(self.message)
             chain = canvas.get("chain") if isinstance(canvas.get("chain"), list | tuple) else ()
@@ -714,14 +758,15 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def find_warnings(self, *, is_queued: bool) -> Iterator[LetterWarning]:
         """Yield the letter's warnings that only the main process can know, such as that the broker kept the message."""
+        # `UNKNOWN_OUTCOME_WARNING` already says that the task may have done its work, so do not repeat that.
         if self.has_reached_soft_limit and not (self.outcome and UNKNOWN_OUTCOME_WARNING in self.outcome.warnings):
             yield TIME_LIMIT_WARNING
-        # The journal shows this even if the task was killed.
+        # The task has sent another task with its own name. The journal shows this even if the task was killed.
         if journal.has_mark(self.get_slot(), journal.SENT_ITSELF):
             yield RESENT_WARNING
         yield from self.find_workflow_warnings()
-        # A task without `acks_late` or an ETA is acknowledged before it starts, and waits in the worker only briefly.
-        # Its earlier delivery is therefore unlikely to have run.
+        # Warn about a redelivery only for a task with `acks_late` or an ETA. Any other task is acknowledged before it
+        # starts, and waits in the worker only briefly, so its earlier delivery is unlikely to have run.
         if is_redelivered(self.message) and (self.task.acks_late or self.eta):
             yield REDELIVERED_WARNING
         if is_queued or self.has_lost_connection:
@@ -730,11 +775,11 @@ class CapturingRequest(Request):  # type: ignore[misc]
     def find_sender_limits(self, reason: SourceReason) -> list[float | None]:
         """Return the hard and soft time limit that the sender chose for this message, for its recovery to use.
 
-        Celery also copies the task's own limits into each message. A recovery must not reuse such a copy, which would
-        override the limit of a later release. A limit is taken for a copy, and returned as None, in two cases:
+        A message's limit may instead be a copy of the task's own limit, which Celery adds. A recovery must not reuse a
+        copy, which would override the limit of a later release. So a limit is returned as None in two cases:
 
         - It equals the task's own limit.
-        - The task failed by exceeding it (according to `reason`), and the task's own limit is now higher.
+        - `reason` says that the task exceeded it, and the task's own limit is now higher.
         """
         limits = []
         for name, limit in zip(_TIME_LIMITS, self.time_limits, strict=False):
@@ -777,8 +822,8 @@ def _mark_acknowledgement(callback: Callable[..., Any]) -> Callable[..., Any]:
 
     Any other callback is returned unchanged.
 
-    `Request.acknowledge` would be too early for the note, because it only schedules the callback. The solo pool runs
-    the callback after the task has ended, and until then the broker still has the message.
+    The note cannot be written in `Request.acknowledge`, which only schedules the callback. With the solo pool, the
+    callback runs after the task has ended, and until then the broker still has the message.
     """
     message: Any = getattr(callback, "__self__", None)
     delivery = getattr(message, "deadletters_delivery", None)
@@ -817,6 +862,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
     Attributes:
         deliveries: Keeps the journal of the tasks that are in the pool.
         queues: The queues that the worker consumed when it was last connected.
+        queue_names: The cache of `find_queue_names`.
         earlier_queues: The queues that the worker had before it was told to stop consuming one of them. Tasks from the
             cancelled queue may still be running.
         logged_reasons: Which logged errors count as failures, by task name. See `Options.get_logged_reason`.
@@ -843,7 +889,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
             self.capture.spool.check_directory()
             self.deliveries = Deliveries(self.capture, self.app, self.hostname)
             self.deliveries.open_journal()
-            self.deliveries.collect(self.capture.spool)
+            self.deliveries.collect(self.capture.spool)  # Turn the journals of crashed workers into failure records.
             _call_before_shutdown(self.deliveries.begin_shutdown)
             self.reporter = Reporter(self.capture, self.dashboard, self)
             self.reporter.start()
@@ -852,6 +898,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         return super().create_task_handler(*args, **kwargs)
 
     def on_connection_error_after_connected(self, exc: Exception) -> None:
+        """Flag the unacknowledged tasks in the pool, which the broker may now deliver again."""
         if self.reporter:  # `deliveries` exists only once reporting has started.
             for delivery in self.deliveries.active.copy().values():
                 request = delivery.request()
@@ -900,6 +947,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         for name, task in self.app.tasks.items():
             if not self.is_excluded(name):
                 task.Request = _extend(task.Request, CapturingRequest)
+                # A custom strategy may not use `task.Request`, so note the task for a warning.
                 if task.Strategy != Task.Strategy:
                     self.capture.tasks_with_own_strategy.add(name)
         super().update_strategies()
@@ -960,12 +1008,13 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
             self.capture.add_refusal(task_name=task_name, token=recovery.token, code=code, text=text, **fields)
 
     def on_unknown_task(self, body: Any, message: Message, exc: KeyError) -> None:
-        decoded = None if "task" in message.headers else message.payload  # Celery has decoded and cached it.
+        # In Celery's message protocol 1, the task's name and ID are in the body, which Celery has decoded and cached.
+        decoded = None if "task" in message.headers else message.payload
         name = str(exc.args[0])
         task_id = (decoded or message.headers).get("id")
         recovery = Recovery.from_headers(message.headers, task_id)
-        # If a worker knew this task when it last failed, refuse the recovery instead of reporting a new failure. Stored
-        # parameter names also show that a worker knew the task.
+        # If the task was registered when it last failed, refuse the recovery instead of reporting a new failure. It was
+        # registered if it failed for another reason (`REASON_HEADER`), or if a worker stored its parameter names.
         was_registered = message.headers.get(REASON_HEADER) not in (None, SourceReason.UNREGISTERED_TASK)
         if recovery and (was_registered or get_sent_parameters(message.headers, task_id)):
             self.refuse(name, recovery, "unregistered_task", UNREGISTERED_REFUSAL.format(name))
@@ -995,6 +1044,8 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         """
         headers = message.headers or {}
         recovery = Recovery.from_headers(headers, headers.get("id") or headers.get(RECOVERED_TASK_HEADER))
+        # `REASON_HEADER` has the reason for the last failure. Do not refuse if that reason is unknown, or if the
+        # message was already unreadable then.
         if not recovery or headers.get(REASON_HEADER) in (None, SourceReason.INVALID_MESSAGE):
             return False
         text = UNREADABLE_REFUSAL.format(describe_decode_error(error).message)
@@ -1028,8 +1079,8 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
             fields = body if isinstance(body, dict) else message.headers
             task_name, task_id = str(fields.get("task") or "unknown"), fields.get("id")
             excluded = self.capture.get_excluded_errors(Recovery.from_headers(message.headers, task_id))
-            # Ignore base classes and built-in classes. For example, `NotRegistered` is a KeyError, but
-            # `exclude=[KeyError]` is meant for errors that tasks raise, and must not discard this message.
+            # `exclude` must name the error's exact class, which must not be a built-in. For example, `NotRegistered` is
+            # a KeyError, but `exclude=[KeyError]` is meant for errors that tasks raise, and must not match here.
             is_excluded = type(error).__module__ != "builtins" and qualified_name(type(error)) in excluded
             if not is_excluded and not self.is_excluded(task_name):
                 self.capture.add_failure(

@@ -8,13 +8,21 @@ such a call:
 - *By name*: each argument moves to the position that its stored name has now.
 - *By position*: the arguments stay as they were sent.
 
-The stored names come from the worker where the task failed, but the sender may already have used the new signature.
-Only an operator can know which way is right. A worker therefore refuses to move arguments until an operator has chosen
-to recover by name, which sets the argument `by_name`.
+By name is right if the sender used the old signature. By position is right if the sender already had the new one, and
+only the worker was out of date. Only an operator can know which. Arguments are therefore moved only if an operator has
+chosen to recover by name, which sets the argument `by_name`.
 
-Start reading at `bind_call`. In this module, `stored` and `current` are the texts with the old and the new names, and
-`old` and `new` are the same names as lists. A *wrapper* is a decorator or a base class that receives the arguments
-before the task's function, and may add its own.
+Start reading at `bind_call`. It finds out whether any argument has to move, rearranges the arguments if so, and checks
+that the task accepts the result. `bind_workflow` applies it to the later steps of a chain or chord.
+
+Names in this module:
+
+- `parameters` is the letter's whole text. After a semicolon, it also covers the *linked* tasks, which are the other
+  tasks in the workflow: "order, amount; shop.login(user, password)".
+- `stored` is the text for one task at its failure, "order, amount". `current` is that text now, "amount, order".
+- `old` and `new` are `stored` and `current` as lists.
+- A *wrapper* is a decorator or a base class that receives the arguments before the task's function, and may add its
+  own. A task that has one `is_wrapped`. Its signature does not show which parameter an argument will reach.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -34,6 +42,7 @@ _ROW_TASKS = ("celery.map", "celery.starmap", "celery.chunks")
 """Celery's built-in tasks that call another task once for each item, or *row*, in a list of arguments."""
 _MAX_WRAPPERS = 50
 _MAX_STEPS = 100_000
+"""Bounds the walk through the nested steps of a workflow."""
 
 
 class SignatureChanged(ValueError):
@@ -64,7 +73,8 @@ def bind_message(
 ) -> tuple[list[Any], dict[str, Any]]:
     """Fit a task's arguments, and the later steps of its workflow, to the current signatures.
 
-    `workflow` is changed in place. `bind_call` describes the other arguments.
+    `workflow` has the task's chain, chord and callbacks, and is changed in place. See `bind_call` for the other
+    parameters of this function.
 
     Returns:
         The task's new `(args, kwargs)`.
@@ -79,7 +89,7 @@ def bind_message(
         bind_workflow(task.app, parameters, workflow, by_name=by_name)
     except ArgumentsMoved as error:
         if not by_name:
-            # This raises its own error if the call does not fit by name either.
+            # Find out whether the operator could choose to recover by name. If not, this trial raises its own error.
             bind_message(task, parameters, args, kwargs, workflow, by_name=True)
             error.fits_by_name = True
         raise
@@ -107,12 +117,14 @@ def bind_call(
         by_name: Allow arguments to move. If this is False, a call that needs a move raises `ArgumentsMoved`.
 
     Raises:
+        ArgumentsMoved: An operator must choose how to pass the arguments.
         SignatureChanged: The call does not fit, so the task must not be called.
     """
     if task.name in _ROW_TASKS:
         return list(args), _bind_rows(task, parameters, kwargs, by_name=by_name)
     stored = parameters.partition(";")[0]  # The names of linked tasks follow the semicolon.
     current = describe_parameters(task.run)
+    # Without the old names or the current signature, there is nothing to compare.
     if not stored or (signature := read_signature(task.run)) is None:
         return list(args), dict(kwargs)
     old, new = stored.split(", "), current.split(", ")
@@ -124,6 +136,8 @@ def bind_call(
     if has_moved and not by_name:
         raise ArgumentsMoved(f"The task {task.name} {change}.{_describe_positions(task, stored, kwargs)}")
 
+    # Rearrange the arguments if they have moved, and check the resulting call. Both variables below refer to `args` by
+    # index: `positions` lists those that stay positional, and `keywords` those that become keywords.
     supplied = _list_supplied(signature, old, new) if is_wrapped else None
     positions = list(range(len(args)))
     keywords: dict[str, int] = {}
@@ -134,13 +148,15 @@ def bind_call(
         _check_fit(signature, prepended + len(positions), [*keywords, *kwargs], supplied)
     except SignatureChanged as error:
         text = f"The task {task.name} {change}. {error}{_describe_positions(task, stored, kwargs)}"
-        # The call does not fit by name, but an operator may still be able to recover it by position.
+        # If the arguments have moved, the call has just failed to fit by name. An operator can still recover it by
+        # position if it fits that way, or if a wrapper makes it impossible to tell.
         has_choice = has_moved and (is_wrapped or _fits_by_position(signature, count, kwargs))
         error_class = ArgumentsMoved if has_choice else SignatureChanged
         raise error_class(text) from None
 
     values = [args[index] for index in positions]
     moved = {name: args[index] for name, index in keywords.items()}
+    # Keywords can become positional again only if nothing will be inserted in front of the arguments.
     if not is_wrapped and not prepended:
         _make_positional(signature, new, values, moved, kwargs)
     return values, moved | dict(kwargs)
@@ -149,8 +165,9 @@ def bind_call(
 def _count_reachable(old: list[str], count: int, kwargs: Mapping[str, Any], *, is_wrapped: bool) -> int:
     """Return how many of the task's leading parameters could receive one of the call's `count` positional arguments.
 
-    That is normally `count`. A decorator or a base class (`is_wrapped`) may insert its own values first, and so shift
-    the arguments to later parameters. Then every `old` parameter that is not in `kwargs` could receive one.
+    That is normally `count`. However, a wrapper may insert its own values first. For example, a decorator supplies `db`
+    to `charge(db, order)`, so a call's only argument reaches the second parameter. With a wrapper, every `old`
+    parameter that is not in `kwargs` therefore counts.
     """
     if not is_wrapped or not count:
         return count
@@ -164,9 +181,8 @@ def _describe_change(stored: str, current: str) -> str:
 def _list_supplied(signature: Signature, old: list[str], new: list[str]) -> list[str]:
     """Return the parameters that a call may omit, because a decorator or a base class may supply their values.
 
-    `old` and `new` name the task's positional parameters at its failure and now. A newly added positional parameter
-    must come from the call. Any other parameter may be supplied. That includes all keyword-only parameters, whose old
-    names are not stored.
+    These are all parameters except the newly added positional ones, which are in `new` but not in `old`. A new
+    keyword-only parameter cannot be recognised, because only the names of positional parameters are stored.
     """
     return [name for name in signature.parameters if name in old or name not in new]
 
@@ -176,12 +192,12 @@ def _make_positional(
 ) -> None:
     """Turn keyword arguments back into positional ones where possible, by moving them from `moved` to `values`.
 
-    `moved` has the arguments that were sent by position and have been converted to keywords. They are safer as
-    positional arguments: a task that passes its own `args` or `kwargs` to `retry()` would repeat or lose a value that
-    has become a keyword.
+    For example, `charge(order, amount)` has become `charge(order, tax=0, amount=0)`. `_arrange` has turned the call
+    `(7, 50)` into `values=[7]` and `moved={"amount": 50}`. This function fills the gap with the default of `tax`, which
+    gives `values=[7, 0, 50]`.
 
-    A gap before an argument is filled with the skipped parameter's default. If that default is not a plain value, such
-    as a number or a string, the remaining arguments stay keywords.
+    Positional arguments are safer. A task that passes its own `args` or `kwargs` to `retry()` would repeat or lose a
+    value that has become a keyword.
     """
     for name, parameter in list(signature.parameters.items())[len(values) :]:
         if moved.keys().isdisjoint(new):  # No remaining argument belongs to a positional parameter.
@@ -190,7 +206,7 @@ def _make_positional(
             values.append(moved.pop(name))
         elif name not in kwargs and type(parameter.default) in _PLAIN_TYPES:
             values.append(parameter.default)
-        else:
+        else:  # The gap cannot be filled, so the remaining arguments stay keywords.
             return
 
 
@@ -205,7 +221,7 @@ def bind_workflow(app: Celery, parameters: str, workflow: Mapping[str, Any], *, 
         for name, stored in get_linked_parameters(parameters).items()
         if name in app.tasks and stored != describe_parameters(app.tasks[name].run)
     }
-    # If no task has changed, there is nothing to visit. Otherwise, the loop appends the nested steps that it finds.
+    # Visit every step, adding nested steps to `pending` on the way. The list starts empty if no task has changed.
     pending: list[Any] = [workflow.get(key) for key in ("chain", "callbacks", "chord") if changed]
     seen = set()  # A pickle can refer to one step twice.
     for step in islice(pending, _MAX_STEPS):
@@ -215,6 +231,7 @@ def bind_workflow(app: Celery, parameters: str, workflow: Mapping[str, Any], *, 
         match step:
             case list() | tuple():
                 pending += step
+            # One step, as Celery serializes it. Its options can hold further steps.
             case {"task": str(name), "args": args, "kwargs": dict(kwargs), "options": dict(options)}:
                 pending += [options.get("link"), options.get("chord")]
                 if name in _ROW_TASKS:
@@ -245,7 +262,8 @@ def update_parameters(task: Task, parameters: str) -> str:
 def _bind_rows(caller: Task, parameters: str, kwargs: Mapping[str, Any], *, by_name: bool) -> dict[str, Any]:
     """Return the `kwargs` of Celery's map, starmap or chunks task, with each row fitted to the task that it calls.
 
-    `kwargs["task"]` is the signature of the called task, and `kwargs["it"]` has the arguments of each call.
+    `caller` is that built-in task. `kwargs["task"]` describes the called task, and `kwargs["it"]` has one row for each
+    call. For map, a row is a single argument. For starmap and chunks, a row is a list of arguments.
     """
     name = kwargs.get("task", {}).get("task")
     stored = get_linked_parameters(parameters).get(name)
@@ -254,6 +272,7 @@ def _bind_rows(caller: Task, parameters: str, kwargs: Mapping[str, Any], *, by_n
         return dict(kwargs)
     is_map = caller.name == "celery.map"
     calls = [bind_call(task, stored, [row] if is_map else row, {}, by_name=by_name) for row in kwargs["it"]]
+    # A row cannot hold keywords, and a row of map must remain a single argument.
     if any(keywords or (is_map and len(args) != 1) for args, keywords in calls):
         reason = f"The task {name} no longer takes ({stored}), and {caller.name} cannot pass keywords."
         raise ArgumentsMoved(reason + _describe_positions(task, stored, {}))
@@ -271,7 +290,9 @@ def _describe_positions(task: Task, stored: str, kwargs: Mapping[str, Any]) -> s
     # Describe all positions, even if this call has fewer arguments. A decorator may insert arguments before the call's
     # own, and other letters that are recovered with this one may have longer calls.
     count = max(stored.count(","), current.count(",")) + 1
+    # The (old name, new name) of each position, without the repeats that a `*args` parameter causes.
     pairs = dict.fromkeys(zip(name_positions(stored, count), name_positions(current, count), strict=True))
+    # Leave out a position whose old name is unknown or unchanged, or is passed as a keyword.
     moves = ", ".join(f"{old} as {new or 'an extra argument'}" for old, new in pairs if old not in ("", new, *kwargs))
     doubt = ", unless a decorator shifts them" if _is_wrapped(task) else ""
     effect = f"the task would get {moves}" if moves else "no argument would move"
@@ -293,6 +314,9 @@ def _arrange(
 ) -> tuple[list[int], dict[str, int]]:
     """Decide how to pass each of `count` positional arguments, so that it reaches the parameter with its old name.
 
+    For example, `(order, amount, note)` has become `(amount, order, tax, note)`. The first two arguments swap places.
+    The call has no value for `tax`, so `note` becomes a keyword. The result is `([1, 0], {"note": 2})`.
+
     `offset` is the number of values that Celery puts in front of the arguments.
 
     Returns:
@@ -303,8 +327,10 @@ def _arrange(
     new_names = name_positions(", ".join(new), offset + count)
     if not all(name.isidentifier() for name in names):
         raise SignatureChanged("Some arguments have no names.")
+    # The values that Celery puts in front cannot be moved, so their parameters must be unchanged.
     if names[:offset] != new_names[:offset]:
         raise SignatureChanged("Its first arguments may come from an earlier task, a decorator or a base class.")
+    # Start with every argument as a keyword. Then make them positional in the new order, up to the first gap.
     keywords = {name: index for index, name in enumerate(names[offset:])}
     positions = []
     for name in new[offset:]:
@@ -321,7 +347,8 @@ def _arrange(
 def _check_kwargs(signature: Signature, kwargs: Mapping[str, Any], old: list[str], moved: Collection[str]) -> None:
     """Raise SignatureChanged if a keyword argument has lost its parameter, or would be passed twice.
 
-    `moved` names the positional arguments that have become keywords.
+    `moved` names the positional arguments that have become keywords. A keyword that is not in `old` needs no parameter,
+    because it may be meant for `**kwargs`.
     """
     for name in kwargs:
         if name in old:
@@ -354,7 +381,7 @@ def _check_fit(signature: Signature, count: int, keywords: Collection[str], supp
         if parameter.default is Parameter.empty and not (is_variable or is_given or name in (supplied or ())):
             raise SignatureChanged(f'The call has no value for "{name}".')
     if supplied is None:
-        # Libraries carry context in private keywords, which their signal handlers remove.
+        # Ignore keywords that start with "_". Libraries carry context in them, and remove them in signal handlers.
         names = [name for name in keywords if not str(name).startswith("_")]
         try:
             signature.bind_partial(*range(count), **dict.fromkeys(names))
@@ -372,12 +399,13 @@ def _fits_by_position(signature: Signature, count: int, keywords: Collection[str
 
 def _is_wrapped(task: Task) -> bool:
     """Return True if a decorator or a base class gets the arguments before the task does."""
-    wrappers = _list_layers(task.run)[:-1]
+    wrappers = _list_layers(task.run)[:-1]  # The last layer is the task's own function.
     for cls in type(task).__mro__:
         if "__call__" in vars(cls):
             wrappers += _list_layers(vars(cls)["__call__"])
     # Find each wrapper's package through its globals, because `functools.wraps` overwrites `__module__`.
     packages = {getattr(wrapper, "__globals__", {}).get("__name__", "").partition(".")[0] for wrapper in wrappers}
+    # An overridden `before_start()` counts as a wrapper too, because Celery passes the arguments to it first.
     return type(task).before_start is not Task.before_start or not packages.issubset(_TRANSPARENT_PACKAGES)
 
 

@@ -46,6 +46,7 @@ def connect_for_recovery(app: Celery, timeout: float) -> Connection:
     The connection has the app's own transport settings, such as TLS, the key prefix and the priority steps.
     """
     timeouts = get_broker_timeouts(timeout)
+    # Pass the timeout options of both broker types, whichever the app uses.
     options = timeouts["amqp"] | timeouts["redis"]
     connection: Connection = app.connection_for_write(connect_timeout=timeout, transport_options=options)
     return connection
@@ -62,6 +63,7 @@ def _list_addresses(connection: Connection) -> list[str]:
         info = alternative.info()
         driver = alternative.transport.driver_type
         host = "localhost" if info["hostname"] in (None, "127.0.0.1", "::1") else info["hostname"]
+        # The path is an AMQP virtual host or a Redis database. Redis uses database 0 by default.
         path = (info["virtual_host"] or "").lstrip("/") or ("0" if driver == "redis" else "")
         port = f":{info['port']}" if info["port"] else ""
         addresses.append(f"{driver}://{host}{port}/{path}{suffix}")

@@ -41,13 +41,19 @@ RECOVERED_TASK_HEADER = "deadletters-task-id"
 REPLACEMENT_HEADER = "deadletters-replacement-id"
 """The ID of a task that has inherited the recovery token, because the recovered task called `Task.replace()`."""
 REDELIVERED_HEADER = "deadletters-redelivered-id"
-"""On a retry, the task's ID if an earlier attempt was a redelivery. The retry's success may then close a letter."""
+"""The ID of a retried task whose message the broker had delivered more than once.
+
+Such a task may already have a letter, which the success of its retry can close.
+"""
 WARNING_HEADERS = {INTERRUPTED_WARNING: "deadletters-interrupted-id", RESENT_WARNING: "deadletters-resent-id"}
 """The warnings that an attempt passes on to its retry, which another worker may run. Each header has the retry's ID."""
 PERIODIC_HEADER = "deadletters-periodic-id"
 """The ID of a task that Celery beat has sent, or "" if its schedule entry runs only once."""
 ROUTING_HEADER = "deadletters-routing"
-"""The original exchange and routing key of a recovered task, which the worker puts back into its `delivery_info`."""
+"""The exchange and routing key with which a recovered task was first sent.
+
+A recovery usually goes straight to the queue. The worker puts these values back into the task's `delivery_info`.
+"""
 WORKFLOW_SENT_HEADER = "deadletters-workflow-sent"
 """The ID of a task whose later steps Celery has already started. A recovery skips those steps. See `workflows`."""
 PARAMETERS_HEADER = "deadletters-parameters"
@@ -90,6 +96,8 @@ def restart_task(
 ) -> dict[str, Any]:
     """Return a copy of a task's headers for a recovery, which runs at once, never expires, and has all its retries.
 
+    The copy also has `RECOVERED_TASK_HEADER`, and a placeholder for each of the `ARGUMENT_HEADERS` that is missing.
+
     Args:
         headers: The headers of the failed task.
         task_id: The task's ID. It is needed for Celery's protocol 1, whose headers lack the ID.
@@ -105,8 +113,8 @@ def restart_task(
 def remove_reprs(headers: Mapping[str, Any], kept: Collection[str]) -> dict[str, Any]:
     """Return the headers without `argsrepr` and `kwargsrepr`, which repeat a task's arguments and may contain secrets.
 
-    Either header stays if `kept` names it. However, a placeholder such as "(...)" that an earlier recovery has put in
-    the header is always removed.
+    Either header stays if `kept` names it. The exception is a recovered task whose header has the placeholder from
+    `restart_task`, such as "(...)". That header is always removed.
     """
     placeholders = ARGUMENT_HEADERS if RECOVERED_TASK_HEADER in headers else {}
     return {
@@ -140,6 +148,7 @@ def parse_eta(eta: Any) -> datetime | None:
 
 
 def _is_past(eta: Any) -> bool:
+    """Return True if `eta` is a valid time between 1970 and now."""
     time = parse_eta(eta)
     return time is not None and time.year >= 1970 and time <= datetime.now(UTC)
 
@@ -151,8 +160,8 @@ class Recovery(NamedTuple):
         token: Identifies the recovery, so that the dashboard can link the task's outcome to its letter.
         task_id: The ID of the recovered task.
         is_replacement: The message is not the recovered task itself, but took over from it through `Task.replace()`.
-        parameters: The parameter names to which this worker has fitted the arguments. A retry carries them along,
-            because it may reach a worker with another release.
+        parameters: The parameter names to which this worker has fitted the arguments, or "" until it has done so. A
+            retry carries them along, because it may reach a worker with another release.
         by_name: An operator has allowed arguments to move to the positions that their names have now.
         error_digests: Hashes that identify the letter's error.
     """
@@ -203,13 +212,14 @@ def get_earlier_warnings(headers: Mapping[str, Any], task_id: str | None) -> lis
 def is_sent_by_beat(headers: Mapping[str, Any], properties: Mapping[str, Any], task_id: str | None) -> bool:
     """Return True if Celery beat has sent this task, or if it is the retry of such a task.
 
-    A task that has only inherited the headers of a periodic task does not count.
+    A task that has only inherited the headers of a periodic task does not count. Nor does a replacement from
+    `Task.replace()`, which Celery marks with the header "replaced_task_nesting".
     """
     if not task_id or headers.get("replaced_task_nesting"):
         return False
     if PERIODIC_HEADER in headers:
         return bool(headers[PERIODIC_HEADER] == task_id)
-    # Without our header, look for other marks. Recent versions of Celery set `celery_beat_task`. django-celery-beat
+    # Without that header, look for other marks. Recent versions of Celery set `celery_beat_task`. django-celery-beat
     # sets `periodic_task_name`, which its older versions send as a property.
     if not (headers.get("celery_beat_task") or headers.get("periodic_task_name") or "periodic_task_name" in properties):
         return False
@@ -247,8 +257,9 @@ def get_routing(message: Message) -> dict[str, str]:
 def find_queues(message: Message, queues: Sequence[Queue], *, is_amqp: bool) -> list[str]:
     """Return the names of the queues, among a worker's `queues`, from which a message may have come.
 
-    Brokers report only a message's exchange and routing key, so there can be several candidates. If no queue matches,
-    all are returned. The result is empty for a broadcast on Redis, which passes through no queue.
+    SQS names the queue. Other brokers report only a message's exchange and routing key, so there can be several
+    candidates. If no queue matches, all are returned. The result is empty for a broadcast on Redis, which passes
+    through no queue.
     """
     routing = get_routing(message)
     exchange, key = routing.get("exchange"), routing["routing_key"]
@@ -260,6 +271,7 @@ def find_queues(message: Message, queues: Sequence[Queue], *, is_amqp: bool) -> 
         bound = list_bindings(queues, exchange)
         if not is_amqp and any(binding.exchange.type == "fanout" for _, binding in bound):
             return []
+        # If no binding accepts the key, any queue that is bound to the exchange is a candidate.
         matches = route(queues, exchange, key) or [queue for queue, _ in bound]
     return sorted({str(queue.name) for queue in matches or queues})
 

@@ -27,7 +27,7 @@ def list_routes(app: Celery) -> dict[str, str]:
 
 def _find_queue(app: Celery, task: Task) -> str:
     """Return the name of a task's queue. Raises ValueError if its exchange leads to no queue, or to several."""
-    # Router.route() would add a missing queue to the app, and the worker could then start to consume it.
+    # Avoid `Router.route()`. It would add a missing queue to the app, and the worker could then start to consume it.
     task_route = app.amqp.router.lookup_route(task.name, (), {}, {}, task) or {}
     options = {"queue": task_route} if isinstance(task_route, str) else task_route
     # The task's own attributes take precedence over the router's options.

@@ -32,7 +32,7 @@ def skips_workflow(message: Message) -> bool:
     """
     if WORKFLOW_SENT_HEADER not in message.headers:
         return False
-    task_id = message.headers.get("id") or get_workflow(message).get("id")
+    task_id = message.headers.get("id") or get_workflow(message).get("id")  # Protocol 1 has the ID in the body.
     recovery = Recovery.from_headers(message.headers, task_id)
     return bool(recovery and not recovery.is_replacement and message.headers[WORKFLOW_SENT_HEADER] == task_id)
 
@@ -44,7 +44,7 @@ def decode_call(message: Message) -> tuple[Any, Any, dict[str, Any]]:
     the error callbacks are removed, because they could undo those steps.
     """
     payload = loads(message.body, message.content_type, message.content_encoding, accept=message.accept)
-    if isinstance(payload, dict):
+    if isinstance(payload, dict):  # Protocol 1.
         workflow = {key: payload.get(key) for key in ("callbacks", "errbacks", "chord")}
         payload = payload.get("args", ()), payload.get("kwargs", {}), workflow
     args, kwargs, workflow = payload

@@ -31,7 +31,7 @@ class Replay:
     timeout_error: Callable[[float], Exception]
 
     def run(self, *, has_time_limit: bool = False) -> object:
-        """Make the call once and return its result. Its exceptions propagate.
+        """Make the call once, in a copy of the current context variables, and return its result. Its errors propagate.
 
         With `has_time_limit`, raise `timeout_error` if the call takes longer than `time_limit`. Synchronous code is
         never interrupted, so the error is raised only after such code has returned.
@@ -42,7 +42,7 @@ class Replay:
         try:
             result = copy_context().run(self.function, deadline)
         except TimeoutError as error:
-            if time.monotonic() >= deadline:
+            if time.monotonic() >= deadline:  # Before the deadline, this is an ordinary error of the replayed code.
                 raise self.timeout_error(self.time_limit) from error
             raise
         if time.monotonic() >= deadline:

@@ -37,8 +37,12 @@ EXIT_HELP = (
 HELP = f"run the Celery task of an exported letter here, without a rollback; {EXIT_HELP}"
 
 _COMPARED_WORDS = 100
+"""How many words of two error messages are compared."""
 _COMPARED_WORDS_OF_SUMMARY = 20
-"""The lower limit for an error without a traceback. An export of a letter list has only the start of each error."""
+"""Replaces `_COMPARED_WORDS` if the letter's error has no traceback or no summary line.
+
+Such an error may be truncated, because an export of a letter list has only the start of each error.
+"""
 _VARIABLE_TEXT = re.compile(r"^.*[/\\].*|\b(?=[\w-]*\d)[\w-]{10,}|\b(?:0x)?[a-f]*\d[\da-f]*\b|\d+")
 """Matches text that can differ between runs: a path ("/srv/app.py"), an ID ("ord_8f3k2m9x1") or a number."""
 
@@ -151,18 +155,19 @@ def is_same_failure(error: str, original: str) -> bool:
     new, old = (parse_error_text(clean_error_text(text))[0] for text in (error, original))
     if all(exception.type.endswith("TimeLimitExceeded") for exception in (new, old)):
         return True  # Tracebacks cannot match: a worker interrupts the code, but a replay lets it finish.
-    # `parse_error_text` keeps only the first line of a message, so read the whole message from the text if possible.
     if old.frames and starts_with_summary(original):
+        # The letter's error starts with a summary, which has the whole message, and continues with a traceback.
         summaries = (remove_quoted_arguments(Failure.from_stored(text, None).message) for text in (error, original))
         messages = [summary.split()[:_COMPARED_WORDS] for summary in summaries]
     else:
+        # Compare only the first line of each message, which is all that `exception.message` has.
         messages = [exception.message.split()[:_COMPARED_WORDS_OF_SUMMARY] for exception in (new, old)]
     # The functions that raised the two errors, without their directories. One entry means that they are the same.
     functions = {exception.frames[0].rpartition("/")[2] for exception in (new, old) if exception.frames}
     return (
         (new.type, new.code) == (old.type, old.code)
         and all(_is_same_word(*words) for words in zip_longest(*messages, fillvalue=""))
-        and (len(functions) == 1 or not old.frames)
+        and (len(functions) == 1 or not old.frames)  # Without a traceback, the letter's function is unknown.
     )
 
 

@@ -42,7 +42,11 @@ class Export:
     """An exported letter.
 
     Attributes:
-        letter: The letter's fields, parsed from JSON.
+        letter: The letter's fields, parsed from JSON. Three of them say why "payload" may be incomplete:
+
+            - "payload_hidden": A sentence that says why the dashboard could not process all or part of the payload.
+            - "payload_omitted": A sentence that says why an export of a letter list has left the payload out.
+            - "payload_is_decoded": True if the payload is a JSON view of a body that is not JSON.
         text: The original JSON of those fields, in which numbers have not been rounded to floats.
         body: The unmasked payload, or None if the user has not provided that download.
     """
@@ -61,6 +65,7 @@ class Export:
 
     @property
     def headers(self) -> dict[str, Any]:
+        """The message's headers, without those in which Celery repeats the arguments for its logs."""
         headers = get_object(self.metadata, "headers")
         return {name: value for name, value in headers.items() if name not in ARGUMENT_HEADERS}
 
@@ -183,7 +188,7 @@ def _read_records(path: Path) -> list[_Record]:
     try:
         data = data.decode(json.detect_encoding(data)).encode()  # A shell or an editor may have changed the encoding.
         lines = [line for line in data.splitlines() if line.strip()]
-        # In JSON Lines, each line is a complete object.
+        # In JSON Lines, the first line is a complete object. In indented JSON, it is only "{".
         is_json_lines = bool(lines) and lines[0].rstrip().endswith(b"}")
         texts = lines if is_json_lines else [data]
         records = [_Record(json.loads(text, parse_int=_parse_int), text) for text in texts]

@@ -44,7 +44,10 @@ def prepare_task(
 ) -> Replay:
     """Return a `Replay` that calls the export's Celery task with the decoded arguments.
 
-    `deadletters.client.testing.replay` describes the options.
+    Args:
+        allow_pickle: Decode the unmasked payload even if that can run code.
+        by_position: Pass the arguments as they were sent, instead of matching them to the stored parameter names.
+        accept_logged_errors: Do not count an error that the task logs as a failure.
 
     Raises:
         CannotReplay: The letter is not a Celery task, or its arguments cannot be decoded or do not fit the task.
@@ -77,6 +80,8 @@ def prepare_task(
         RecordFactory.install()
         current_errors.set(errors)  # This needs no reset, because `Replay.run` uses a copy of the context.
         result = _apply_task(task, args, kwargs, options)
+        # The task has returned, but it may have logged an error or called `report_failure()`. `errors` has collected
+        # such errors, and has chosen the one that a worker would put in a letter.
         if errors.chosen:
             _raise_caught(errors.chosen)
         return result
@@ -151,7 +156,7 @@ def _raise_caught(caught: CaughtError) -> NoReturn:
     # Put the callers' frames in front of the traceback, as if the error had propagated through them.
     for frame, line_number in reversed(caught.get_callers()):
         error.with_traceback(TracebackType(error.__traceback__, frame, -1, line_number))
-    if caught.record:
+    if caught.record:  # A `logging.LogRecord`.
         add_notes(error, "The task logged this error and returned. If it is harmless, use --accept-logged-errors.")
     else:
         add_notes(error, "The task passed this error to report_failure() and returned.")

@@ -27,7 +27,10 @@ MIN_BYTES_PER_SECOND = 100_000
 """The slowest transfer that is tolerated. The timeout of a large request or response is extended at this rate."""
 MAX_RESPONSE_BYTES = 512 * 2**20
 MAX_WAIT_SECONDS = 15
-"""The longest wait that the dashboard can ask for. After a longer wait, the worker would not count as live."""
+"""The default limit for a wait that the dashboard asks for in a response's body, such as "poll_seconds".
+
+After a longer wait, the worker would not count as live.
+"""
 
 
 class RequestFailed(DashboardError):
@@ -53,6 +56,7 @@ class API:
     """
 
     def __init__(self, url: str, token: str, ca_file: str | None) -> None:
+        # Accept the dashboard's URL with or without `API_PATH`.
         self.url = url.rstrip("/").removesuffix(API_PATH.rstrip("/")) + API_PATH
         self.token, self.ca_file = token, ca_file
 
@@ -87,6 +91,7 @@ class API:
         context = ssl.create_default_context(cafile=self.ca_file)
         if not (address := getproxies().get("https")) or proxy_bypass(url.netloc):
             return HTTPSConnection(url.netloc, timeout=TIMEOUT_SECONDS, context=context)
+        # HTTPS_PROXY applies, so connect to the proxy and tunnel through it to the dashboard.
         proxy = urlsplit(address if "://" in address else f"http://{address}")
         connection = HTTPSConnection(proxy.hostname or "", proxy.port or 80, timeout=TIMEOUT_SECONDS, context=context)
         credentials = b64encode(unquote(f"{proxy.username}:{proxy.password or ''}").encode()).decode()
@@ -203,7 +208,7 @@ def _read(response: HTTPResponse) -> bytes:
 
 
 def read_seconds(value: Any, *, default: float, maximum: float = MAX_WAIT_SECONDS) -> float:
-    """Return a duration that the dashboard has sent, or `default` if it is missing or invalid."""
+    """Return a duration that the dashboard has sent, up to `maximum`. Return `default` unless it is a number over 0."""
     with suppress(TypeError, ValueError):
         if float(value) > 0:
             return min(float(value), maximum)

@@ -10,10 +10,14 @@ It is short enough for a worker to reconnect soon after an outage, and to retry 
 counting it as live.
 """
 MAX_SHUTDOWN_SECONDS = 2
+"""The longest back-off while the worker is shutting down."""
 MAX_RETRY_AFTER_SECONDS = 60
 """The longest `Retry-After` that is obeyed. A proxy's maintenance page may ask for hours, even in a short outage."""
 MAX_SHUTDOWN_RETRY_AFTER_SECONDS = 3
-"""The same limit during a shutdown. Docker kills a stopping container after ten seconds, and its spool may be lost."""
+"""The longest `Retry-After` that is obeyed during a shutdown.
+
+Docker kills a stopping container after ten seconds, and its spool may be lost.
+"""
 
 
 class Backoff:

@@ -1,8 +1,16 @@
 """Publish a recovered task to the broker of a Celery app.
 
-The `check_*` functions refuse a task that must not be published. `get_route` or `find_own_routes` chooses where it
-goes, and `publish` rebuilds the original message and sends it. A *destination* is the name of a queue or, for a
-broadcast on Redis, of a fanout exchange.
+There are three steps:
+
+1. The `check_*` functions refuse a task that must not be published.
+2. The routes are chosen. The Celery connector, which runs in the dashboard's own project, uses `get_route`. A worker
+   that has claimed the recovery over HTTP uses `find_own_routes`, which allows only the worker's own queues.
+3. `publish` rebuilds the original message and sends it.
+
+A `Redelivery` is the letter's message with its recovery token. Its property `ORIGINAL_PROPERTY` has facts that the
+worker noted at the failure, such as the broker and the routing. A *destination* is the name of a queue or, for a
+broadcast on Redis, of a fanout exchange. `Exchange("")` is the default exchange, which delivers to the queue that the
+routing key names.
 """
 
 from collections.abc import Sequence
@@ -47,7 +55,7 @@ Route = tuple[Exchange, str]
 
 def check_broker(message: Redelivery, addresses: Sequence[str]) -> None:
     """Raise Unpublishable if the task failed on another broker than the app's own, which `addresses` identify."""
-    broker = message.properties.get(ORIGINAL_PROPERTY, {}).get("broker")  # Older letters do not name their broker.
+    broker = message.properties.get(ORIGINAL_PROPERTY, {}).get("broker")  # A letter that names no broker passes.
     if broker and broker not in addresses:
         raise Unpublishable(
             f"The task failed on the broker {broker}, but this Celery app uses {addresses[0]}. If that is the same "
@@ -78,7 +86,7 @@ def get_route(message: Redelivery, app: Celery) -> Route:
     exchange = message.properties.get("exchange", "")
     bindings = list_bindings(app.amqp.queues.values(), exchange) if exchange else []
     key = message.properties.get("routing_key", message.destination)
-    if bindings:
+    if bindings:  # The app defines this exchange, so use that definition, which has the exchange's type.
         _, binding = bindings[0]
         return binding.exchange, key
     return Exchange(exchange), key
@@ -108,7 +116,8 @@ def find_own_routes(message: Redelivery, queues: Sequence[Queue], *, is_amqp: bo
         raise Unpublishable(f'The worker does not consume the queue "{message.destination}".')
     exchange, key = message.properties.get("exchange"), message.properties.get("routing_key", "")
     own_exchange, _ = own[message.destination]
-    if own_exchange.name:  # The destination is a broadcast. A queue is reached through the nameless default exchange.
+    if own_exchange.name:  # Only the route of a broadcast has a named exchange.
+        # A letter without an exchange is meant for a queue, whose name happens to be the same as the exchange's.
         return [(own_exchange, key) if exchange else (Exchange(""), message.destination)]
     # A letter has an exchange if its exact queue is unknown. Send the task to each of this worker's queues to which
     # that exchange would deliver it.
@@ -136,7 +145,7 @@ def publish(message: Redelivery, routes: Sequence[Route], publisher: Publisher) 
                 trust_seconds=BURST_SECONDS,
             )
         except Exception as error:
-            if number > 0:
+            if number > 0:  # The routes before this one have the message.
                 raise PublishUnconfirmed(f"The task was sent to only some of its queues: {error}") from error
             if isinstance(error, DestinationMissing):
                 raise Unpublishable(f'There is no queue "{message.destination}" on the broker. {_ADVICE}') from error
@@ -156,7 +165,7 @@ def _restore_message(
     dropped = (*_DROPPED_PROPERTIES, "exchange", "routing_key")
     properties = {name: value for name, value in message.properties.items() if name not in dropped}
     original = properties.pop(ORIGINAL_PROPERTY, {})
-    if not original:  # Older letters have only a few properties.
+    if not original:  # Such a letter may also lack its delivery mode.
         properties.setdefault("delivery_mode", PERSISTENT_DELIVERY_MODE)
     if properties.get("user_id") != publisher.connection.userid:  # RabbitMQ refuses the name of another user.
         properties.pop("user_id", None)
@@ -164,15 +173,18 @@ def _restore_message(
         name: value for name, value in remove_failure_headers(message.headers).items() if name not in _DROPPED_HEADERS
     }
     if task_id := _get_task_id(message):
-        # These headers also override the fields in the body of a protocol 1 message.
+        # A protocol 1 message has its ETA and retries in the body, but the headers that are set here override them.
         headers.setdefault("eta", original.get("eta"))
         headers = restart_task(headers, task_id=task_id, time_limits=original.get("time_limits"))
     headers[TOKEN_HEADER] = message.token
     body = message.body
+    # The letter has the decompressed body, so compress it again as its sender did.
     if compression := original.get("compression"):
-        # KeyError means that the compression library is not installed. Every worker can read an uncompressed body.
+        # KeyError means that the compression library is not installed. The body is then sent uncompressed.
         with suppress(KeyError):
             body, headers["compression"] = compress(body, compression)
+    # If the recovery bypasses the task's original exchange, send the original routing in a header. The worker puts it
+    # back into `delivery_info`, so that the task sees the same values as when it failed.
     first_exchange, _ = routes[0]
     if not first_exchange.name and original.get("routing", {}).get("exchange"):
         headers[ROUTING_HEADER] = original["routing"]

@@ -63,16 +63,20 @@ class RemoteDashboard:
     """Implements `reporter.Dashboard` over HTTP: sends a worker's records, and publishes the recoveries that it claims.
 
     Attributes:
-        should_claim: Whether a claim is wanted. Only the response to a claim clears this, so a claim whose response
-            was lost is always repeated.
-        claimed_queues: The worker's queues at its last claim. A change makes it claim again.
-        helps_until: The monotonic time until which this worker keeps claiming because it has just received recoveries.
-            Otherwise, only the workers that the dashboard has chosen as *pollers* claim regularly.
+        should_claim: Whether the next call of `recover` makes a claim. Only the response to a claim clears this, so a
+            claim whose response was lost is always repeated.
+        claim_id: The ID of the next claim. Repeating a claim with the same ID returns the same recoveries.
+        claimed_queues: The worker's queues at its last claim. If its queues change, the worker claims again.
+        helps_until: The monotonic time when this worker stops helping the pollers. A worker that has received
+            recoveries keeps claiming for `HELP_SECONDS`, even if it is not a poller.
+        poll_seconds: The current interval between claims.
+        urgent_uploader: Sends the urgent records. `uploader` sends all others.
+        deliveries: The tasks in the worker's pool, which supply the "running" records. None until `send_urgent` runs.
         description: The heartbeat fields that rarely change, as they were last sent in full.
         description_id: The dashboard's ID for `description`, which later heartbeats send in its place.
         clock_offset: How far the dashboard's clock is ahead of this host's.
         last_refusal: A sentence about the last record that the dashboard refused, or "".
-        broker_problem: The broker's error while the last claim's recoveries were being published, or "".
+        broker_problem: The broker error that stopped the publishing of the last claim's recoveries, or "".
     """
 
     gather_seconds = MIN_POLL_SECONDS
@@ -100,21 +104,23 @@ class RemoteDashboard:
         self.last_refusal = self.broker_problem = ""
 
     def send_heartbeat(self, status: Status) -> None:
+        # Mention the last refusal only while the spool still has refused records.
         problems = [self.last_refusal if status["refused"] else "", self.broker_problem]
         # "follows_pace" tells the dashboard that this worker obeys "heartbeat_seconds" in the response.
         status = {**status, "warnings": [*status["warnings"], *filter(None, problems)], "follows_pace": True}
         if not self.capture.options.allow_pickle:
+            # Tell the dashboard that this worker refuses to publish a pickle.
             status["checks"] = [*status["checks"], SERIALIZER_CHECK]
         sent_at = datetime.now(UTC)
         response = self._post_heartbeat(status)
         seconds = read_seconds(response.get("heartbeat_seconds"), default=0, maximum=MAX_HEARTBEAT_SECONDS)
         self.heartbeat_seconds = max(seconds, HEARTBEAT_SECONDS)
-        if response.get("should_claim") is not False:
+        if response.get("should_claim") is not False:  # A missing field counts as True.
             self.should_claim = True
         with suppress(KeyError, TypeError, ValueError):
             offset = datetime.fromisoformat(response["time"]) - sent_at
-            # The measured offset is uncertain by the request's duration. Ignore smaller changes, which would only
-            # reorder this worker's records.
+            # The measurement can be wrong by as much as the request's duration. Ignore a change within that margin,
+            # which would only reorder this worker's records.
             if abs(offset - self.clock_offset) > datetime.now(UTC) - sent_at + CLOCK_TOLERANCE:
                 self.clock_offset = offset
 
@@ -142,16 +148,17 @@ class RemoteDashboard:
                 self.next_upload = 0  # The pause only serves to fill batches, and a backlog fills them already.
                 return False
         except OSError as error:
-            # The spool's directory is unusable. Records that the spool keeps in memory instead have just been sent,
-            # before the directory was read. Do not fail in that case, so that recoveries can continue.
+            # The spool's directory is unusable, so the spool keeps new records in memory. Those have just been sent,
+            # and an error would stop recoveries. So raise one only if all waiting records are stuck on the disk.
             if self.spool.has_records() and not self.spool.count_unwritten():
                 raise DashboardError(f"The spool cannot be used ({error}). Check the option spool_dir.") from error
         return True
 
     def send_urgent(self, status: Status, deliveries: "Deliveries", seconds: float) -> bool:
         def read_batches() -> Iterator[list[Record]]:
-            # If urgent records need a request anyway, report the tasks that are likely to run long ahead of time. In a
-            # busy pool, where a task starts whenever another ends, that saves a second request.
+            # A task normally gets its "running" record once it has run for a while. If urgent records need a request
+            # anyway, `early` adds the tasks that have only just started but are likely to run long. In a busy pool,
+            # where a task starts whenever another ends, that saves a second request.
             running = deliveries.read_running(status["worker_id"], early=self.spool.has_awaited(*URGENT_KINDS))
             return group_records(chain(self.spool.read_urgent(), running))
 
@@ -191,7 +198,8 @@ class RemoteDashboard:
             result = by_id.get(record["record_id"], {})
             if self._stop_sending_if_copy(record):
                 continue
-            # Drop a refused "ended" or "retry" record too, because it would be out of date when it is offered again.
+            # Remove a stored record. Also remove a refused "ended" or "retry" record, which would be out of date when
+            # it is offered again. An empty `result` means that the response does not mention the record.
             if result.get("outcome") == "stored" or (result and record.get("kind") in ("ended", "retry")):
                 self.spool.remove([record])
             else:
@@ -200,9 +208,10 @@ class RemoteDashboard:
                 self.poll_seconds = MIN_POLL_SECONDS
 
     def _stop_sending_if_copy(self, record: Record) -> bool:
-        """If `record` is the in-memory copy of a running task, stop sending that copy and return True.
+        """If `record` is a "running" record that is not in the spool, stop sending it and return True.
 
-        Return False for a record from the spool, which the caller must remove or keep.
+        Such a record is a copy of a running task. `deliveries` builds it again for every request, until it learns here
+        that the dashboard has answered. Return False for any other record.
         """
         if record.get("kind") != "running" or not self.deliveries or self.spool.contains(record["record_id"]):
             return False
@@ -211,7 +220,7 @@ class RemoteDashboard:
 
     def _refuse(self, record: Record, reason: str) -> None:
         """Log a record that the dashboard has refused, and keep it in the spool to be offered again later."""
-        if self._stop_sending_if_copy(record):  # The journal still has the task.
+        if self._stop_sending_if_copy(record):  # Nothing needs to be kept, because the journal still has the task.
             return
         self.last_refusal = excerpt(f"The dashboard refused a record ({describe(record)}): {reason.rstrip('.')}.", 500)
         if self.spool.postpone(record):
@@ -254,10 +263,11 @@ class RemoteDashboard:
             self.poll_seconds = MIN_POLL_SECONDS
             self.helps_until = time.monotonic() + HELP_SECONDS
             return RETRY_SECONDS if self.broker_problem else 0
+        # The claim was empty. Decide whether to keep claiming, and lengthen the interval.
         is_poller = claim.get("is_poller") is not False
         self.should_claim = is_poller or time.monotonic() < self.helps_until
-        # Ignore the response's "poll_seconds" if this worker is not a poller. That value is meant for clients that must
-        # poll because they do not read "should_claim" in the response to a heartbeat.
+        # Only a poller obeys the response's "poll_seconds". The value that other workers receive is meant for simpler
+        # clients, which keep polling because they ignore "should_claim" in the response to a heartbeat.
         interval = read_seconds(claim.get("poll_seconds") if is_poller else None, default=2)
         self.poll_seconds = min(POLL_GROWTH * self.poll_seconds, interval)
         return self.poll_seconds if self.should_claim else POLL_SECONDS

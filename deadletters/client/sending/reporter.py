@@ -4,8 +4,20 @@ The worker writes records, such as failures, to its spool, a local directory. `R
 with the worker's status, and claims recoveries for the worker to publish. It reaches the dashboard through the
 `Dashboard` interface, which has one implementation for HTTP and one for a direct database connection.
 
-Two more terms occur here. *Urgent* records are small ones, such as receipts, that may overtake a backlog of failures.
-*Lost* tasks were running in a worker that crashed, and are found in the journal file that it left behind.
+Terms:
+
+- An *outcome* is the record that says how a recovered task has ended. Writing one sets the event `capture.wakeup`,
+  which ends the reporter's sleep.
+- *Urgent* records are small ones, such as receipts, that may overtake a backlog of failures.
+- *Awaited* records should reach the dashboard promptly. Most records are awaited, but ordinary failures are not. So
+  `spool.has_awaited("failure")` means that the failure of a recovered task is still unsent.
+- *Refused* records were not accepted by the dashboard. They stay in the spool, but do not count as *waiting* until
+  they are offered again. *Dropped* records are gone, because the spool had no room.
+- *Lost* tasks were running in a worker that crashed, and are found in the journal file that it left behind.
+
+A shutdown has two stages. First, `worker.deliveries.is_stopping` becomes true, and the worker waits for its tasks to
+finish. Then the worker calls `Reporter.stop()`, which sets `stopping`. The reporter now sends the remaining records and
+a last heartbeat.
 """
 
 import math
@@ -41,6 +53,7 @@ IDLE_CHECK_SECONDS = 0.05
 HEARTBEAT_SECONDS = 20
 MAX_HEARTBEAT_SECONDS = 120
 RETRY_SECONDS = 5
+"""A short wait. It caps the back-off of claims and urgent records, and the delay of a heartbeat that has news."""
 JOURNAL_SECONDS = 2
 """The interval at which the reporter looks for the journals of crashed workers."""
 LOSS_WAIT_SECONDS = 5
@@ -127,6 +140,7 @@ class Worker(Protocol):
     app: Celery
     hostname: str
     deliveries: "Deliveries"
+    """Tracks the tasks in the pool, and finds lost tasks. Its `last_loss` is the monotonic time of the latest find."""
 
     def get_queues(self) -> Sequence[Queue]: ...
 
@@ -159,8 +173,8 @@ class Reporter(threading.Thread):
 
         # When each step is due. Times are monotonic.
         self.next_heartbeat = 0.0
-        self.next_recovery = 0.0
-        self.next_collection = 0.0
+        self.next_recovery = 0.0  # The next claim.
+        self.next_collection = 0.0  # The next search for lost tasks.
         self.heartbeat_phase = random.uniform(0, MAX_HEARTBEAT_SECONDS)  # noqa: S311
         """A random offset in seconds, which spreads out the heartbeats of workers that start or reconnect together."""
         self.has_sent_heartbeat = False
@@ -217,9 +231,9 @@ class Reporter(threading.Thread):
         self.deadline = time.monotonic() + seconds
         self.stopping.set()
         self.capture.wakeup.set()
-        if not self.is_failing():
+        if not self.is_failing():  # The records will probably be sent in a moment, and then need not be logged.
             self.join(min(1, seconds))
-        self.unsent_log.write()  # A container's supervisor may kill the worker at any moment.
+        self.unsent_log.write()  # Log them now, because a container's supervisor may kill the worker at any moment.
         # Wait a little longer before announcing a long wait.
         self.join(min(2, self.deadline - time.monotonic()))
         if self.is_alive() and self.has_unsent_records():
@@ -243,7 +257,7 @@ class Reporter(threading.Thread):
     def run(self) -> None:
         try:
             warnings = [*self.capture.find_warnings(), describe_silent_loggers(self.worker.app, self.capture)]
-            # Heartbeats carry these warnings too, but may never reach the dashboard.
+            # Log the warnings, because the heartbeats that also carry them may never reach the dashboard.
             for warning in filter(None, warnings):
                 log.warning(warning)
             self.report_until_stopped()
@@ -277,6 +291,8 @@ class Reporter(threading.Thread):
             is_finished = self.communicate(is_last_pass=is_last_pass)
         except Exception as error:
             problem = self.handle_error(error)
+            # A stopping worker tries again only if that can help: either records remain, or the dashboard is merely
+            # busy and will accept the last heartbeat later.
             is_worth_waiting = isinstance(problem, DashboardBusy) or self.has_unsent_records()
             if is_last_pass and (problem.is_permanent or not is_worth_waiting):
                 return True
@@ -319,12 +335,12 @@ class Reporter(threading.Thread):
         self.collect_lost_tasks_if_due(now)
         self.send_heartbeat_if_due(now)
         if not self.has_sent_heartbeat:
-            self.spool.sync()
+            self.spool.sync()  # The records have to wait, so flush them to the disk.
             return False
 
         has_sent_all = self.send_records(now, has_outcomes=has_outcomes, is_last_pass=is_last_pass)
         if has_sent_all:
-            # Retry the records that the dashboard has refused only now, so that they delay no other records.
+            # Nothing else is waiting, so the refused records can be offered again without delaying other records.
             self.spool.offer_refused(everything=self.are_all_refused_due)
             if self.are_all_refused_due:
                 self.are_all_refused_due = False
@@ -332,7 +348,7 @@ class Reporter(threading.Thread):
                 return False
             if is_last_pass:
                 return self.send_last_heartbeats()
-            if self.have_counts_changed():  # The Sources page is out of date.
+            if self.have_counts_changed():  # Send a heartbeat soon, to update the dashboard's Sources page.
                 self.next_heartbeat = min(self.next_heartbeat, now + RETRY_SECONDS)
 
         if not is_last_pass:
@@ -369,14 +385,16 @@ class Reporter(threading.Thread):
             return False
         with self.attempt(self.heartbeat_backoff):
             self.send_heartbeat(is_stopped=True)
-            while self.capture.counter.waiting:  # The pool has stopped, so each batch leaves fewer.
+            # Each heartbeat carries one batch of task counts. The loop ends, because the stopped pool adds no counts.
+            while self.capture.counter.waiting:
                 self.send_heartbeat(is_stopped=True)
         return True
 
     def send_heartbeat(self, *, is_stopped: bool = False) -> None:
         """Send a heartbeat, and schedule the next.
 
-        A running worker then also takes over any records that this service has left in other spool directories.
+        The heartbeat carries the status and a batch of task counts. A worker that is still running then deletes old
+        crash counts. It also takes over the lost tasks and records that this service has left in other spools.
         """
         self.spool.measure(force=is_stopped)
         self.status = self.build_status(is_stopped=is_stopped)
@@ -384,7 +402,8 @@ class Reporter(threading.Thread):
         self.capture.counter.confirm_batch()
         self.spool.mark_dropped_as_reported()
 
-        # Spools whose owner is uncertain cause a warning. If that list changes below, send a heartbeat again at once.
+        # Heartbeats warn about `uncertain_spools`, whose records may belong to another service. If `adopt_records`
+        # changes that list, send a heartbeat again at once.
         uncertain_spools = self.capture.uncertain_spools
         if not is_stopped:
             self.worker.deliveries.crashes.prune()
@@ -425,6 +444,8 @@ class Reporter(threading.Thread):
             "warnings": [*self.capture.find_warnings(), *filter(None, errors)],
             "is_stopped": is_stopped,
             "has_broker": not self.was_broker_lost,
+            # What this worker supports: it checks a recovery's arguments against the task's signature, moves them only
+            # if an operator agrees, and has the test task of the `check` command.
             "checks": ["signature", MOVES_CHECK, check_task.NAME],
             "logged_errors": dict(self.capture.options.logged_errors),
         }
@@ -448,10 +469,11 @@ class Reporter(threading.Thread):
         has_sent_others = self.send_other_records(now, is_last_pass=is_last_pass)
         has_sent_all = has_sent_urgent and has_sent_others
         if self.has_backlog:
-            self.capture.wakeup.set()
+            self.capture.wakeup.set()  # Continue in the next pass, without the usual sleep.
         elif not has_sent_all:
-            self.spool.sync()
-        # The records that were just stored may let a recovery run send more letters, so claim soon.
+            self.spool.sync()  # The remaining records have to wait, so flush them to the disk.
+        # The dashboard has just stored some records, which may let a recovery run send more letters. So claim soon, and
+        # at once if a recovered task has ended.
         if self.spool.removed_count > removed_count:
             delay = 0 if has_outcomes else POLL_SECONDS
             self.next_recovery = min(self.next_recovery, now + delay)
@@ -472,7 +494,8 @@ class Reporter(threading.Thread):
         deliveries = self.worker.deliveries
         may_be_in_crash_loop = now < deliveries.last_loss + LOSS_WAIT_SECONDS  # Lost tasks have just been found.
         may_end_soon = is_last_pass or deliveries.is_stopping or may_be_in_crash_loop
-        # The dashboard is waiting for successes and for the failures of recovered tasks, so these are due at once.
+        # Records normally gather until `next_upload`. Two kinds cannot wait: the failure of a recovered task, and a
+        # "success", which reports that a redelivered task has succeeded and may close its letter.
         is_due = now >= self.dashboard.next_upload or may_end_soon or self.spool.has_awaited("failure", "success")
         if not is_due or self.upload_backoff.seconds_left:
             return not self.spool.has_records()
@@ -502,12 +525,13 @@ class Reporter(threading.Thread):
         """
         if not self.has_sent_heartbeat or self.claim_backoff.seconds_left:
             return False
-        # A wait this long comes from `Retry-After`, and would delay the acknowledgements of a new claim.
+        # Acknowledgements are urgent records, so do not claim while a long `Retry-After` holds those back.
         if self.urgent_backoff.seconds_left > RETRY_SECONDS:
             return False
         are_records_delayed = self.urgent_backoff.is_failing or self.upload_backoff.is_failing or self.has_backlog
         if not are_records_delayed:
             return True
+        # Records are delayed. Claim only if no result of an earlier claim is among them.
         has_failed_recovery = self.spool.has_awaited("failure", max_age=MAX_CLAIM_PAUSE_SECONDS)
         return not (has_failed_recovery or self.spool.has_awaited("acknowledgement"))
 
@@ -546,7 +570,8 @@ class Reporter(threading.Thread):
         """Log a problem if it is new, and move it to the end of `problems`, whose last entry the heartbeats report."""
         message = str(problem)
         if message not in self.problems:
-            # An unexpected error may quote a task's arguments, which only the dashboard can mask.
+            # Keep an unexpected error's text out of the message. It may quote a task's arguments, which only the
+            # dashboard can mask.
             summary = "Reporting has failed." if is_unexpected else problem
             log.error("%s Failures wait in %s.", summary, self.spool.directory, exc_info=is_unexpected)
         self.problems.pop(message, None)
@@ -562,8 +587,9 @@ class Reporter(threading.Thread):
         self.last_success = time.monotonic()
         if not self.problems:
             return
-        reset_repeats()  # Each outage is logged only once, so its line must not count as a repeat.
+        reset_repeats()  # Keep the log's filter for repeated messages from hiding the lines about an outage.
         log.warning("Reporting to the dashboard works again.")
-        if self.problems.keys() & self.status.get("warnings", []):  # The Sources page shows the problem.
+        # If the last heartbeat has reported one of the problems, send another soon to clear it from the Sources page.
+        if self.problems.keys() & self.status.get("warnings", []):
             self.next_heartbeat = min(self.next_heartbeat, time.monotonic() + RETRY_SECONDS)
         self.problems = {}

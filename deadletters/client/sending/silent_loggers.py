@@ -26,7 +26,7 @@ def describe_silent_loggers(app: Celery, capture: Capture) -> str:
         if capture.options.get_logged_reason(name) and not (name.startswith("celery.") or capture.is_excluded(name))
     }
     values = (value for name in modules for value in list(getattr(sys.modules.get(name), "__dict__", {}).values()))
-    # isinstance() would evaluate a lazy object.
+    # Avoid isinstance(), which would evaluate a lazy object.
     loggers = (value for value in values if issubclass(type(value), logging.Logger))
     names = sorted({logger.name for logger in loggers if not logger.isEnabledFor(logging.ERROR)})
     if not names:

@@ -46,12 +46,13 @@ class UnsentLog:
                 self.seen.add(record["record_id"])
                 if record.get("kind") == "failure":
                     failures.append(describe(record))
-                elif record.get("type") or record.get("id"):
+                elif record.get("type") or record.get("id"):  # Skip a record that names no task.
                     self.others[record["record_id"]] = describe(record)
                 if self.count + len(failures) >= MAX_LOGGED or time.monotonic() > deadline:
                     break
             self._write_lines(failures)
             if not only_failures:
+                # Leave out the records that have been sent since they were read.
                 self._write_lines([text for name, text in self.others.items() if self.spool.contains(name)])
                 self.others.clear()
 

@@ -26,12 +26,12 @@ MAX_SUSPECTS = 10_000
 
 @dataclass
 class Suspect:
-    """The state of a record that may be making requests fail, because a request with only this record has failed.
+    """The state of a record that has failed in a request of its own, and so may be the cause of the failures.
 
     Attributes:
-        stored_count: How many records of the same kind the dashboard had stored when this record became a suspect. If
-            it has stored more since, the dashboard works, so a further failure is this record's fault.
-        is_refused: The record has already been found to be the cause.
+        stored_count: The value of `Uploader.stored_counts` for the record's kind when the record became a suspect. If
+            that count has grown since, the dashboard works, so a further failure is this record's fault.
+        is_refused: The record has already been found to be the cause, so any further failure is blamed on it at once.
     """
 
     stored_count: int
@@ -71,7 +71,7 @@ class Uploader:
         """The number of records in successful requests, by kind."""
         self.suspects: dict[str, Suspect] = {}
         self.skipped: set[str] = set()
-        """The IDs of the records that wait until the others have had their turn."""
+        """The IDs of the suspects that are held back until all other records have been tried."""
 
     def send(self, read_batches: Callable[[], Iterable[list[Record]]], seconds: float) -> bool:
         """Send the batches that `read_batches` yields, for about `seconds` at most.
@@ -109,20 +109,22 @@ class Uploader:
         - It has made a request fail, and is skipped until the other records have had their turn.
         - It must follow a failure record that is still in the spool.
         """
-        # An "ended" record cancels the dashboard's copy of a running task, and its `after` is the ID of the task's
-        # failure. If both were in one request, the dashboard could refuse the failure and still cancel the copy.
+        # Only an "ended" record has "after": the ID of its task's failure record. "ended" cancels the dashboard's copy
+        # of the running task. If both records were in one request, the dashboard could refuse the failure and still
+        # cancel the copy. The task would then get no letter.
         failure_id = record.get("after")
         is_early = isinstance(failure_id, str) and self.spool.contains(failure_id)
         return not is_early and record["record_id"] not in self.skipped
 
     def _postpone_ended_records(self, unsent: Iterable[Record]) -> None:
-        """Mark an "ended" record in `unsent` as refused if the dashboard has refused the same task's failure record.
+        """Postpone each "ended" record in `unsent` that is blocked because its task's failure record was refused.
 
-        An "ended" record cannot be sent before that failure. Without the mark, the worker's heartbeats would count the
-        record as waiting, and the dashboard would keep waiting for it.
+        The spool counts a postponed record as refused. If the record stayed among the waiting ones, heartbeats would
+        keep announcing it, and the dashboard would keep waiting for it.
         """
         for record in unsent:
-            # A skipped record only waits for its turn. Any other unsent record is blocked by a refused failure.
+            # A skipped record will still get its turn, and so will a record that follows a skipped failure. All other
+            # unsent records are blocked by a refused failure.
             if record["record_id"] not in self.skipped and record.get("after") not in self.skipped:
                 self.spool.postpone(record)
 
@@ -148,10 +150,11 @@ class Uploader:
                 raise
             if self._prepare_retry(batch, error):
                 return False
-            self.refuse(batch[0], str(error))
-            if error.retry_after:
+            self.refuse(batch[0], str(error))  # At this point, the batch has only one record.
+            if error.retry_after:  # The response has asked for a wait, so back off before the next batch.
                 raise
         else:
+            # The request has worked, so let the batches grow back to their full size.
             self.limit = min(self.limit + len(batch), BATCH_SIZE)
             for record in batch:
                 self.stored_counts[str(record.get("kind"))] += 1
@@ -162,8 +165,10 @@ class Uploader:
     def _is_caused_by(self, batch: list[Record], error: RequestFailed) -> bool:
         """Return True if the records in `batch` are to blame for `error`, rather than the dashboard or the network.
 
-        Return False while that is unclear. After `ATTEMPTS` unclear failures in a row, this method also narrows down
-        the cause: it makes the next batch smaller. If the batch has only one record, that record is skipped for now.
+        Return False while that is unclear. After `ATTEMPTS` ambiguous errors in a row, this method also narrows down
+        the cause, by making the next batch smaller or by adding a single record to `skipped`.
+
+        Raises RequestFailed if an empty request fails too.
         """
         record = batch[0]
         suspect = self.suspects.get(record["record_id"])
@@ -177,11 +182,14 @@ class Uploader:
             self._check_empty_request()
         if is_content_to_blame:
             return True
+        # The error is ambiguous, but keeps occurring. Narrow it down to one record.
         if len(batch) > 1:
             self.limit = len(batch) // SHRINK_FACTOR or 1
             return False
         if isinstance(error, ConnectionLost) and _is_large(record):
             return True  # A proxy may refuse a large body by closing the connection.
+        # Blame the record only if others of its kind have been stored since it became a suspect. If none have, hold it
+        # back, so that the others are tried first.
         suspect = self._mark_suspect(record)
         were_others_stored = suspect.stored_count < self.stored_counts[str(record.get("kind"))]
         if were_others_stored:
@@ -226,7 +234,7 @@ class Uploader:
 
     def _mark_suspect(self, record: Record) -> Suspect:
         """Return the record's entry in `suspects`, adding one if it has none."""
-        if len(self.suspects) >= MAX_SUSPECTS:
+        if len(self.suspects) >= MAX_SUSPECTS:  # Start again, to bound the memory.
             self.suspects, self.skipped = {}, set()
         return self.suspects.setdefault(record["record_id"], Suspect(self.stored_counts[str(record.get("kind"))]))
 

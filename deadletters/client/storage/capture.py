@@ -166,9 +166,11 @@ class Capture:
         unknown_pool: The name of the worker's pool class if the client does not support it, or "".
         find_spools: Lists the spools that may have records of this service, as (directory, is_own). `is_own` is False
             if the spool may belong to another service.
+        counter: Counts the worker's tasks for its heartbeats.
         uncertain_spools: Other spools with records that may belong to another service. They cause a warning, and their
             records are not sent.
-        failure_ids: The record IDs of the latest failures, by task ID. An ID is None if the spool had no room.
+        failure_ids: The record IDs of the latest failures, by task ID. An ID is None if the spool had no room. A task's
+            "ended" record uses the ID to wait until the failure has been sent.
         wakeup: Wakes the thread that sends records. It is set when a recovered task has an outcome, because a recovery
             run on the dashboard may be waiting for that outcome.
     """
@@ -224,7 +226,7 @@ class Capture:
         self.failure_ids[details["task_id"]] = self.spool.add(record, sync=not is_acknowledged)
         if len(self.failure_ids) > MAX_FAILURE_IDS:
             self.failure_ids.popitem(last=False)
-        if record["token"]:
+        if record["token"]:  # A recovered task has failed again.
             self.wakeup.set()
 
     def describe_failure(
@@ -260,29 +262,36 @@ class Capture:
         headers = remove_reprs(message.headers, kept=self._select_reprs(message, payload))
         properties = {name: value for name, value in message.properties.items() if name not in _DELIVERY_PROPERTIES}
         properties |= {"content_type": message.content_type, "content_encoding": message.content_encoding}
+        # On SQS, keep the message's attributes with its properties.
         if attributes := message.delivery_info.get("sqs_message", {}).get("MessageAttributes"):
             properties.setdefault("message_attributes", attributes)
 
         broker = describe_broker(app)
         routing = get_routing(message)
         queue_names = find_queues(message, queues, is_amqp=broker.startswith("amqp"))
+        # Note how the task was sent, so that a recovery can send it in the same way.
         properties[ORIGINAL_PROPERTY] = {
             "broker": broker,
+            # A recovery may take another route than the first delivery. `ROUTING_HEADER` then has the first routing.
             "routing": headers.pop(ROUTING_HEADER, routing),
-            # kombu has decompressed the body, unless that was the error.
+            # kombu has decompressed the body. The "compression" header moves here, so that a recovery compresses it
+            # again. If decompression has failed (`message.errors`), the body is still compressed and keeps its header.
             "compression": None if message.errors else headers.pop("compression", None),
             "time_limits": time_limits,
-            # A crash may be reported by a later release, whose routes can differ.
+            # The queue to which the app's code routes this task now. It is left out for a crash, which may be reported
+            # by a later release with different routes.
             "route": None if reason in CRASH_REASONS else list_routes(app).get(task_name),
         }
         if type(payload) is dict and type(payload.get("eta")) is str:  # Celery's message protocol 1.
             properties[ORIGINAL_PROPERTY]["eta"] = payload["eta"]
+        # Without exactly one matching queue, the task's queue is unknown. A recovery then uses the original exchange.
         if len(queue_names) != 1:
             properties |= {name: message.delivery_info.get(name) or "" for name in ("exchange", "routing_key")}
             warnings = [*warnings, UNKNOWN_QUEUE_WARNING]
+        # Add the warnings that the task's earlier attempts have passed on in its headers, without duplicates.
         warnings = list(dict.fromkeys([*warnings, *get_earlier_warnings(headers, task_id)]))
         recovery = Recovery.from_headers(headers, task_id)
-        # A recovered task has called `Task.replace()`. The failure belongs to the recovered task's letter.
+        # If a recovered task has called `Task.replace()`, the replacement's failure belongs to the original letter.
         if recovery and recovery.is_replacement:
             task_id = recovery.task_id
             warnings = [*warnings, REPLACEMENT_WARNING]
@@ -297,6 +306,7 @@ class Capture:
             "type": task_name,
             "id": task_id,
             "token": recovery.token if recovery else None,
+            # A broadcast on Redis has no queue, so its destination is its exchange.
             "destination": queue_names[0] if queue_names else properties["exchange"],
             **encode_body(body),
             **self._describe_payload(payload, message.content_type),
@@ -305,7 +315,8 @@ class Capture:
             "properties": typed_json.encode({name: value for name, value in properties.items() if value is not None}),
             "error": failure.text,
             **(failure.structure() or {}),
-            "reason": int(reason.failure_reason),  # For a dashboard that does not know the source's reason.
+            # "reason" is a broad category. It serves a dashboard that does not know the more exact "source_reason".
+            "reason": int(reason.failure_reason),
             "source_reason": str(reason),
             "is_rejected": is_rejected,
             "failed_at": datetime.now(UTC).isoformat(),
@@ -349,7 +360,7 @@ class Capture:
         return {}
 
     def add_receipt(self, *, task_name: str, token: str, logged_warning: str = "") -> None:
-        """Record that a recovered task has returned without an error."""
+        """Record that a recovered task has succeeded. `logged_warning` is a warning that the task logged, or ""."""
         now = datetime.now(UTC).isoformat()
         record = {"kind": "receipt", "token": token, "type": task_name, "succeeded_at": now}
         self.spool.add({**record, "logged_warning": logged_warning} if logged_warning else record)
@@ -372,11 +383,11 @@ class Capture:
         """Move the records from this service's other spools into the current spool.
 
         A service gets a new spool when its settings change (see `directories`). A spool that may belong to another
-        service is left alone. Any spool that still has old records afterwards is logged, and listed in
+        service is left alone. Any spool that still has old records afterwards is logged and added to
         `uncertain_spools`.
         """
-        # Leave the records of the last minute that were written since this worker started. The worker that wrote them
-        # is about to send them.
+        # A record is old if it was written before this worker started, or more than a minute ago. A newer record
+        # probably belongs to another running worker, which is about to send it.
         cutoff = max(self.started_at, time.time() - 60)
         uncertain: list[Path] = []
         with suppress(OSError):  # The spool reports an unusable directory itself.
@@ -424,6 +435,8 @@ def _describe_parameters(app: Celery, task_name: str, payload: Any) -> str:
         # Only known classes are searched, because reading any other could run the application's code.
         if type(value) is dict or issubclass(type(value), Signature):
             name = dict.get(value, "task")
+            # A dict with a "task" key is a step of the workflow. Skip the payload itself, which has that key in
+            # protocol 1, and Celery's built-in tasks.
             if value is not payload and type(name) is str and name in app.tasks and not name.startswith("celery."):
                 linked_tasks[name] = app.tasks[name]
             value = list(dict.values(value))

@@ -22,7 +22,7 @@ class TaskCounter:
         batch: The counts that are being sent, in the same shape.
         sequence: The number of the latest batch.
         waiting_since: The monotonic time of the oldest count in `waiting`, by task name.
-        batch_since: The same times for the tasks in `batch`.
+        batch_since: The time of the oldest count of each task in `batch`, as a list.
     """
 
     def __init__(self) -> None:
@@ -50,7 +50,8 @@ class TaskCounter:
             self.sequence += 1
             size = 0
             with self.lock:
-                # Tasks that have logged errors go first. The sort is stable, so ties go to the longest wait.
+                # Not all tasks may fit. Take those that have logged errors first, and then the others. The sort is
+                # stable, so within each part the task that has waited longest comes first.
                 for name in sorted(self.waiting, key=lambda name: not self.waiting[name]["logged_error"]):
                     size += len(json.dumps({name: self.waiting[name]}))
                     if size > MAX_BATCH_BYTES:

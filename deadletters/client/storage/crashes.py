@@ -1,7 +1,7 @@
 """Count how often a worker or pool process has crashed while running each task.
 
-The counts are kept on the disk, so that they survive the crash. The option `max_worker_deaths` limits them. The
-directory and its files use "deaths", the older word for crashes.
+A task whose count reaches the option `max_worker_deaths` becomes a letter instead of running again. The counts are kept
+on the disk, so that they survive the crash. The directory and its files use "deaths", the older word for crashes.
 """
 
 import os
@@ -18,7 +18,7 @@ MAX_TASKS = 10_000
 MAX_AGE_SECONDS = 7 * 86_400
 """A count is deleted at this age, because some counts are never reset.
 
-That happens if the task reaches `max_worker_deaths`, or if it ends on another host.
+A count is not reset if its task reaches `max_worker_deaths`, or if it ends on another host.
 """
 _SUFFIX = ".deaths"
 

@@ -8,6 +8,19 @@ A crashed worker cannot report anything, so each task is recorded in advance, in
    record. The dashboard makes it a letter if the worker's heartbeats stop before an "ended" record arrives.
 
 Both copies have the same record ID, so the dashboard stores them as one failure.
+
+The worker calls `Deliveries.add` when a task enters its pool, and `end` when the task has finished. In between,
+`describe_running` builds the "running" records. After a crash, another worker calls `collect` to read the journal.
+
+Throughout this module, `values` is the content of a task's journal entry, a dict with these keys:
+
+- "record_id": The ID of both copies. It starts with the time when the task entered the pool.
+- "task": (task name, task ID, recovery token or None).
+- "message": (body, content type, encoding, headers, properties, delivery info).
+- "queues": The names of the queues that the message may have come from.
+- "retries", "time_limits" and "warnings": Further facts for the letter.
+- "needs_receipt": The task is a recovery, so its success must be reported with a "receipt" record.
+- "follows_delivery": The broker has delivered the task before, so the task may have a letter already.
 """
 
 import itertools
@@ -72,8 +85,7 @@ class Delivery:
 
     Attributes:
         request: A weak reference to Celery's request.
-        values: The content of the journal entry, from `CapturingRequest.describe` in `client.hooks.worker`. Its "task"
-            is (task name, task ID, recovery token).
+        values: The content of the journal entry, as the module's docstring describes it.
         slot: The position of the journal entry. None if the entry could not be written, or has been erased.
         is_reported: Whether the dashboard may have a "running" record, its copy of the task in case of a crash.
         is_answered: Whether the dashboard has stored or refused the "running" record.
@@ -90,6 +102,7 @@ class Delivery:
         """Return the progress of this unfinished task, as a constant of `journal`.
 
         The result is `SENT_ITSELF` if the task has sent another task with its own name. Otherwise it is `STARTED`.
+        For `SENT_ITSELF`, the letter warns that the other task may already be doing the work.
         """
         return journal.SENT_ITSELF if journal.has_mark(self.slot, journal.SENT_ITSELF) else journal.STARTED
 
@@ -103,8 +116,11 @@ class Deliveries:
         worker: The first entry of this worker's journal: its name, build, broker and task parameters. The worker that
             reads the journal after a crash may run another release, and so cannot use its own values.
         active: The unfinished deliveries, by record ID.
-        long_tasks: The names of the tasks whose latest run took at least `LONG_RUNNING_SECONDS`.
-        last_loss: The monotonic time when this worker last found an unfinished task of a crashed worker.
+        long_tasks: The names of the tasks whose latest run was reported as running and lasted `LONG_RUNNING_SECONDS`.
+        last_loss: The monotonic time when this worker last found an unfinished task of a crashed worker. That task may
+            crash this worker too, so records are sent without delay for a while afterwards.
+        capture: Builds failure records, and holds this worker's spool and options.
+        is_stopping: The worker has begun to shut down.
     """
 
     def __init__(self, capture: Capture, app: Celery, hostname: str) -> None:
@@ -153,16 +169,17 @@ class Deliveries:
         if self.active.pop(delivery.record_id, None) is None:
             return
         task_name, task_id, _ = delivery.values["task"]
+        # The name is added again below if this run was long.
         self.long_tasks.discard(task_name)
         if delivery.is_reported:
             record = _describe_end(delivery.values, state, has_logged_problem=has_logged_problem)
-            # "after" makes the "ended" record wait for the task's failure. Otherwise "ended" could arrive first and
-            # cancel the dashboard's copy. If the machine were then lost, the task would get no letter.
+            # The ID of the task's failure record. "" if the task has not failed, and None if the spool had no room.
             failure_id = self.capture.failure_ids.get(task_id, "")
             if failure_id:
+                # Send "ended" only after the failure, because "ended" cancels the dashboard's copy of the task. If it
+                # arrived first and the machine were then lost, the task would get no letter.
                 record["after"] = failure_id
-            # None means that the spool had no room for the failure. The dashboard's copy is then all that is left of
-            # the task, so do not cancel the copy.
+            # If the failure record was lost, the dashboard's copy is all that is left of the task. Do not cancel it.
             is_failure_lost = failure_id is None and state == states.FAILURE
             if not is_failure_lost:
                 self.capture.spool.add(record)
@@ -170,7 +187,8 @@ class Deliveries:
                 self.long_tasks.add(task_name)
         slot, delivery.slot = delivery.slot, None
         current_journal = self.journal
-        # A slot starts with the path of its journal, which `open_journal` may have replaced since.
+        # `slot[0]` is the path of the entry's journal. If `open_journal` has replaced that file since, there is
+        # nothing to erase.
         if slot and current_journal and slot[0] == current_journal.path:
             try:
                 current_journal.erase(slot)
@@ -188,7 +206,10 @@ class Deliveries:
             journal.mark(self.journal.worker_slot, journal.STOPPING)
 
     def close(self) -> None:
-        """Delete the journal after the pool has stopped. The broker still has the messages that remain."""
+        """Delete the journal after the pool has stopped.
+
+        The unfinished deliveries end with the state RETRY and get no letter, because the broker still has them.
+        """
         self.is_stopping = True
         for delivery in self.active.copy().values():
             self.end(delivery, states.RETRY)
@@ -211,7 +232,9 @@ class Deliveries:
         for delivery in self.active.copy().values():
             request = delivery.request()
             task_name, _, _ = delivery.values["task"]
-            if request is None:  # A pool silently drops its waiting requests when the broker's connection is lost.
+            # The weak reference is dead if the pool has dropped the request. A pool silently drops its waiting
+            # requests when the connection to the broker is lost.
+            if request is None:
                 self.end(delivery, states.RETRY)
             elif (
                 self.capture.options.report_running
@@ -219,8 +242,8 @@ class Deliveries:
                 and request.time_start
                 and (self.is_stopping or _has_run_long(request) or task_name in expected_long_tasks)
             ):
-                # The task can end at any moment. If it ends after this line, `end` sees the flag and cancels the
-                # record. If it has ended already, the check below skips the record.
+                # Set the flag before checking `active`, because the task can end at any moment. If it ends later, `end`
+                # sees the flag and cancels the record. If it has ended already, the check skips the record.
                 delivery.is_reported = True
                 if delivery.record_id in self.active:
                     entry = Entry(delivery.values, delivery.read_progress(), request.message.acknowledged)
@@ -240,8 +263,8 @@ class Deliveries:
     def count_lost_process(self, delivery: Delivery, payload: Any) -> None:
         """Count the crash of a pool process whose task Celery is going to requeue.
 
-        Celery requeues such a task without a limit and never fails it, so the task would get no letter. When the count
-        reaches `MIN_LOST_PROCESSES`, all crashes so far are therefore stored as failures. So is each later crash.
+        Celery requeues such a task without a limit and never fails it, so the task would get no letter. Once the task
+        has crashed `MIN_LOST_PROCESSES` times, this method therefore stores each of its crashes as a failure.
         """
         task = delivery.values["task"]
         try:
@@ -250,6 +273,7 @@ class Deliveries:
             crashes = self.crashes.read(task)
             if len(crashes) < MIN_LOST_PROCESSES:
                 return
+            # On reaching the minimum, catch up on the earlier crashes. After that, only the latest crash is new.
             unreported_crashes = crashes if len(crashes) == MIN_LOST_PROCESSES else crashes[-1:]
             for record_id in unreported_crashes:
                 entry = Entry(delivery.values | {"record_id": record_id}, delivery.read_progress())
@@ -286,7 +310,7 @@ class Deliveries:
                     self._warn("read", f"The tasks in the journal {path} could not be stored, and are kept ({error}).")
 
     def collect_others(self) -> None:
-        """Turn the journals of crashed workers into records, in the other spools that may belong to this service."""
+        """Call `collect` for each other spool that may belong to this service."""
         with suppress(OSError):
             for directory, _ in self.capture.find_spools():
                 if directory != self.capture.spool.directory:
@@ -301,25 +325,31 @@ class Deliveries:
             for entry in entries:
                 if entry is None:
                     self._warn("damage", f"The journal {path} of a lost worker was damaged. A task may have no letter.")
+                # Only the first entry, which describes the crashed worker, has this key.
                 elif "worker" in entry.values:
                     worker = entry
+                # The task had returned or been retried, but the worker crashed before erasing the entry.
                 elif entry.progress in (journal.SUCCEEDED, journal.LOGGED_PROBLEM, journal.RETRIED):
                     for record in _describe_finished(entry):
                         spool.store(record)
                     crashes.reset(entry.values["task"])
-                # A started or acknowledged task needs a letter. Any other has not run, and is still on the broker.
+                # A task needs a letter if it had started, or if its message had been acknowledged. The remaining
+                # entries are skipped, because their tasks have not run and are still on the broker.
                 elif entry.progress in (journal.STARTED, journal.SENT_ITSELF) or entry.is_acknowledged:
                     spool.store(self._describe(entry, worker.values))
                     self.last_loss = time.monotonic()
+                    # Count the crash towards `max_worker_deaths` only if the broker will deliver the task again.
+                    # A kill during a shutdown does not count.
                     if not entry.is_acknowledged and worker.progress != journal.STOPPING:
                         crashes.add(entry.values["task"], entry.values["record_id"])
 
     def _describe(
         self, entry: Entry, worker: dict[str, Any], payload: Any = None, reason: SourceReason = SourceReason.WORKER_DIED
     ) -> Record:
-        """Build the failure record which says that the worker crashed while it had the task in a journal entry.
+        """Build the failure record for a task whose worker crashed, from the task's journal entry.
 
-        `worker` describes the worker that ran the task, like `self.worker`. The body is never deserialized here.
+        `worker` describes the worker that ran the task, like `self.worker`. `payload` is the deserialized body, if the
+        caller has it. This method does not deserialize the body itself.
         """
         values = entry.values
         task_name, task_id, _ = values["task"]
@@ -330,7 +360,8 @@ class Deliveries:
             content_encoding=encoding,
             headers=headers,
             properties=properties,
-            delivery_info={**delivery_info, "sqs_queue": None},  # The queue has been looked up already.
+            # Looking up an SQS queue by its URL needs a channel. `values["queues"]` has the result already.
+            delivery_info={**delivery_info, "sqs_queue": None},
             errors=[],
         )
         warnings = [WORKER_DIED_WARNING]
@@ -356,9 +387,11 @@ class Deliveries:
             attempts=values["retries"] + 1,
             warnings=warnings,
         )
+        # The letter must name the crashed worker's broker, which may differ from this worker's.
         record["properties"][ORIGINAL_PROPERTY]["broker"] = worker["broker"]
         text = body if isinstance(body, str) else bytes(body).decode(errors="replace")
-        # Without decoding the body, find the other tasks of its workflow by searching the text for their names.
+        # Masking needs parameter names to recognise secrets, also for the other tasks of a workflow in the body (see
+        # `common.calls`). Find those tasks by searching the text for their names, which JSON may have escaped.
         linked_parameters = [
             f"; {name}({parameters})"
             for name, parameters in worker["parameters"].items()

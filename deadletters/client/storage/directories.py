@@ -4,8 +4,9 @@ A spool's name is "SOURCE.URL_HASH.TOKEN_HASH.APP_HASH". The hashes stand for th
 source's token, and the Celery app with its broker. Changing a setting therefore starts a new spool, and may leave
 unsent records in the old one.
 
-A worker treats an old spool as its *own* if the source is the same and at most one hash differs. Correcting a URL or
-rotating a token changes only one hash. A spool that differs in more may belong to another deployment.
+To find those records, a worker compares an old spool's name with the name of its current spool. The old spool is the
+worker's *own* if the source is the same and at least two of the three hashes are equal. For example, correcting the URL
+or rotating the token changes only one hash. If more hashes have changed, the spool may belong to another deployment.
 """
 
 import os
@@ -47,10 +48,12 @@ class SpoolLocation:
     def find_spools(self) -> Iterator[tuple[Path, bool]]:
         """Yield (directory, is_own) for each spool in the root directory that has this worker's source or app.
 
-        `is_own` is True if the spool has this worker's source, and at most one of the hashes in its name differs.
+        `is_own` is True if the spool has this worker's source, and if its URL, token and app hashes differ from this
+        worker's in at most one place.
         """
         for path in filter(os.path.isdir, self.directory.parent.iterdir()):
             source, *hashes = path.name.split(".")
+            # A spool named after `unknown_source` was written while the token was malformed.
             has_same_source = source in (self.source, self.unknown_source)
             if has_same_source or self.app_hash in hashes:
                 yield path, has_same_source and self._is_same_deployment(hashes)

@@ -34,8 +34,9 @@ SUFFIX = ".journal"
 BLOCK_BYTES = 1024
 
 WAITING, STARTED, SUCCEEDED, RETRIED, STOPPING = range(5)
-"""The values of the progress mark, which the process that runs the task sets.
+"""Values of the progress mark. `LOGGED_PROBLEM` and `SENT_ITSELF` below are two more.
 
+A new entry is `WAITING`. The process that runs the task sets `STARTED`, and later `SUCCEEDED` or `RETRIED`.
 `STOPPING` is only for the entry that describes the worker, and means that the worker has begun to shut down.
 """
 ACKNOWLEDGED = 5
@@ -45,9 +46,10 @@ LOGGED_PROBLEM = 6
 SENT_ITSELF = 7
 """The progress of a running task that has sent another task with its own name. It replaces `STARTED`."""
 SOFT_LIMIT = 8
-"""The task has reached its soft time limit. The main process writes this value to the acknowledgement mark.
+"""The value of the acknowledgement mark once the task has reached its soft time limit. The main process writes it.
 
-Only the value is written. Writing the mark's checksum too would make the message count as acknowledged.
+This value does not change whether the message counts as acknowledged. Only the mark's checksum (see `_MARK`) decides
+that, and `SOFT_LIMIT` is written without a checksum.
 """
 
 _MARK = struct.Struct("<BI")
@@ -78,8 +80,8 @@ class Journal:
 
     def __init__(self, directory: Path, worker: dict[str, Any]) -> None:
         self.path = str(directory / (uuid4().hex + SUFFIX))
-        # The offsets of erased entries, by the bit length of their size. Space is allocated in powers of two, so an
-        # entry fits in the place of any other with the same bit length.
+        # The offsets of erased entries, whose space can be reused. Space is allocated in powers of two, so the key is
+        # `length.bit_length()`. For example, all entries of 1,024 to 2,047 bytes get 2,048 bytes and have the key 11.
         self._free_offsets: defaultdict[int, list[int]] = defaultdict(list)
         self._size = 0
         self._size_lock = threading.Lock()
@@ -104,7 +106,7 @@ class Journal:
         checksum = zlib.crc32(content)
         try:
             offset = self._free_offsets[length.bit_length()].pop()
-        except IndexError:
+        except IndexError:  # No erased entry has this size, so append to the file.
             with self._size_lock:
                 offset, self._size = self._size, self._size + max(2 ** length.bit_length(), BLOCK_BYTES)
         slot = (self.path, offset, length, checksum)
@@ -114,7 +116,7 @@ class Journal:
                 self._descriptor, _HEAD.pack(WAITING, checksum, 0, 0, length, checksum) + content, offset
             )
         finally:
-            if written < length:
+            if written < length:  # The write has failed or is incomplete, so free its space.
                 self.erase(slot)
         if written < length:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -138,6 +140,7 @@ def mark(slot: Slot | None, value: int) -> None:
         return
     path, offset, _, checksum = slot
     content = bytes([value]) if value == SOFT_LIMIT else _MARK.pack(value, checksum)
+    # These two values belong in the acknowledgement mark, which follows the progress mark.
     if value in (ACKNOWLEDGED, SOFT_LIMIT):
         offset += _MARK.size
     try:
@@ -197,9 +200,9 @@ def read_abandoned(path: Path) -> Iterator[Iterator[Entry | None]]:
 
 
 class _Head(NamedTuple):
-    """The header of a journal entry: two status fields, the entry's length, and the `checksum` of its content.
+    """The header of a journal entry: the two marks, the entry's length, and the `checksum` of its content.
 
-    Each status field has its own copy of the checksum. A copy that differs means that the field is unset or stale.
+    Each mark has its own copy of `checksum`. If a copy differs from `checksum`, that mark is unset or stale.
     """
 
     progress: int
@@ -226,7 +229,7 @@ def _read_entries(descriptor: int) -> Iterator[Entry | None]:
         if offset < entry_end:  # This block is a part of the previous entry.
             continue
         head = _read_head(descriptor, offset)
-        if not head.length:
+        if not head.length:  # This block is unused, or its entry has been erased.
             continue
         is_complete = _HEAD.size < head.length <= size - offset
         entry = _read_entry(descriptor, offset, head) if is_complete else None
@@ -246,6 +249,7 @@ def _read_entry(descriptor: int, offset: int, head: _Head) -> Entry | None:
     is_json, values = marshal.loads(content)  # noqa: S302 - only this user can write the file
     return Entry(
         values=typed_json.decode(json.loads(values)) if is_json else values,
+        # If the checksums differ, a stale mark has overwritten the progress. The task may have run, so use `STARTED`.
         progress=head.progress if head.progress_checksum == head.checksum else STARTED,
         is_acknowledged=head.acknowledged_checksum == head.checksum,
     )

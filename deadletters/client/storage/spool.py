@@ -7,9 +7,16 @@ the time, so sorting by name puts the oldest record first. The file's suffix is 
 - ".json": Waiting to be sent.
 - ".refused": Postponed, usually because the dashboard has refused the record. It is offered again later.
 
-If the disk cannot be written, records wait in memory, and are called *unwritten*. A record is *awaited* if it should
-reach the dashboard promptly, like the outcome of a recovery. Ordinary failures are not awaited: they are sent in order,
-at the pace that the dashboard sets.
+`Spool.add` writes a record, and `read_batches` reads the records for sending. The sender then calls `remove` for the
+records that the dashboard has stored, and `postpone` for those that it has refused.
+
+Terms:
+- Unwritten: A record that waits in memory, because the disk cannot be written.
+- Dropped, or lost: A record that was discarded for lack of room. It is only logged and counted.
+- Awaited: A record that the dashboard is waiting for, such as the outcome of a recovery. It should be sent promptly.
+  Ordinary failures are not awaited. They are sent in order, at the pace that the dashboard sets.
+- Urgent: An awaited record that may also overtake older records, because its kind is in `URGENT_KINDS`. For example,
+  a receipt is urgent. The failure of a recovered task is awaited, but not urgent.
 """
 
 import errno
@@ -65,6 +72,7 @@ RECORD_ID = r"\d{19}-[0-9a-f]{32}"
 _FILENAME = re.compile(rf"(?P<name>{RECORD_ID})(?P<suffix>\.json|\.refused|\.tmp)")
 """Matches a record's file name. The directory may also hold other files, which must be neither sent nor deleted."""
 _ID = "spool-id"
+"""A file with the random ID by which the dashboard knows this spool."""
 _DROPPED = "dropped-records"
 """A file with one byte for each lost record that has not been reported yet."""
 _SHARED_WRITE = stat.S_IWGRP | stat.S_IWOTH
@@ -96,7 +104,9 @@ class Spool:
         self._unsynced: set[str] = set()
         """The IDs of the records that were written without an fsync."""
         self._unwritten: dict[str, bytes] = {}
+        """The JSON of the records that wait in memory, by ID."""
         self._unwritten_refused: set[str] = set()
+        """The IDs in `_unwritten` that are postponed. These records have no file whose suffix could say so."""
         self._refusals: dict[str, tuple[float, float]] = {}
         """(interval in seconds, monotonic time of the next offer), by the ID of each postponed record."""
 
@@ -115,9 +125,10 @@ class Spool:
         content = json.dumps(record).encode()
         limit = self.max_bytes if record["kind"] == "failure" else self.max_bytes * RESERVE
         if self._size + len(content) > limit and self.waiting_count + self.refused_count <= BATCH_SIZE:
-            # Another worker may have made room. Measuring a large spool is left to the thread that sends the records.
+            # The spool seems full, but another worker may have made room. Measure it only if it has few records. A
+            # larger spool is measured by the thread that sends the records.
             self.measure()
-        # The record may fit without its decoded arguments, which a recovery does not need.
+        # The record may fit without "decoded", a copy of the task's arguments for display. A recovery does not need it.
         if self._size + len(content) > limit and "decoded" in record:
             content = json.dumps({**record, "decoded": None}).encode()
         if self._size + len(content) > limit:
@@ -133,8 +144,9 @@ class Spool:
             self._note_write_error(error)
         self._size += len(content)
         self.waiting_count += 1
-        # Two sorts of record wait their turn: a failure without a recovery token, and a record whose "after" field
-        # names a failure that must be sent first. All others are awaited.
+        # Every record is awaited, with two exceptions:
+        # - A record with an "after" field, which names a failure that must be sent first.
+        # - An ordinary failure. It has no "token", because its task is not a recovery.
         is_awaited = "after" not in record and (record["kind"] != "failure" or record.get("token"))
         if is_awaited and len(self._awaited) < MAX_AWAITED:
             self._awaited[name] = record["kind"]
@@ -148,7 +160,9 @@ class Spool:
         content = json.dumps(record).encode()
         if self._size + len(content) > self.max_bytes:
             raise OSError(errno.ENOSPC, "the spool has reached max_spool_bytes")
-        name = create_record_id()  # A temporary file with an old ID would count as abandoned.
+        # The temporary file always gets a new ID. The record's own ID may be old, which would make the file look
+        # abandoned while it is still being written.
+        name = create_record_id()
         self._write(record.get("record_id", name), content, sync=True, temporary_name=name)
         self._size += len(content)
         self.waiting_count += 1
@@ -280,15 +294,15 @@ class Spool:
         return name in self._unwritten or any(os.access(path, os.F_OK) for path in paths)
 
     def has_awaited(self, *kinds: str, max_age: float = math.inf) -> bool:
-        """Return True if this process has an unsent record of one of these kinds that the dashboard is waiting for.
+        """Return True if the dashboard is waiting for an unsent record of one of these kinds.
 
-        Only records that were added within the last `max_age` seconds count.
+        Only records that this process has added within the last `max_age` seconds count.
         """
         cutoff = time.time_ns() - max_age * 10**9
         return any(int(name.partition("-")[0]) > cutoff for name in self._list_awaited(kinds))
 
     def _list_awaited(self, kinds: Container[str]) -> Iterator[str]:
-        """Yield the IDs of this process's unsent records of these kinds that the dashboard is waiting for.
+        """Yield the IDs in `_awaited` whose records are still waiting to be sent and have one of these kinds.
 
         Records that have been sent or postponed in the meantime are removed from `_awaited`.
         """
@@ -354,8 +368,8 @@ class Spool:
         """Yield (ID, suffix) for each waiting file, oldest first. A backlog is listed in pages, to bound the memory."""
         files = heapq.nsmallest(PAGE_SIZE, self._scan(_WAITING, _INCOMPLETE))
         if len(files) < PAGE_SIZE:
-            # This page has all waiting files. A record that is missing from it needs no fsync any more, for example
-            # because another worker on this host has sent the record.
+            # `files` is complete, so use it to prune `_unsynced`. A record that is missing from it needs no fsync any
+            # more. For example, another worker on this host may have sent that record.
             no_longer_waiting = self._unsynced.copy() - {name for name, _ in files}
             self._unsynced.difference_update(no_longer_waiting)
         while len(files) == PAGE_SIZE:
@@ -422,7 +436,8 @@ class Spool:
             self.refused_count = max(self.refused_count - 1, 0)
             if name in self._refusals:
                 interval, _ = self._refusals[name]
-                self._refusals[name] = interval, math.inf  # Keep the interval, for `postpone` to double.
+                # `math.inf` prevents a second offer. Keep the interval, which `postpone` doubles after another refusal.
+                self._refusals[name] = interval, math.inf
             self._unwritten_refused.discard(name)
             with suppress(OSError):
                 (self.directory / (name + _REFUSED)).rename(self.directory / (name + _WAITING))
@@ -447,7 +462,8 @@ class Spool:
                 path = (directory / _DROPPED).rename(self.directory / uuid4().hex)
                 self._add_dropped(path.lstat().st_size)
                 path.unlink()
-            # Taking the other spool's ID tells the dashboard that its records have a worker again.
+            # Replace this spool's ID with the other spool's. The dashboard then sees that a live worker has the moved
+            # records.
             if has_moved:
                 (directory / _ID).rename(self.directory / _ID)
 
@@ -527,6 +543,7 @@ def scan_records(directory: Path) -> Iterator[tuple[str, str]]:
             if number % 1_000 == 0:
                 time.sleep(0.001)  # In the gevent and eventlet pools, tasks run only while this thread waits.
             match = _FILENAME.fullmatch(entry.name)
+            # A name starts with its time, so a temporary file whose name sorts before `cutoff` is abandoned.
             if match and (match["suffix"] != _INCOMPLETE or entry.name < cutoff):
                 yield match["name"], match["suffix"]
 

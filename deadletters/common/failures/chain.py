@@ -54,6 +54,7 @@ def _get_linked(node: BaseException) -> list[BaseException]:
     wrapped = node.wrapped if safe_isinstance(node, WrapperError) else _get_last_attempt_error(node)
     cause = safe_getattr(node, "__cause__")
     context = safe_getattr(node, "__context__")
+    # If `raise ... from` has hidden the context, follow it only to find a soft time limit (see `walk`).
     if cause is not None or safe_getattr(node, "__suppress_context__") is True:
         context = _find_soft_limit(context)
     linked: list[Any] = [*(members if safe_isinstance(members, tuple) else ()), wrapped, cause, context]

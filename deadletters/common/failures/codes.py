@@ -49,6 +49,7 @@ def _find_library_code(exc: BaseException, status: int | None) -> str | None:
         candidates += errors[0].get("reason"), errors[0].get("code")
     for value in candidates:
         is_number = type(value) is int and 0 < abs(value) < 1_000_000 and value != status
+        # The check for `Exception` excludes `SystemExit`, whose `code` is an exit status.
         if is_number and safe_isinstance(exc, Exception):
             return str(value)
         if name := _if_matches(value, _CODE):

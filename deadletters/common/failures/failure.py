@@ -256,6 +256,7 @@ def attribution(
         first, without duplicates. For a repeated detail key, the outermost value wins.
     """
     contexts = list(outer_contexts)
+    # An exception leaves the innermost `attributed` block first, so reverse its contexts to get the outermost first.
     for node in walk(exc):
         contexts.extend(reversed(_get_instance_dict(node).get(_CONTEXT_ATTRIBUTE, ())))
     subjects = dict.fromkeys(subject for context in contexts for subject in context.subjects)

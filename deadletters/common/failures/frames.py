@@ -56,9 +56,11 @@ def find_application_path(frames: Sequence[tuple[str, str, str]]) -> str:
     paths = [file.replace("\\", "/") for file, _, _ in frames]
     has_runner = any(map(_RUNNER_PATH.search, paths))
     for path, (file, function, source) in zip(paths, frames, strict=True):
+        # Stop at a call to a database or a broker. No deeper frame, such as a driver's, counts as the application.
         if _BACKEND_PATH.search(path):
             break
         package = _PACKAGE_PATH.match(path)
+        # The application may be any installed package, so in site-packages only the known wrappers are skipped.
         is_library = _WRAPPER_PACKAGE.fullmatch(package["name"]) if package else _LIBRARY_PATH.search(path)
         if is_library:
             continue
@@ -107,7 +109,8 @@ def read_statement(file: str, code: CodeType, line_number: int, instruction: int
     linecache.checkcache(file)
     lines = linecache.getlines(file)
     own_line = linecache.getline(file, line_number).strip()
-    # An invalid escape sequence would make the parser write a warning to the host's log.
+    # An invalid escape sequence would make the parser write a warning to the host's log. Replace each escape with two
+    # other characters, which keeps the columns unchanged.
     source = _ESCAPE.sub("__", "".join(lines))
     try:
         nodes: list[Any] = [node for node in ast.walk(ast.parse(source)) if hasattr(node, "end_col_offset")]

@@ -94,7 +94,7 @@ def _convert_mapping(value: Mapping[Any, Any], limit: SizeLimit, depth: int) -> 
             break
         result[limit.take(safe_str(key))] = _convert_or_describe(item, limit, depth)
     else:
-        if len(value) <= limit.items:
+        if len(value) <= limit.items:  # Neither limit was exceeded, so no truncation marker is needed.
             return result
     return {**result, "…": f"truncated, {len(value):,} keys"}
 

@@ -36,7 +36,7 @@ class SourceReason(StrEnum):
     Each member is defined by its stored value and its `failure_reason`, the more general reason that policies match.
     """
 
-    # Any source. Further attempts cannot succeed, so policies treat it as the cause `terminal`.
+    # Any source: further attempts cannot succeed. A recovery policy matches this reason as the cause `terminal`.
     TERMINAL = "terminal", FailureReason.UNKNOWN
     # Celery
     TASK_REJECTED = "task_rejected", FailureReason.MAX_ATTEMPTS_EXCEEDED
@@ -65,7 +65,7 @@ class SourceReason(StrEnum):
     DELIVERY_LIMIT = "delivery_limit", FailureReason.POISON_REDELIVERY_LOOP
     # Amazon SQS
     MAX_RECEIVES_EXCEEDED = "max_receives_exceeded", FailureReason.BROKER_DEAD_LETTER
-    # Either broker, if a framework moved the message or the headers do not say why it is there
+    # RabbitMQ or SQS: a framework moved the message to the dead-letter queue, or its headers give no reason.
     DEAD_LETTER_QUEUE = "dead_letter_queue", FailureReason.BROKER_DEAD_LETTER
 
     failure_reason: FailureReason

@@ -6,9 +6,9 @@ A warning's code decides whether it restricts recovery. Its text is shown to the
 from enum import StrEnum
 from typing import NamedTuple
 
-# A stored warning can be about one delivery of a message, which its "delivery" key names. A later report about that
-# delivery can then clear the warning. For a recovered message, the value is the `cycle` number of its recovery token.
-# The other values are:
+# A stored warning can have a "delivery" key, which says which delivery of the message the warning is about. A later
+# report about that delivery can then clear the warning. If the delivery was a recovery, the value is the recovery's
+# number (`RecoveryToken.cycle`). Otherwise it is one of these constants:
 ORIGINAL_MESSAGE = "original"  # The message as it was first sent.
 LOST_DELIVERIES = "lost"  # The deliveries that were lost in crashes.
 

@@ -55,6 +55,7 @@ def find_headline(text: str) -> ParsedException:
 def has_stored_error(text: str) -> bool:
     """Return True if the text has the form "<why the message was dead-lettered> last error: <its last error>"."""
     match = _STORED_ERROR.search(text) if "last error: " in text else None
+    # After a traceback's header, "last error: " is part of the traceback and not the separator.
     return match is not None and not python.HEADER.search(text, 0, match.start())
 
 
@@ -71,4 +72,5 @@ def parse_error_text(text: str) -> Sequence[ParsedException]:
         for parse in _PARSERS:
             if exceptions := parse(lines):
                 return tuple(exceptions)
+    # No parser has found a stack trace, so read the error as plain text.
     return tuple(python.parse_chain(parts[-1]))

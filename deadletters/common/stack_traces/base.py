@@ -59,6 +59,7 @@ def find_exception(lines: Sequence[str]) -> ParsedException:
             # In "Declined: Error: timeout", the first name is the type. A name in capitals, like "ERROR", is not.
             outer = parse_exception_line(line.strip())
             return outer if outer.type and not outer.type.isupper() else exception
+    # No name ends in "Exception" or "Error". Use the first line that names any class, or else the first line.
     exceptions = [parse_exception_line(line.strip()) for line in lines if line.strip()] or [ParsedException()]
     return next((exception for exception in exceptions if exception.type), exceptions[0])
 

@@ -30,6 +30,7 @@ _LOG_LEVEL = re.compile(r"(?:ERROR|CRITICAL|WARNING):")
 _GROUP_MARGIN = re.compile(r"^ +[|+] ")
 # A line before an inner exception: "Caused by:", or "+---- 1 ----" before a member of a group.
 _INNER_FOLLOWS = re.compile(r"Caused by:$| *\+(?:-\+)?-{4,} \d+ -{4}")
+# The start of a line that Python prints between an exception and the exception that was raised after it.
 _OUTER_FOLLOWS = ("The above exception was the direct cause of", "During handling of the above exception")
 # The last line of a traceback that an exception's message quotes: an empty line, triple quotes, or the "+----" that
 # closes an exception group.
@@ -59,7 +60,8 @@ def parse(lines: Sequence[str]) -> list[ParsedException]:
 def parse_chain(lines: Sequence[str]) -> list[ParsedException]:
     """Parse lines into a chain of exceptions, outermost first.
 
-    The result always has at least one exception, even if the lines contain no traceback.
+    The result always has at least one exception, even if the lines contain no traceback. If there is text above the
+    first "Traceback" header, its first line is read as a summary of the outermost exception.
     """
     # Drop the lines on either side of a truncation marker, which may be incomplete. The first line is always kept.
     markers = {index for index, line in enumerate(lines) if _TRUNCATED_MIDDLE.fullmatch(line)}
@@ -70,12 +72,13 @@ def parse_chain(lines: Sequence[str]) -> list[ParsedException]:
         if index == 0 or markers.isdisjoint((index - 1, index + 1))
     ]
     start = next((index for index, line in enumerate(lines) if HEADER.match(line)), len(lines))
+    # Without a header, the first line is the summary, and only the other lines can hold stacks.
     stacks = _read_stacks(lines[start:] if start < len(lines) else lines[1:])
     application_path = find_application_path(
         [(file, function, "".join(source)) for _, frames in stacks for file, function, source in frames]
     )
     chain = [_add_application_frames(exception, frames, application_path) for exception, frames in stacks]
-    if start == 0:
+    if start == 0:  # The text begins with the header, so it has no summary.
         return chain or [ParsedException(message=_first_nonblank(lines[1:]))]
 
     # There is text above the traceback. In the Deadletters format, it repeats the outermost exception with a longer
@@ -86,9 +89,9 @@ def parse_chain(lines: Sequence[str]) -> list[ParsedException]:
         summary = replace(summary, message=_first_nonblank(lines[1:start]))
     if chain and (chain[0].type, chain[0].code) == (summary.type, summary.code):
         return [replace(summary, frames=chain[0].frames, source=chain[0].source), *chain[1:]]
-    if chain and not summary.type:
+    if chain and not summary.type:  # The text above names no exception. It may be a log message.
         return chain
-    return [summary, *chain]
+    return [summary, *chain]  # The summary is a separate exception, or the only one.
 
 
 def remove_retry_wrappers(chain: Sequence[ParsedException]) -> list[ParsedException]:
@@ -126,6 +129,7 @@ def trim_to_outermost(text: str) -> str:
         if _TRUNCATED_MIDDLE.fullmatch(line) and not previous_line.startswith(" ") and ": " in previous_line:
             lines.insert(index, "")
             break
+    # Drop a log message, such as "ERROR:root:Task failed", that is printed above the traceback.
     if _LOG_LEVEL.match(lines[0]) and any(map(HEADER.search, lines)):
         lines = list(dropwhile(lambda line: not HEADER.search(line), lines))
     if header := HEADER.search(lines[0]):
@@ -151,17 +155,19 @@ def _remove_margin(lines: list[str]) -> list[str]:
 def _find_last_section(lines: list[str]) -> list[str]:
     """Return the lines of the last exception that Python has printed in a chain.
 
-    The members of an exception group are left out, and so is any traceback that the exception's message quotes.
+    The members of an exception group are left out. So is a *quoted* traceback: one that is part of the exception's
+    message, such as the traceback of another process.
     """
-    # `end` is the line where a quoted traceback or a group member begins, or None if there has been none.
+    # The latest exception is in `lines[start:end]`. `end` stays None until a quoted traceback or a group member begins.
+    # `has_header` is True once the exception's own "Traceback" header has been read.
     start, end, has_header = 0, None, False
     for index, line in enumerate(lines):
-        # A line such as "During handling of…" starts the next exception. Inside a quoted traceback, such a line is
-        # ignored. Python prints a blank line before it, so `index - 2` shows whether the quote has ended.
+        # A line such as "During handling of…" starts the next exception, but not if it is part of a quoted traceback.
+        # To see whether the quote has ended, look two lines back, past the blank line that Python prints.
         if line.startswith(_OUTER_FOLLOWS) and (end is None or _END_OF_QUOTE.fullmatch(lines[index - 2])):
             start, end, has_header = index + 1, None, False
         elif end is None and has_header and (HEADER.match(line) or _INNER_FOLLOWS.match(line)):
-            end = index
+            end = index  # A second header starts a quoted traceback, and `_INNER_FOLLOWS` an inner exception.
         elif HEADER.search(line):
             has_header = True
     return list(dropwhile(lambda line: not line.strip(), lines[start:end])) or lines
@@ -169,14 +175,19 @@ def _find_last_section(lines: list[str]) -> list[str]:
 
 # complexipy: ignore (a parser with one branch per kind of line)
 def _read_stacks(lines: Iterable[str]) -> list[tuple[ParsedException, list[Frame]]]:  # noqa: C901 - one branch per kind of line
-    """Return each exception with all of its frames, outermost exception first."""
-    # Lines such as "During handling of…" divide the text into sections, and the outermost section comes last. A section
-    # has several exceptions if it has a group or "Caused by:" lines. There, the outermost exception comes first.
+    """Return each exception with all of its frames, outermost exception first.
+
+    The lines of an exception come in this order: a header, its frames with their source code, a "Type: message" line,
+    and any further lines of the message.
+    """
+    # Lines such as "During handling of…" divide the text into sections. Two opposite orders apply:
+    # - Among the sections, the outermost comes last, so they are reversed at the end.
+    # - Within a section, the outermost exception comes first. Its group members or "Caused by:" exceptions follow.
     sections: list[list[tuple[ParsedException, list[Frame]]]] = [[]]
-    frames: list[Frame] | None = None  # None while no exception line is expected.
-    # The further lines of the latest message. The exception shares this list, which is filled in afterwards.
+    frames: list[Frame] | None = None  # The frames of the stack that is being read, or None between stacks.
+    # The further lines of the latest message. Its exception holds this same list, and so gets the lines appended later.
     details: list[str] = []
-    after_truncation = False
+    after_truncation = False  # True from a truncation marker until the next header or "Type: message" line.
     for line in lines:
         if HEADER.match(line):
             frames, after_truncation = [], False
@@ -185,23 +196,24 @@ def _read_stacks(lines: Iterable[str]) -> list[tuple[ParsedException, list[Frame
         elif _TRUNCATED_MIDDLE.fullmatch(line):
             frames, after_truncation = None, True
         elif match := _FRAME.match(line):
-            if frames is None and after_truncation:
+            if frames is None and after_truncation:  # The header of this stack was cut off.
                 frames = []
             if frames is not None:
                 frames.append(Frame(match["file"], match["function"].strip(), []))
         elif _INNER_FOLLOWS.match(line):
             frames = []
-        elif frames and line.startswith("    "):
+        elif frames and line.startswith("    "):  # The source code of the latest frame.
             frames[-1].source.append(line)
         elif frames is not None and line.strip() and not line.startswith(("  ", "… (")):
             # This is the "Type: message" line that ends a stack.
             details = []
-            # Skip an inner exception whose stack was cut. How much of the stack survives depends on message lengths.
+            # Keep an exception with a truncated stack only if it is the outermost of its section. An inner one is
+            # skipped, because its remaining frames would vary with the length of the messages.
             if not after_truncation or not sections[-1]:
                 exception = replace(parse_exception_line(line, expect_type=True), details=details)
                 sections[-1].append((exception, frames))
             frames, after_truncation = None, False
-        elif frames is None and not after_truncation:
+        elif frames is None and not after_truncation:  # A further line of the latest message.
             details.append(line)
     return [stack for section in reversed(sections) for stack in section]
 

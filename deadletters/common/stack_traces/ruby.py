@@ -30,7 +30,7 @@ def parse(lines: Sequence[str]) -> list[ParsedException]:
             header = line.removeprefix("Caused by: ")
             stacks.append([])
         elif match := _FRAME.match(line):
-            if match["error"]:
+            if match["error"]:  # `full_message` prints each exception on the line of its first frame.
                 header = match["error"]
                 stacks.append([])
             if not _LIBRARY_PATH.search(match["file"]):

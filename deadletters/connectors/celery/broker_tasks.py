@@ -37,12 +37,13 @@ def identify_task(headers: Mapping[str, Any], body: bytes, content_type: object)
 def get_task_id(headers: Mapping[str, Any], body: bytes, properties: Mapping[str, Any]) -> str | None:
     """Return the ID of the Celery task in a message, or None if the message is not a task.
 
-    Celery's message protocol 1 has the ID in the body, which may be in a format that is not parsed here, such as a
-    pickle. In that case the `correlation_id` property is returned, if the raw body contains both that ID and Celery's
-    field names.
+    In Celery's message protocol 1, the ID is in the body. A body such as a pickle is not parsed here, so the
+    `correlation_id` property is used instead. It counts as the task's ID only if the raw body contains that value and
+    Celery's field names.
     """
     content_type, correlation_id = properties.get("content_type"), properties.get("correlation_id")
-    # Other applications also use headers named `task` and `id`, so require another sign of Celery.
+    # Other applications also use headers named `task` and `id`, so require another sign of Celery: one of its other
+    # headers, or a body that starts like its `[[args], kwargs, ...]`.
     if is_task(headers) and not ("lang" in headers or "root_id" in headers or body.startswith(b"[[")):
         return None
     if task := identify_task(headers, body, content_type):

@@ -40,6 +40,8 @@ def compute_digest(task: TaskMessage, body: bytes, headers: Mapping[str, Any]) -
     None means that the task must never count as a duplicate. It is returned if the task cannot be hashed. It is also
     returned if the task may belong to a chord, because a chord waits for each of its own tasks.
     """
+    # `is_checked` is False if the body could not be parsed. The workflow is then unknown, so any member of a group may
+    # belong to a chord.
     if "chord" in task.workflow or (not task.is_checked and headers.get("group")):
         return None
     try:
@@ -56,13 +58,16 @@ def compute_generic_digest(
 ) -> str | None:
     """Return a hash for finding duplicates of a message that is not a Celery task.
 
-    The hash ignores tracing headers, and the properties with the message's ID and timestamp. Returns None for an empty
-    body, because such messages may stand for different work although only their IDs differ.
+    The hash ignores tracing headers and the "timestamp" property. It also ignores the "message_id" property if that
+    equals `identity`, the source's ID for the message.
+
+    Returns None for an empty body, because two empty messages can stand for different work.
     """
     if body in (b"", b"{}", b"[]", b"null"):
         return None
-    # Keep the headers that have the names of Celery's own, such as "lang". In another format they can mean anything. A
-    # header that repeats the message's ID is kept too, because the ID may identify the work.
+    # `_get_application_headers` removes Celery's headers, such as "lang". Add them back, because in another format
+    # these names can mean anything. A header that repeats the message's ID also stays in the hash, because the ID may
+    # identify the work.
     kept = _get_application_headers(headers) | {key: headers[key] for key in PROTOCOL_HEADERS & headers.keys()}
     ignored = {"timestamp", "message_id"} if properties.get("message_id") == identity else {"timestamp"}
     properties = {key: value for key, value in properties.items() if key not in ignored}
@@ -82,14 +87,17 @@ def _get_application_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
     if isinstance(kept.get("baggage"), str):  # Sentry shares this header with the application's own context.
         members = map(str.strip, kept["baggage"].split(","))
         kept["baggage"] = sorted({member for member in members if member and not member.startswith("sentry-")})
+    # These three headers only hold other values, so an empty one is treated like a missing one.
     return {name: value for name, value in kept.items() if value or name not in ("headers", "stamps", "baggage")}
 
 
 def _remove_ids(signature: Any, *, is_in_later_chord: bool = False) -> Any:
     """Return a Celery signature, or a list of them, without the options that differ each time a workflow is sent.
 
-    `is_in_later_chord` is True within the header of a chord that has not started yet. Members of a chord that has
-    started keep their IDs, because that chord waits for those particular tasks.
+    For the members of a chord, which Celery calls its "header", there are two cases:
+
+    - The chord has already started. Its members keep their IDs, because the chord waits for those particular tasks.
+    - The chord starts later in the workflow (`is_in_later_chord`). Its members lose their IDs, like any other task.
     """
     if isinstance(signature, list):
         return [_remove_ids(item, is_in_later_chord=is_in_later_chord) for item in signature]

@@ -78,8 +78,8 @@ class CeleryConnector(WorkerConnector):
     def find_spools(self) -> Iterator[tuple[Path, bool]]:
         """Yield (directory, False) for each spool that may hold this connector's records from an earlier configuration.
 
-        A spool's directory is named `CONNECTOR_NAME.DATABASE_HASH`. It is yielded if it has the current name or the
-        current hash. False tells the client only to warn about leftover records, and not to import them.
+        A spool's directory is named `CONNECTOR_NAME.DATABASE_HASH`. It is yielded if it has this connector's name or
+        this database's hash. False tells the client only to warn about leftover records, and not to import them.
         """
         own = self.capture.spool.directory
         for path in own.parent.iterdir():
@@ -117,7 +117,7 @@ class LocalDashboard:
     heartbeat_seconds: float = HEARTBEAT_SECONDS
     # Collect records into batches, because each batch opens a connection and has its statements planned again.
     gather_seconds = 0.5
-    next_upload = 0.0
+    next_upload = 0.0  # The database never asks the worker to delay its next upload.
 
     def __init__(self, connector: CeleryConnector, app: Celery) -> None:
         self.connector = connector
@@ -127,15 +127,17 @@ class LocalDashboard:
     def runs_application_tasks(self) -> bool:
         """Return True if this worker runs the application's tasks, and not only Deadletters' own background work."""
         consumed = set(self.app.amqp.queues.consume_from)
+        # `get_celery_queues` returns the queues of Deadletters' own work, so any other queue is the application's.
         if self.has_reported_tasks or not consumed <= set(conf().get_celery_queues()):
             return True
+        # One of Deadletters' queues may also be the default queue, which receives the application's tasks.
         has_tasks = any(not name.startswith(_OWN_TASKS) for name in self.app.tasks)
         return has_tasks and self.app.conf.task_default_queue in consumed
 
     def send_heartbeat(self, status: Status) -> None:
         if not (self.runs_application_tasks() or status["dropped"]):
-            # This worker runs only Deadletters' own tasks. Its heartbeat would make the Sources page wrongly show that
-            # the application's failures are being captured.
+            # This worker runs only Deadletters' own tasks, and has no lost records (`dropped`) to report. Its heartbeat
+            # would make the Sources page wrongly show that the application's failures are being captured.
             return
         with _use_database():
             save_heartbeat(self.connector.name, **status | {"worker_id": UUID(status["worker_id"])})
@@ -159,6 +161,7 @@ class LocalDashboard:
         return True
 
     def send_running(self, records: Sequence[Record]) -> None:
+        # A worker that runs only Deadletters' own tasks is not tracked. See `send_heartbeat`.
         if not self.runs_application_tasks() and all(record["type"].startswith(_OWN_TASKS) for record in records):
             return
         # From now on, `send_heartbeat` saves this worker's heartbeats. Otherwise the worker would count as crashed, and

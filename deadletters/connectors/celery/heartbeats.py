@@ -91,12 +91,18 @@ _CLEANERS: Mapping[str, Callable[[Any], Any]] = {
     "is_stopped": bool,
 }
 
+# The first three count the worker's records: those that wait in its spool, were refused, or were lost to a full spool.
 _STATE_FIELDS = ("spooled", "refused", "dropped", "warnings", "is_stopped")
 
 # These statements are raw SQL because heartbeats are frequent, and the ORM would take longer to build them than
 # PostgreSQL takes to run them.
-# The update returns the last stored `counts_sequence`, or -1 if there is none. It returns no row if the worker is new
-# or its description has changed.
+#
+# `_UPDATE_SQL` stores the state, and keeps the old value of each field that the heartbeat omits.
+# - It resets `connected_since` after a silence longer than `max_gap`. `heartbeat_delay` does not count as silence,
+#   because the dashboard has asked the worker to wait that much longer.
+# - "IS NOT FALSE" also matches a NULL `digest`, from a heartbeat with neither a description nor a `description_id`.
+# - It returns the last stored `counts_sequence`, or -1 if there is none. It returns no row if the worker is new or its
+#   description has changed.
 _UPDATE_SQL = """
 UPDATE deadletters_source_workers
    SET spooled = coalesce(%(spooled)s, spooled), refused = coalesce(%(refused)s, refused),
@@ -107,6 +113,7 @@ UPDATE deadletters_source_workers
  WHERE source = %(source)s AND worker_id = %(worker_id)s AND (description_digest = %(digest)s) IS NOT FALSE
 RETURNING coalesce(counts_sequence, -1)
 """
+# Tests whether a source exceeds `MAX_WORKERS` or `MAX_QUEUE_BYTES`. Workers that are gone do not count.
 _IS_FULL_SQL = """
 SELECT count(*) > %s OR sum(octet_length(array_to_string(destinations, '')) + 32 * cardinality(destinations)) > %s
   FROM deadletters_source_workers WHERE source = %s AND NOT is_stopped AND last_seen_at > statement_timestamp() - %s
@@ -131,9 +138,10 @@ def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_
     Args:
         source: The name of the remote source or the connector.
         worker_id: The id of this run of the worker.
-        max_gap: If the worker has made no request for longer than this, its `connected_since` is reset to now.
+        max_gap: The longest silence that still counts as being connected. After a longer one, the worker's
+            `connected_since` is reset to now.
         status: The other fields of the heartbeat. The fields that rarely change (`DESCRIPTION_FIELDS`) are the
-            worker's *description*. The worker can send their hash, `description_id`, in their place.
+            worker's *description*. A worker can send the description's hash, `description_id`, instead.
 
     Returns:
         The `description_id` that the worker can send next time. None if the heartbeat has neither a description nor
@@ -150,10 +158,10 @@ def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_
     params = dict.fromkeys(_STATE_FIELDS) | {"source": source, "worker_id": worker_id, "max_gap": max_gap}
     params |= clean_status({name: status[name] for name in _STATE_FIELDS if name in status}) | {"digest": digest}
 
-    # This locks the row, so a repeated heartbeat waits for the first, and then adds no counts.
+    # This locks the row. If a heartbeat arrives twice, the second copy waits here, and so cannot add its counts again.
     last_sequence = fetch_value(_UPDATE_SQL, params)
     if last_sequence is None:  # The worker is new, or its description has changed.
-        if description_id and not description:
+        if description_id and not description:  # The hash is unknown, so the worker must send its description.
             return None
         values = _get_defaults(description) | clean_status(description) | {"description_digest": digest or ""}
         worker, is_new = SourceWorker.objects.defer("routes").update_or_create(
@@ -170,6 +178,8 @@ def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_
     if sequence > last_sequence:
         execute(_SEQUENCE_SQL, [sequence, source, worker_id])
         if counts := status.get("task_counts"):
+            # `counts_age` is the age of the counts in seconds. If the worker does not report it, assume
+            # `WORKER_TIMEOUT`.
             age = max(status.get("counts_age", WORKER_TIMEOUT.seconds), 0) + TRANSIT_SECONDS
             add_counts(source, counts, age)
     return description_id
@@ -196,10 +206,11 @@ def _hash(value: object) -> str:
 def _prune_workers() -> None:
     """Delete the rows of gone workers, keeping `MAX_GONE_WORKERS` for each source. Skips locked rows.
 
-    A `Poller` row lets a worker poll for recoveries. Such a row is also deleted if its worker is no longer live.
+    Also delete the `Poller` rows of workers that are no longer live. Such a row lets a worker poll for recoveries.
     """
     # Keep the workers that have running tasks. `running.py` needs their rows to decide whether they have crashed.
     running = TaskDelivery.objects.running().exclude(worker_id=None).values("worker_id")
+    # `HEARD_UNTIL` is the current time, except that it stands still during an outage of the dashboard.
     gone = SourceWorker.objects.filter(Q(is_stopped=True) | Q(last_seen_at__lt=HEARD_UNTIL - GONE_AFTER))
     # Prefer to keep the workers that have dropped records, because operators must still see that loss.
     order: list[Case | str] = [Case(When(dropped__gt=0, then=0), default=1), "-last_seen_at"]

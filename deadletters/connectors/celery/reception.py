@@ -3,10 +3,14 @@
 A worker may be silent only because the dashboard is down or overloaded. Silence is therefore not measured up to the
 present, but up to the source's `Reception.heard_until`: the time until which a heartbeat would have been received.
 
-The periodic `check` moves that time forward while heartbeats arrive or the dashboard's URLs answer a test request.
-During an outage, and until workers have had time to reconnect, the time stands still, so no worker's status changes.
-The web processes supply the other inputs, with `record_url` and `record_overload`.
+`heard_until` works like a lease. The periodic `check` extends it while heartbeats arrive or the dashboard's URLs answer
+a test request. During an outage it stands still, so no worker's status changes. For example:
 
+1. A successful check at 12:00:00 extends it by `MAX_GAP`, to 12:00:30.
+2. The dashboard goes down at 12:00:10. No check extends the lease, so silence after 12:00:30 does not count.
+3. The dashboard returns. Checks extend the lease again once workers have had `RETURN_TIME` to reconnect.
+
+The web processes record which URLs the workers use (`record_url`) and when a request fails (`record_overload`).
 Each remote source has a `Reception` row. The row named `DATABASE` is for the workers that use the database directly.
 """
 
@@ -64,6 +68,7 @@ VALUES (%s, jsonb_build_object(%s::text, extract(epoch FROM statement_timestamp(
        SELECT jsonb_object_agg(key, value)
          FROM (SELECT * FROM jsonb_each(r.urls || excluded.urls) ORDER BY value DESC LIMIT %s) newest)
 """
+# Starts or extends a series of failed requests. `failing_since` is the start of the series, and `failed_at` its end.
 _OVERLOAD_SQL = """
 INSERT INTO deadletters_receptions AS r (source, failing_since, failed_at)
 VALUES (%s, statement_timestamp(), statement_timestamp())
@@ -112,8 +117,8 @@ def get_heard_until(source: str, receptions: Mapping[str, Reception], now: datet
 def check_if_late() -> None:
     """Run the reception check now, if the periodic job that normally runs it is late.
 
-    The workers that run that job may have crashed. A worker's silence is measured only up to the last check, so without
-    this call no alert could report that crash.
+    The job may be late because the workers that run it have crashed. Without checks, `heard_until` stands still, so
+    those workers would stay live and no alert would report their crash.
     """
     if Reception.objects.filter(source=DATABASE, checked_at__lt=Now() - MAX_GAP).exists():
         check()
@@ -123,8 +128,8 @@ def check() -> set[str]:
     """Test whether the dashboard can receive each source's heartbeats, and save the result in its `Reception`.
 
     Returns:
-        The names of the remote sources that can reach the dashboard. A source is included if one of the dashboard URLs
-        that it uses has answered a test request. A recent heartbeat from any remote worker counts for all sources.
+        The names of the remote sources that can reach the dashboard. If any remote worker has sent a recent heartbeat,
+        that is all of them. Otherwise, one of a source's dashboard URLs must have answered a test request.
     """
     now = database_now()
     sources = list(RemoteSource.objects.values_list("name", flat=True))
@@ -135,7 +140,8 @@ def check() -> set[str]:
         return set()
 
     workers = SourceWorker.objects.filter(source__in=sources)
-    # The more workers there are, the longer the interval between their heartbeats.
+    # The more workers there are, the longer the interval between their heartbeats. `heartbeat_delay` is the time that
+    # is added to the usual interval.
     delay = choose_heartbeat_delay(workers.live().count())
     Reception.objects.filter(source__in=sources).exclude(heartbeat_delay=delay).update(heartbeat_delay=delay)
     heartbeat_at = workers.filter(last_seen_at__gt=now - MAX_GAP).aggregate(at=Max("last_seen_at"))["at"]
@@ -146,8 +152,8 @@ def check() -> set[str]:
     urls_by_reception = {}
     for reception in Reception.objects.filter(source__in=sources):
         urls = _list_urls(reception, now)
-        # Heartbeats are arriving on time, so test only the URLs that have never answered. That shows whether this
-        # process can reach them, which matters when they fail later.
+        # If heartbeats are arriving on time, skip the URLs that have answered before. The others are still tested, to
+        # learn whether they can answer at all. Only a URL that has once answered can later reveal an outage.
         if heartbeat_at and reception.source not in overdue_sources:
             urls -= set(reception.answered_urls)
         urls_by_reception[reception] = urls
@@ -174,14 +180,16 @@ def _advance_remote_source(
     """
     answered = urls - problems.keys()
     unanswered = urls - answered
+    # A URL counts as failed only if it has answered an earlier check.
     has_failed = any(url in reception.answered_urls for url in unanswered)
     reached_at = now if answered else heartbeat_at
     is_reachable = reached_at is not None
     if has_failed or not is_reachable:
         for url in unanswered:
             log.warning("dashboard_unreachable", source=reception.source, url=url, error=problems[url])
-    # None of these URLs has ever answered, so this process may have no network route to them. An outage then cannot be
-    # told from a crash of the last worker. Assume that the dashboard is up, so that `heard_until` advances.
+    # If there is no recent heartbeat and none of the URLs has ever answered, this process may simply have no network
+    # route to them. An outage then looks the same as a crash of the last worker. Assume that the dashboard is up, so
+    # that `heard_until` advances.
     if not is_reachable and not has_failed:
         reached_at = now
     _advance(reception.source, now, reached_at=reached_at, has_failed=has_failed, answered=answered)
@@ -205,8 +213,9 @@ def _list_urls(reception: Reception, now: datetime) -> set[str]:
         # URLs that are stored with the running tasks.
         tasks = TaskDelivery.objects.running().filter(source=reception.source).exclude(url="")
         return set(tasks.values_list("url", flat=True).distinct()[:MAX_URLS])
-    # Select the URLs that were in use at the last recorded request, or at `heard_until` if that is earlier. A URL's use
-    # is recorded only every `URL_SECONDS`, so allow a margin of several intervals.
+    # Select the URLs that were still in use shortly before `last_use`. If `heard_until` is earlier, as in an outage,
+    # use that time instead, so that a URL that has gone down is still tested. The margin is needed because a URL's use
+    # is recorded only every `URL_SECONDS`.
     cutoff = min(last_use, (reception.heard_until or now).timestamp()) - 3 * URL_SECONDS
     return {url for url, used_at in reception.urls.items() if used_at > cutoff}
 
@@ -231,23 +240,27 @@ def _advance(
     if reception is None:
         return
     previous_check = reception.checked_at or now
-    if has_failed:  # The URL may stay down until just before the next check, and only then can its workers return.
+    # First update the series of failed requests, which lasts from `failing_since` to `failed_at`.
+    if has_failed:  # The URL may stay down until the next check, so the series lasts until then.
         reception.failing_since = reception.failing_since or now
         reception.failed_at = now + CHECK_INTERVAL
     elif reception.failed_at and reception.failed_at < min(now, previous_check + MAX_GAP) - RETURN_TIME:
-        # The last failure is so long ago that all workers have had time to reconnect.
+        # All workers have had time to reconnect since the last failure, so end the series. If this check is late, the
+        # time since it became late does not count, because the dashboard may have been down.
         reception.failing_since = reception.failed_at = None
-    # While some requests fail, keep `heard_until` behind, so that workers may be silent for that much longer.
+    # During such a series, keep `heard_until` behind by `MAX_DELAY`, so that workers may be silent for that much
+    # longer.
     lag = MAX_DELAY if reception.failed_at else timedelta(0)
 
+    # Then extend `heard_until`. `reachable_since` is the start of the current run of successful, punctual checks.
     heard_until = reception.heard_until or now + MAX_GAP
-    if reached_at is None:
+    if reached_at is None:  # The dashboard is down.
         reception.reachable_since = None
-    elif reception.reachable_since is None:
+    elif reception.reachable_since is None:  # The dashboard has just come up, and workers need time to reconnect.
         reception.reachable_since = now
     elif now > previous_check + MAX_GAP:
-        # This check is late, so everything may have been down since the previous check. If cron starts the checks
-        # once a minute, each of them takes this branch.
+        # This check is late, so the dashboard may have been down since the previous check. Advance only as far as that
+        # check. If cron starts the checks once a minute, each of them takes this branch.
         reception.reachable_since = now
         heard_until = max(heard_until, previous_check - lag)
     elif now >= reception.reachable_since + max(RETURN_TIME, lag):

@@ -40,21 +40,22 @@ MAX_RECORDS = 10_000
 MAX_BYTES = 256 * 2**20
 """`MAX_RECORDS` and `MAX_BYTES` limit the total of each source's running records."""
 USAGE_SECONDS = 1
-"""How long a process caches a source's total. Meanwhile, other processes can take the source beyond the limits."""
+"""How long a process reuses its `_Usage` estimate. Meanwhile, other processes can take the source beyond the limits."""
 MISSED_CHECKS = 4
 MAX_MISSED_CHECKS = MAX_DELAY // CHECK_INTERVAL
-"""How many checks a worker must miss if the task's `ended` record may still be waiting in the worker's spool."""
+"""Replaces `MISSED_CHECKS` if the task's `ended` record may still be waiting in the worker's spool."""
 ENDED_LIFETIME = timedelta(hours=1)
 """How long an ended delivery is kept, in case its running record or a report of its crash arrives late."""
 TIMEOUT_SECONDS = 30
 LOST_TASKS_SECONDS = 5
 """How long one call of `find_lost_tasks` may spend on creating letters."""
 
-# Subqueries for filtering `TaskDelivery`. `_MAY_HAVE_ENDED` matches a task whose `ended` record may be unsent: its
-# worker shut down with unsent records, or a live worker is still sending records from the same spool.
+# The worker of a `TaskDelivery`, as a subquery.
 _WORKER = SourceWorker.objects.filter(source=OuterRef("source"), worker_id=OuterRef("worker_id"))
+# `spooled` counts the unsent records in a worker's spool. Workers with the same `spool_id` share one spool.
 _WORKERS_WITH_BACKLOG = SourceWorker.objects.live().filter(spooled__gt=0).exclude(spool_id="")
 _SPOOL_HAS_BACKLOG = Exists(_WORKERS_WITH_BACKLOG.filter(source=OuterRef("source"), spool_id=OuterRef("spool_id")))
+# A task's `ended` record may be unsent if its worker shut down with a backlog, or its spool is still being sent.
 _MAY_HAVE_ENDED = Exists(_WORKER.filter(Q(is_stopped=True, spooled__gt=0) | _SPOOL_HAS_BACKLOG))
 
 _SAVE_SQL = """
@@ -124,6 +125,9 @@ def save_running(source: str, tasks: Sequence[RunningTask], url: str = "") -> se
 def find_lost_tasks() -> bool:
     """Check the running tasks of silent workers, and create letters for the tasks whose worker has crashed.
 
+    The tasks are narrowed down in steps. A task is `silent` if its worker has stopped sending heartbeats. A silent task
+    is `due` once per check interval, and its `missed_checks` then goes up. It is `lost` once that count is high enough.
+
     Returns:
         True if the time ran out, so that more lost tasks may remain.
     """
@@ -136,16 +140,19 @@ def find_lost_tasks() -> bool:
     has_reported = Exists(_WORKER.filter(last_seen_at__gt=OuterRef("checked_at")))
     running.filter(has_reported, missed_checks__gt=0).set_missed_checks(0)
 
-    # Count a missed check for each task of a silent worker, unless an outage can explain the silence.
+    # Find the tasks of silent workers.
     cutoff = Now() - WORKER_TIMEOUT
+    # `heartbeat_delay` is extra time between heartbeats that the dashboard has asked for.
     is_reporting = Exists(_WORKER.filter(is_stopped=False, last_seen_at__gt=cutoff - F("heartbeat_delay")))
+    # `reported_at` is when the running record arrived. A recent record is itself a sign of life.
     silent = running.filter(~is_reporting, reported_at__lt=cutoff, source__in=list(connectors))
-    # `due` has the tasks that were last checked about one interval ago. The factor 0.75 lets a check count even if the
-    # previous check started late.
+    # The factor 0.75 lets this check count even if the previous check started late.
     due = silent.filter(missed_checks__lt=MAX_MISSED_CHECKS, checked_at__lt=Now() - CHECK_INTERVAL * 0.75)
-    # An outage can explain the silence for at most `MAX_OUTAGE`.
+
+    # Count a missed check for each due task, except where an outage of the dashboard can explain the silence.
+    # An outage explains only a recent silence, which has lasted less than `MAX_OUTAGE`.
     is_recent = Q(reported_at__gt=Now() - MAX_OUTAGE) | Exists(_WORKER.filter(last_seen_at__gt=Now() - MAX_OUTAGE))
-    # A worker whose token has expired or been revoked may be silent only because its requests are refused.
+    # `reachable` has the sources whose workers can reach the dashboard. An expired or revoked API token prevents that.
     reachable -= set(SourceToken.objects.refused().values_list("source", flat=True))
     # A `WORKER` connector needs only the database, and this check proves that the database works.
     reachable |= {name for name, connector in connectors.items() if connector.kind is SourceKind.WORKER}
@@ -160,7 +167,9 @@ def find_lost_tasks() -> bool:
     # Import the running records of the workers that have missed enough checks.
     deadline = time.monotonic() + LOST_TASKS_SECONDS
     lost = silent.filter(
+        # During an outage of the dashboard, `live()` and `HEARD_UNTIL` use the start of the outage instead of `Now()`.
         ~Exists(_WORKER.live()),
+        # Wait longer for a task whose `ended` record may still arrive.
         ~_MAY_HAVE_ENDED | Q(missed_checks__gte=MAX_MISSED_CHECKS),
         missed_checks__gte=MISSED_CHECKS,
         reported_at__lt=HEARD_UNTIL - WORKER_TIMEOUT,
@@ -189,7 +198,9 @@ def delete_old_deliveries() -> None:
 
     A row is kept for as long as its letter exists.
     """
+    # The task is no longer running (`record` is None), and never became a letter.
     is_old_ending = Q(record=None, dead_letter_id=None, reported_at__lt=Now() - ENDED_LIFETIME)
     has_letter = Exists(DeadLetter.objects.filter(pk=OuterRef("dead_letter_id")))
+    # Any other row without a letter is kept for the longer `SUCCESS_LIFETIME`.
     is_expired = Q(~has_letter, reported_at__lt=Now() - SUCCESS_LIFETIME)
     TaskDelivery.objects.filter(is_old_ending | is_expired).unlocked().delete()

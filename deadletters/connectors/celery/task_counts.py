@@ -54,6 +54,7 @@ def count_crashes(source: str, tasks: Iterable[str]) -> None:
     Does nothing for a source whose workers report no task counts. Its totals would have crashes but no successes, as if
     every task had failed.
     """
+    # `counts_sequence` numbers a worker's batches of counts. It is NULL if the worker reports none.
     if SourceWorker.objects.filter(source=source, counts_sequence__isnull=False).exists():
         add_counts(source, {task: {"failed": count} for task, count in Counter(tasks).items()})
 

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 MAX_LINKED_TASKS = 50
 MAX_NAME_LENGTH = 200
 MAX_VALUES = 1_000_000
+"""An uncompressed JSON body with more values than this is not parsed, and counts as unreadable."""
 
 _WORKFLOW_KEYS = ("callbacks", "errbacks", "chain", "chord")
 _UNKNOWN = (UNKNOWN_TASK, "")
@@ -84,7 +85,7 @@ def read_task(
         body: The stored bytes.
         headers: The message's headers.
         properties: The message's properties.
-        is_for_celery: A recovery may publish this message to Celery, so accept weaker signs that it is a task.
+        is_for_celery: A recovery may publish this message to Celery, so it counts as a task even without a task ID.
         trusted_view: The body as decoded by a worker that has access to the database. If the body cannot be read here,
             such as a pickle, the linked tasks are taken from this value.
     """
@@ -100,7 +101,7 @@ def read_task(
             pass
         case dict(options):  # Protocol 1.
             args, kwargs = options.get("args", []), options.get("kwargs", {})
-        case _:  # Unreadable. `OMITTED` makes the linked tasks count as unknown.
+        case _:  # Unreadable. The key `OMITTED` marks missing data, so the linked tasks count as unknown.
             args, kwargs, options = None, None, {OMITTED: ""}
     links = _list_linked_tasks(name or "", kwargs, options, headers)
     # Compare exact types, so that `_RepeatedKeys` counts as unreadable.
@@ -120,14 +121,18 @@ def _is_task(
 ) -> bool:
     """Return True if a message is a Celery task.
 
-    `fields` has the message's headers. If the body is a dictionary, as in Celery's protocol 1, `fields` also has the
-    body's items. `is_decoded` says whether the body could be parsed. `is_for_celery` means that a recovery may publish
-    the message to Celery, so weaker signs of a task are accepted.
+    Args:
+        fields: The headers, merged with the body if the body is a dictionary (Celery's protocol 1).
+        headers, properties: The message's headers and properties.
+        is_decoded: Whether the body could be parsed.
+        is_for_celery: A recovery may publish the message to Celery, so it counts as a task even without a task ID.
     """
     has_name = bool(_as_text(fields.get("task")))
     content_type = _as_text(properties.get("content_type"))
     if not is_decoded:
         if is_for_celery:
+            # The name may be inside the unreadable body. So also accept the property that Deadletters' Celery client
+            # adds (`ORIGINAL_PROPERTY`), or the content type of one of Celery's serializers.
             return has_name or ORIGINAL_PROPERTY in properties or content_type in (JSON_TYPE, *OPAQUE_TYPES)
         return has_name and "id" in fields
     if not has_name:
@@ -141,9 +146,9 @@ def _is_task(
 def _decode(body: bytes, headers: Mapping[str, Any], properties: Mapping[str, Any]) -> Any:
     """Decode a JSON or MessagePack body as kombu would. Return None if that cannot be done safely and exactly."""
     data = body
+    # Deadletters' Celery client records in this property how the message looked when the worker received it.
     original = properties.get(ORIGINAL_PROPERTY)
-    # If the reporting worker has already decompressed the body, the `compression` header does not apply to it. Recovery
-    # compresses such a body again and replaces the header.
+    # If `original` names a compression, the worker has already decompressed the body, so ignore the header.
     is_compressed = headers.get("compression") and not (isinstance(original, dict) and original.get("compression"))
     if is_compressed:
         data = decompress(headers, body, decoders.MAX_BYTES)
@@ -228,12 +233,14 @@ def _find_in_signatures(value: Any, queue: str) -> Iterator[tuple[str, str]]:
             kind, kwargs = value.get("subtask_type"), value.get("kwargs")
             queue = _describe_route(value.get("options")) or queue
             if kind in ("chain", "group", "chord") and name == f"celery.{kind}" and isinstance(kwargs, dict):
+                # A container of other signatures. The key `OMITTED` marks truncated data, and yields `_UNKNOWN`.
                 yield from _find_in_signatures([kwargs.get(key) for key in ("tasks", "header", "body", OMITTED)], queue)
             elif kind and (kind, name) != ("chunks", "celery.chunks"):
+                # An unknown or malformed container. Valid chunks are handled as a built-in task, in the next branch.
                 yield _UNKNOWN
             elif name.startswith("celery."):
-                # A built-in task takes the tasks to run as arguments. A chord can replace the arguments of a mutable
-                # signature, so they can be relied on only if the signature is immutable.
+                # A built-in task's arguments name the tasks that it runs. Trust those arguments only if the signature
+                # is immutable, because a chord can replace the arguments of a mutable one.
                 fixed_kwargs = kwargs if value.get("immutable") is True else None
                 yield from _find_in_built_in(name, fixed_kwargs, queue)
             else:
@@ -262,4 +269,5 @@ def _find_in_built_in(name: str, kwargs: Any, queue: str) -> Iterator[tuple[str,
             yield _UNKNOWN  # The inner built-in task would take its tasks from the mapped items.
         yield from _find_in_signatures(signature, queue)
     elif name.startswith("celery.") and name not in ("celery.accumulate", "celery.backend_cleanup"):
+        # Apart from these two, assume that any built-in task can start other tasks.
         yield _UNKNOWN

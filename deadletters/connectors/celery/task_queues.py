@@ -28,9 +28,9 @@ MAX_SEARCHED_TABLES = 200
 Queries that read whole tables use the lower limit `MAX_VARIANTS`, because they cost more than looking up a task.
 """
 FAILED_ROUTE_SQL = "l.metadata #>> '{properties, deadletters, route}'"
-"""SQL for the queue that the worker's route table gave for a task when it failed. `l` is the task's letter.
+"""SQL for the queue to which the worker routed a task at the time of its failure. `l` is the task's letter.
 
-If that route is unchanged but the letter has another destination, the sender chose that queue on purpose.
+If this queue differs from the one in which the task failed, the sender overrode the route on purpose.
 """
 
 # Selects each distinct route table of the sources' live workers, with the id of the newest worker that has it.
@@ -45,6 +45,7 @@ SELECT s.name AS source, newest.id,
 OFFSET 0
 """  # noqa: S608 - built from constants
 
+# Looks up each task in those tables. If several tables have the task, the newest worker's table wins.
 _ROUTES_SQL = f"""
 SELECT DISTINCT ON (source, task) source, task, queue
   FROM ({_ROUTE_TABLES_SQL}) tables,
@@ -52,6 +53,7 @@ SELECT DISTINCT ON (source, task) source, task, queue
  WHERE queue IS NOT NULL ORDER BY source, task, id DESC
 """  # noqa: S608 - built from constants
 
+# Lists every queue to which those tables route a task.
 _ROUTED_QUEUES_SQL = f"""
 SELECT ARRAY(SELECT DISTINCT value FROM ({_ROUTE_TABLES_SQL}) tables, jsonb_each_text(routes))
 """  # noqa: S608 - built from constants
@@ -66,11 +68,12 @@ SELECT source, queue
  GROUP BY 1, 2 ORDER BY sum(workers) DESC, queue LIKE '%%.dq2', queue LIMIT %(limit)s
 """  # noqa: S608 - built from constants
 
-# Selects a varied sample of a source's live workers, so that a large fleet hides no queue and no unusual worker. The
-# workers are grouped by queue and configuration. The sample takes the first worker of every group, then the second, and
-# so on.
-# A queue with one consumer and no route to it is private to that worker, so it forms no group of its own. Only a
-# worker's first 50 queues are considered.
+# Selects a varied sample of a source's live workers, so that a large fleet hides no queue and no unusual worker:
+# - `consumers` has a row for each worker and each of its first 50 queues.
+# - `numbered` groups those rows by queue and worker configuration, and numbers the workers in each group.
+# - The result takes the first worker of every group, then the second, and so on.
+# A queue is private if it has only one consumer and no task is routed to it. The CASE replaces its name with NULL, so
+# that workers with private queues do not each form a group of their own.
 _SAMPLE_SQL = f"""
 WITH consumers AS (
     SELECT id, brokers, checks, spool_id <> '' AS has_spool, cardinality(warnings) AS warnings,
@@ -111,6 +114,7 @@ def find_new_route(letter: DeadLetter) -> str | None:
 
     Returns None if the route is unknown or unchanged, or if it is already the letter's destination.
     """
+    # `source_table` holds the name of the letter's source, and `message_type` the name of its task.
     queue = load_routes([letter.source_table], [letter.message_type]).get((letter.source_table, letter.message_type))
     sql = f"SELECT {FAILED_ROUTE_SQL} FROM wh_dead_letters l WHERE dead_letter_id = %s"  # noqa: S608 - a constant
     route_at_failure = fetch_value(sql, [letter.pk])
@@ -130,7 +134,7 @@ def describe_check(source: str, task_id: UUID) -> dict[str, Any]:
     letters = DeadLetter.objects.filter(source_table=source, source_id=task_id, message_type=check_task.NAME)
     url = None
     if letter := letters.only("pk").first():
-        url = str(letter.pk)  # A worker's settings may lack the dashboard's URLs.
+        url = str(letter.pk)  # The fallback if this runs in a worker whose settings lack the dashboard's URLs.
         with suppress(NoReverseMatch, AttributeError):
             url = conf().base_url.rstrip("/") + letter.get_absolute_url()
     fields = ("name", "destinations", "brokers", "checks", "spool_id", "warnings")

@@ -41,6 +41,7 @@ _LAST_OF_EACH_SPOOL = (
 )
 # No other worker has reported the same spool since. A worker that names no spool has no known successor.
 _HAS_NO_SUCCESSOR = Q(spool_id="") | Q(pk__in=_LAST_OF_EACH_SPOOL)
+# A worker that has recently gone left records in its spool, and no other worker has taken the spool over.
 _HAS_ABANDONED = (Q(spooled__gt=0) | Q(refused__gt=0)) & ~IS_LIVE & _IS_RECENT & _HAS_NO_SUCCESSOR
 HAS_UNSENT_RECORDS = _HAS_DROPPED | _HAS_ABANDONED | (Q(refused__gt=0) & IS_LIVE)
 """Matches the workers with dropped, abandoned or refused records. Records that are only waiting do not count."""
@@ -60,7 +61,7 @@ class WorkerSummary:
             count records twice.
         refused: The largest number of records in one spool that the dashboard has refused.
         abandoned: The largest number of records in one spool whose workers have all gone.
-        abandoned_at: The earliest of the last heartbeats from those abandoned spools.
+        abandoned_at: When the oldest abandoned spool was last reported in a heartbeat.
         dropped: The number of records that were lost because a spool was full, among the workers seen within
             `RETENTION`.
         last_dropper_id: The id of the newest worker that has dropped records.

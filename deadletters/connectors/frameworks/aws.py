@@ -25,8 +25,9 @@ def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:  # no
     response = load_object(record.get("responsePayload", ""))
     error = _read_function_error(response)
     failure = error or Failure(message=f"{get_text(context, 'condition')}: Lambda gave up.")
-    # The letter stores only the event, not the whole record. So that the function's response is not lost, the fields
-    # that `failure` lacks go into its detail. A response that is not a JSON object goes there whole.
+    # The letter stores only the event, not the whole record. Any field of the function's response that `failure` does
+    # not already contain goes into the failure's detail, so that it is not lost. If the response is not a JSON object,
+    # all of it goes there.
     extra_fields = {
         name: value for name, value in response.items() if not (error and _is_copied_to_failure(name, value))
     }
@@ -69,6 +70,7 @@ def _split_record(text: str) -> dict[str, str]:
         text = split_object(text).get("detail", "")
     context = load_object(text).get("requestContext")
     is_lambda = ":lambda:" in get_text(context, "functionArn")
+    # `condition` says why Lambda sent the record. On-success records have the same format, with "Success".
     return split_object(text) if is_lambda and get_text(context, "condition") not in ("", "Success") else {}
 
 

@@ -64,10 +64,11 @@ class Reading:
     Attributes:
         body, key: The body and key of the message that failed.
         headers: That message's headers in order, plus any that a broker, a framework or a recovery added to the record.
+            The headers that `header_names` lists are removed once they have been read.
         failure: The error that the consumer recorded.
         detail: Further facts about the failure, from the envelope or from headers.
         origin: The queue or topic in which the message failed.
-        is_custom: At least one of the two options matched the record.
+        is_custom: The envelope reader unwrapped the record, or the record has a header that `header_names` lists.
         is_unwrapped: The record was an envelope, and `body` is the message from inside it.
         is_unread: The envelope reader failed. `failure` is the reader's error, and `body` is the raw record.
     """
@@ -92,6 +93,9 @@ class Reading:
         The copy also gets a hash of its contents (`likeness`). When a recovered message fails again, a team's own
         dead-letter code may drop the recovery token. The import then finds the existing letter by this hash.
 
+        A message that matched neither option is returned unchanged. If the envelope reader failed, the copy gets only
+        the reader's error and the warnings.
+
         Args:
             message: The message that the connector has built from this reading.
             compared: The headers and properties to include in the hash, in addition to the key and the body.
@@ -110,8 +114,8 @@ class Reading:
             failure = failure or Failure(message="")
             failure = replace(failure, detail={**failure.detail, **self.detail})
         if secrets := {name: value for name, value in self.detail.items() if _has_secret(name, value)}:
-            # The error text may quote these secrets. Masking hides a quoted secret if it finds the value in the
-            # letter's properties, but it does not search the failure's detail.
+            # Copy the secrets to the properties, so that they are masked if the error text quotes them. Masking looks
+            # for secrets in a letter's properties, but not in its failure's detail.
             properties["detail"] = secrets
         # Deadletters' own headers differ between the first failure and a failed recovery, so the hash omits them.
         compared_values = sorted(ascii(item) for item in compared.items() if not str(item[0]).startswith(_OWN_PREFIX))
@@ -209,11 +213,12 @@ class CustomFormat:
             Terminal: The envelope reader failed, or the message says that it failed somewhere else. The second check is
                 skipped for a letter whose destination has been changed.
         """
+        # A body is never unwrapped twice. A tombstone is a Kafka record without a value, so it has nothing to unwrap.
         may_be_envelope = not (letter.properties.get(UNWRAPPED) or letter.properties.get("is_tombstone"))
         reading = self.read(letter.body, key, headers, may_be_envelope=may_be_envelope)
         if reading.is_unread and reading.failure:
-            # Report only the exception's class. Its text may quote secrets from the payload, which are masked only in
-            # the letter's own error.
+            # Report only the exception's class. Its text may quote secrets from the payload, and those would not be
+            # masked in this error.
             name = reading.failure.message.partition(":")[0]
             raise Terminal(f"The envelope reader {self.reader_path} failed with {name}. Fix it, and recover again.")
         if reading.origin not in ("", letter.destination, *origins) and not letter.is_rerouted:
@@ -269,16 +274,16 @@ class CustomFormat:
             body.decode()
             (key or b"").decode()
 
-        # `outer` has the envelope's headers, and `inner` has the headers that the reader returned. Outer headers that
-        # describe the failure or a recovery (`added_names`) stay on the message. Any other outer header that `inner`
-        # lacks is only kept as detail.
+        # Merge the envelope's headers (`outer`) with the headers that the reader returned (`inner`).
         application_headers = self.keep(outer)
         inner = dict(headers)
+        # Outer headers about the failure or a recovery stay on the message, and replace inner headers of the same name.
         added_names = {
             name
             for name in outer
             if name not in application_headers or self._is_named(name) or str(name).startswith(_OWN_PREFIX)
         }
+        # Headers that belong only to the envelope are not sent again. They are saved in the failure's detail.
         envelope_headers = {
             name: value for name, value in outer.items() if name not in added_names and name not in inner
         }

@@ -64,8 +64,8 @@ class Message(NamedTuple):
 
         Args:
             token: The recovery token.
-            queue: The name of the new queue if the message is sent to another one, or "". The body must name the right
-                queue, because a Dramatiq worker acknowledges and retries the message there.
+            queue: The name of the new queue if the message is sent to another one, or "". A Dramatiq worker
+                acknowledges and retries a message in the queue that its body names, so the body must be updated.
         """
         changes = {
             "options": join_object(self.kept_options | {TOKEN_HEADER: json.dumps(token)}),

@@ -88,6 +88,7 @@ def get_count(fields: object, name: str) -> int | None:
 
 
 def get_number(fields: Mapping[str, Any], name: str) -> int | None:
+    """Return `fields[name]` as an integer, or None. Unlike `get_count`, this also reads binary and 64-bit values."""
     return parse_number(fields.get(name))
 
 

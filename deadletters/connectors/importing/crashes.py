@@ -28,8 +28,8 @@ from queues.db import fetch_all, uuid_array
 LOGGED_PROBLEM = "LOGGED_PROBLEM"
 """The state of a delivery whose task returned after logging a warning or an error. Its crash still gets a letter."""
 
-# Stores the state of each delivery ('' for a crash), and clears the `record` that marked it as running. A delivery that
-# already has a state is left unchanged, and is not returned.
+# Stores the state in which each delivery has ended ('' for a crash). Clearing `record` marks the delivery as no longer
+# running. A delivery that already has a state is left unchanged, and is not returned.
 _END_DELIVERIES_SQL = """
 INSERT INTO deadletters_task_deliveries AS delivery (key, source, state)
 SELECT key, %s, state FROM unnest(%s::uuid[], %s::text[]) AS reported (key, state) ORDER BY key
@@ -53,15 +53,19 @@ def update_deliveries(source: str, batch: Batch) -> tuple[list[ImportedMessage],
     Save the batch's successes before calling this, because a crash is dropped if its task has succeeded since.
 
     Returns:
-        Two lists. The first has the messages that the caller must still store. It omits the crashes that need no
-        letter or already have one. The second has the ids of the letters to pass to `evidence.settle`, because the
-        batch has news about their crashed deliveries.
+        Two lists:
+
+        - The messages that the caller must still store. Crashes that need no new letter are left out.
+        - The ids of the letters whose crash has been confirmed or disproved. Pass them to `evidence.settle`.
     """
+    # An ending's `running_id` and a crash's `failure_id` are both the ID of the delivery's "task is running" record, so
+    # the two get the same key.
     states = {get_key(source, ending.running_id): _get_state(ending) for ending in batch.endings}
     crashes = {get_key(source, message.failure_id): message for message in batch.messages if message.is_crash}
     if not (keys := sorted({*states, *crashes})):
         return list(batch.messages), []
     ended = fetch_all(_END_DELIVERIES_SQL, [source, uuid_array(keys), [states.get(key, "") for key in keys]])
+    # These deliveries seemed to have crashed and got a letter, but their ending has now arrived.
     letter_ids = [row.dead_letter_id for row in ended if row.state and row.dead_letter_id]
     if not crashes:
         return list(batch.messages), letter_ids
@@ -69,6 +73,7 @@ def update_deliveries(source: str, batch: Batch) -> tuple[list[ImportedMessage],
     letter_ids += _save_crashes(rows, crashes, is_inferred=batch.is_inferred)
 
     # A crash needs a new letter if its delivery has no letter yet, and either never ended or logged a problem.
+    # `_find_unsettled` then leaves out the crashes whose task has succeeded since.
     unresolved_keys = [row.key for row in rows if row.state in ("", LOGGED_PROBLEM) and not row.dead_letter_id]
     new_crash_ids = _find_unsettled(source, [crashes[key] for key in unresolved_keys])
     messages = [message for message in batch.messages if not message.is_crash or message.failure_id in new_crash_ids]
@@ -89,14 +94,17 @@ def _save_crashes(
     """Copy each crash's task ID and start time to its `TaskDelivery`.
 
     `is_inferred` is True if the crashes were only inferred from missing heartbeats, and False if a worker reported
-    them. A worker's report confirms a crash that was inferred earlier. Return the ids of the letters whose crash is
-    confirmed in this way.
+    them.
+
+    Returns:
+        The ids of the letters whose crash was inferred earlier, and has now been confirmed by a worker's report.
     """
     letter_ids = []
     for delivery in deliveries:
         crash = crashes[delivery.key]
         delivery.source_id = get_source_id(crash.identity or "")
         delivery.started_at = crash.failed_at
+        # `missed_checks` counts the checks that found the worker silent. It is above 0 while a crash is only inferred.
         if delivery.missed_checks and not is_inferred:
             delivery.missed_checks = 0
             if delivery.dead_letter_id:
@@ -106,14 +114,16 @@ def _save_crashes(
 
 
 def _find_unsettled(source: str, crashes: list[ImportedMessage]) -> set[str | None]:
-    """Return the `failure_id` of each crash whose task has not succeeded since the crashed delivery started."""
+    """Return the `failure_id` of each crash whose task has not succeeded since the crashed delivery started.
+
+    The crash of a recovery is always included, because the recovery needs an outcome.
+    """
     keys = [
         (get_source_id(crash.identity or ""), compute_message_digest(crash.type, crash.destination, crash.body))
         for crash in crashes
     ]
     successes = find_successes(keys)
-    # The crash of a recovery, which has a token, is always kept: the recovery needs an outcome, even if another
-    # delivery has succeeded.
+    # Only the crash of a recovery has a `token`.
     return {
         crash.failure_id
         for crash, key in zip(crashes, keys, strict=True)

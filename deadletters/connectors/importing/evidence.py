@@ -8,9 +8,12 @@ left its queue. `settle` draws the conclusions from all the facts together.
 A warning that later facts can disprove is stored with a `delivery` key. Its value says what the warning is about:
 
 - `ORIGINAL_MESSAGE`: the original message may still be in its queue.
-- The cycle number that identifies a recovery: the message of that recovery may still be in its queue.
+- A recovery's cycle number, which rises with each recovery of the letter: that recovery's message may still be queued.
 - `LOST_DELIVERIES`: the task may have run, or may be running, in a worker that seems to have crashed.
 - A `DeliveryCount.key`: the broker delivered that message more often than workers have reported failures.
+
+Each warning also has a code. `IN_FLIGHT` means that a message may still be queued. `DONE_BEFORE` means that some
+delivery has already completed the work.
 """
 
 from collections import defaultdict
@@ -80,8 +83,11 @@ class _LetterFacts:
     """The stored facts about one letter's deliveries, and the conclusions that follow from them.
 
     Attributes:
-        successes: When the message succeeded, according to the letter's own source.
-        has_success: Any source that may change the letter has reported a success with the message's ID.
+        successes: When the message succeeded, according to the letter's own source. `same_call` is the last success
+            with the letter's task ID and arguments, and can close the letter. `logged_problem` is the last time that
+            this call returned after logging a warning or an error.
+        has_success: A success with the message's ID is known, perhaps from another source or with other arguments.
+            This only adds a warning.
         crashes: The deliveries that were reported as lost in a worker crash, newest first.
         dequeued: When the message of each recovery left its queue for good, by the recovery's cycle number as text.
     """
@@ -119,20 +125,22 @@ class _LetterFacts:
         if letter.edited_version is not None:
             return ""
         failed_at = letter.last_failed_at or letter.dead_lettered_at
-        # `original_id` is set once the letter has been recovered with an edited payload.
+        # Case 1: the call succeeded after its last failure, and after any reopening by an operator (`reopened_at`).
+        # `original_id` marks a letter that was recovered with an edited payload, which is no longer the same call.
         if succeeded_at and not letter.original_id and succeeded_at >= max(failed_at, letter.reopened_at or failed_at):
             return "SUCCESS"
+
+        # Case 2: every crashed delivery has ended after all.
         states = self.list_crash_states()
         if not states or not all(states):
             return ""
-        # Do not close a letter that an operator has reopened or released (`decided_at`) since the latest delivery
-        # started. A success overrides most of these decisions. The exception is `reopened_at`, which records that the
-        # operator reopened the letter although its work seemed to be done.
+        # Keep the letter open if an operator has reopened it since the latest crashed delivery started. If that
+        # delivery did not succeed, releasing the letter from a hold also keeps it open. `decided_at` covers both.
         latest_state = states[0]
         reopened_at = letter.reopened_at if latest_state == "SUCCESS" else (letter.decided_at or letter.reopened_at)
         if reopened_at and (self.crashes[0].started_at or failed_at) < reopened_at:
             return ""
-        # Since the last successful recovery, every failure must have been a crash.
+        # Since the last successful recovery, every occurrence (stored failure) must have been a crash.
         recovered = letter.occurrences.filter(outcome=RecoveryOutcome.RECOVERED)
         last_recovered_number = recovered.aggregate(last=Max("number", default=0))["last"]
         failures = letter.occurrences.filter(number__gt=last_recovered_number)
@@ -140,13 +148,15 @@ class _LetterFacts:
         return "" if has_real_error else latest_state
 
     def find_crash_code(self) -> WarningCode | None:
-        """Return the code of the warning that the letter needs about its worker crashes, or None if it needs none."""
+        """Return the code of the warning that the letter needs about its worker crashes, or None if it needs none.
+
+        No warning is needed once every crashed delivery has turned out to end, and the task's result is known.
+        """
         states = self.list_crash_states()
         # `missed_checks` is set while a crash is only inferred from missing heartbeats.
         if any(crash.missed_checks and not state for crash, state in zip(self.crashes, states, strict=True)):
             return WarningCode.MAY_BE_RUNNING
-        # The task's result is known if the task succeeded, or if a real error has replaced the crash as the letter's
-        # reason.
+        # The result is known if the task succeeded, or if the letter now shows a real error instead of the crash.
         is_explained = states[0] == "SUCCESS" or self.letter.source_reason not in CRASH_REASONS
         if all(states) and is_explained and len(states) < MAX_EXAMINED:
             return None
@@ -157,20 +167,23 @@ class _LetterFacts:
         if warning["code"] != WarningCode.IN_FLIGHT or "delivery" not in warning:
             return False
         failed_at = datetime.fromisoformat(warning["failed_at"])
+        # The warning may come from a crash, whose `failed_at` is the start of its delivery. The message has left the
+        # queue if that delivery has since ended in one of these states.
         for crash, state in zip(self.crashes, self.list_crash_states(), strict=True):
             if crash.started_at == failed_at and state in ("SUCCESS", LOGGED_PROBLEM, "REVOKED", "IGNORED"):
                 return True
+        # Otherwise, check whether the message has been dequeued since the failure. `self.dequeued` has that time for a
+        # recovery's message. For the original message, a success of the same call counts too.
         times = [self.dequeued.get(warning["delivery"])]
         if warning["delivery"] == ORIGINAL_MESSAGE:
             times = [self.letter.dequeued_at, self.successes.same_call, self.successes.logged_problem]
         return any(time and time >= failed_at for time in times)
 
     def compare_deliveries(self, warnings: list[dict[str, Any]], now: datetime) -> list[dict[str, Any]]:
-        """Return `warnings`, with the warning that another delivery may have done the work added or removed.
+        """Compare the broker's count of deliveries with the workers' count of failures, and return updated `warnings`.
 
-        For each of the task's messages, the broker counts deliveries and the workers report failures. With 3 deliveries
-        and only 1 or 2 failures, a delivery may have succeeded, so `REDELIVERED_WARNING` is added. With 3 deliveries
-        and 3 failures, that warning is removed.
+        With 3 deliveries of a message and only 1 or 2 failures, a delivery may have succeeded, so `REDELIVERED_WARNING`
+        is added. With 3 deliveries and 3 failures, that warning is removed.
         """
         for count in read_delivery_counts((self.letter.origin or {}).get("sightings", {})):
             others = [warning for warning in warnings if warning.get("delivery") != count.key]
@@ -242,12 +255,14 @@ def _cancel_and_close(ended: Mapping[str, list[UUID]], obsolete_ids: list[UUID],
 
     Args:
         ended: The ids of the letters to close, by the Celery state in which their task has ended.
-        obsolete_ids: The letters whose recovery was started before it was known that the task had ended or succeeded.
+        obsolete_ids: The letters whose recovery is under way but no longer needed, because the task has turned out to
+            end or succeed.
         now: The database's current time.
     """
-    # A recovery that has already been sent cannot be cancelled. Its letter is not closed until the consumer has
-    # reported on that recovery. A report that the consumer will retry is enough.
+    # A recovery that has already been sent cannot be cancelled. Its letter is in `too_late_ids`, and is not closed
+    # until the consumer has reported on that recovery.
     too_late_ids = cancel_recoveries(DeadLetter.objects.filter(pk__in=obsolete_ids)).too_late
+    # Do not wait if the consumer has already reported that it will retry the current recovery (`retry_error` is set).
     retrying = RecoveryToken.objects.filter(
         dead_letter__in=too_late_ids, cycle=F("dead_letter__cycle"), dead_letter__redelivered_at__isnull=False
     ).exclude(retry_error=None)
@@ -265,9 +280,9 @@ def _cancel_and_close(ended: Mapping[str, list[UUID]], obsolete_ids: list[UUID],
 def settle_awaited(letter_ids: Collection[UUID]) -> None:
     """Run `settle` for those of the letters that have warnings. Call it after a consumer reports on their recoveries.
 
-    A success can be reported while the letter's recovery is on its way to the consumer. `settle` then adds a warning,
-    but cannot close the letter yet. Once the recovery has been refused, returned unsent or retried, this second call
-    can close the letter.
+    Another delivery can succeed while the letter's recovery is on its way to the consumer. `settle` then adds a
+    warning, but cannot close the letter yet. This second call can close it, for example after the consumer has refused
+    the recovery or announced a retry.
     """
     if not letter_ids:
         return
@@ -318,21 +333,22 @@ def _add_successes(all_facts: list[_LetterFacts]) -> None:
     messages = []
     for facts in all_facts:
         letter = facts.letter
+        # Use the ID from before any edit of the payload.
         key = letter.original_id or letter.source_id
         digest = (letter.origin or {}).get("digest", "")
-        # `key` may be a fallback ID, which a letter gets if another letter has its message ID. `get_fallback_id`
-        # converts it back to the message ID, so look up both.
+        # Successes are stored by message ID. If another letter already had that ID, `key` is a fallback ID instead.
+        # `get_fallback_id` converts a fallback ID back to the message ID, so look up both.
         messages += [(facts, (source_id, digest)) for source_id in {key, get_fallback_id(key, digest)}]
     successes = find_successes(message for _, message in messages)
     remote_sources = RemoteSource.objects.values_list("name", flat=True)
     for facts, message in messages:
         letter = facts.letter
         for source, times in successes[message].items():
-            if source == letter.source_table:
+            if source == letter.source_table:  # The letter's own source.
                 facts.successes = times
                 facts.has_success = True
-            # A worker can report the success of a task whose letter came from a broker. Remote sources are not trusted
-            # to do so.
+            # A worker can report the success of a task whose letter came from a broker. Workers that report over HTTP
+            # (remote sources) are not trusted to do so.
             elif (letter.origin or {}).get("side") == Side.BROKER and source not in remote_sources:
                 facts.has_success = True
 

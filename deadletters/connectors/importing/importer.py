@@ -39,8 +39,8 @@ LEASE = timedelta(seconds=60)
 WARNING_LIFETIME = timedelta(minutes=5)
 """How long a connector's warning is kept after an import last reported it.
 
-A connector with `imports_exclusively` has no other import that could report a warning. Each complete import therefore
-removes at once the warnings that it did not report.
+A connector with `imports_exclusively` runs only one import at a time, so a complete import sees all its warnings. That
+import immediately removes the warnings that it has not seen.
 """
 MAX_ERROR_LENGTH = 1_000
 MAX_WARNINGS = 20
@@ -144,7 +144,7 @@ def _import_batches(
             result.counts += _store_and_acknowledge(connector, state, batch)
             if on_progress:
                 on_progress(len(batch.messages))
-            is_incomplete |= batch.is_incomplete
+            is_incomplete |= batch.is_incomplete  # The source has failures that this import cannot fetch.
 
             elapsed = time.monotonic() - start
             _keep_alive(connector, state, elapsed)
@@ -164,6 +164,10 @@ def _import_batches(
 
 
 def _list_new_warnings(batch: Batch, known: list[str], *, was_interrupted: bool) -> list[str]:
+    """Return the batch's warnings that are not in `known`.
+
+    Some warnings apply only if the previous import failed or was killed, which `was_interrupted` indicates.
+    """
     reported = list(batch.warnings)
     if was_interrupted:
         reported += batch.warnings_if_interrupted
@@ -193,7 +197,8 @@ def _keep_alive(connector: Connector, state: QuerySet[ConnectorState], elapsed: 
     """
     if connector.imports_exclusively and not state.update(lease_expires_at=Now() + LEASE):
         raise ImportRunning("Another import has taken over, because a batch took too long.")
-    if elapsed > LEASE.seconds:  # Otherwise a long import would look as if the connector had stopped.
+    # Without this update, a long import would look as if the connector had stopped.
+    if elapsed > LEASE.seconds:
         state.update(last_import_at=Now(), has_backlog=True)
 
 
@@ -228,24 +233,28 @@ def store_batch(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
 
 
 def store_records(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
-    """Store a batch's failures and other reports in the caller's transaction, and count its messages by outcome."""
+    """Store a batch's failures and other reports in the caller's transaction, and count its messages by outcome.
+
+    `batch.messages` are the failures. `receipts`, `refusals` and `retries` are consumers' reports about recoveries.
+    `successes` and `endings` are about other deliveries, and may show that a letter needs no recovery.
+    """
     receipts = [item if isinstance(item, Receipt) else Receipt(token=item) for item in batch.receipts]
     has_deliveries = batch.endings or any(message.is_crash for message in batch.messages)
-    # The import locks must be taken before any row is locked or any success is saved. `store_messages` takes them too,
-    # but several of the steps below run before it.
+    # `lock_imports` must run before any row is locked or any success is saved. A batch with only failures can skip it
+    # here, because `store_or_salvage` takes those locks too.
     has_other_records = receipts or batch.refusals or batch.retries or has_deliveries
     if batch.successes or (batch.messages and has_other_records):
         lock_imports(connector, batch.messages)
     successes = [Success(item) if isinstance(item, str) else item for item in batch.successes]
     save_successes(connector.name, successes)
+    # `letter_ids` collects the letters about whose deliveries this batch has new evidence.
     messages, letter_ids = crashes.update_deliveries(connector.name, batch)
     letter_ids += find_succeeded_letters(connector, successes)
-    reported_ids = []
-    # Each of these lists is stored by a separate step that locks letters.
+    reported_ids = []  # The letters whose recovery tokens occur in this batch.
+    # Each of these lists is stored by a separate step that locks letters. The outbox, which sends recoveries, locks the
+    # same letters in id order, so locking them step by step could deadlock. With several steps, lock them all up front.
     locking_steps = [records for records in (receipts, batch.messages, letter_ids) if records]
     if batch.refusals or batch.retries or len(locking_steps) > 1:
-        # Lock the letters of all the steps below in one query. The outbox locks the same letters in id order, so
-        # locking them step by step could deadlock.
         tokens = find_tokens(
             [
                 *(message.token for message in batch.messages),

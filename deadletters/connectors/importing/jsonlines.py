@@ -109,7 +109,7 @@ def parse_line(line: bytes) -> ImportedMessage:
     return ImportedMessage(
         **read_message(values, raw_json.get("payload")),
         identity=values.get("id"),
-        failure_id=values.get("failed_at", ""),
+        failure_id=values.get("failed_at", ""),  # The same ID with another time is a new failure, not a duplicate.
         headers=values.get("headers", {}),
         properties=values.get("properties", {}),
         reason=SourceReason.TERMINAL if "source_reason" in values else FailureReason.UNKNOWN,

@@ -20,6 +20,9 @@ for the message's letter in three ways, in this order:
 | It reports a crash that preceded the letter's recovery or real error | IGNORE the report               |
 | Anything else                                                        | REOPEN, with a new occurrence   |
 
+A connector's `SourceKind` says how far it is trusted. `BROKER` (a dead-letter queue) and `WORKER` (a worker with access
+to the database) are trusted, and can match the letters of other sources. The kinds for HTTP reports and files cannot.
+
 `sightings.py` explains pairing. Letters store the keys that `Arrival.build` computes, so the way in which they are
 computed must not change.
 """
@@ -55,9 +58,11 @@ MAX_TYPE_LENGTH = MAX_NAME_LENGTH - 100  # Leaves room for the truncation marker
 MAX_CLOCK_SKEW = timedelta(minutes=1)
 
 # Finds the unedited letters of a source that have one of the given `Likeness` digests and have been sent for recovery.
-# For each digest, only the 100 most recently sent letters are considered.
-# `is_awaited` means that the latest recovery has no outcome yet. The part after OR covers a race: the outbox sends the
-# message, and the message fails again before the outbox has recorded the send.
+# For each digest, only the 100 most recently sent letters are considered. `t` is the token of the latest recovery.
+# `is_awaited` means that this recovery has no outcome yet. The two sides of its OR are:
+# - The outbox has recorded the send, and no success, failure or refusal has been reported since.
+# - The letter is recovering, and `deadletters_find_unsent` does not list it, so its message may have been sent. A
+#   message can fail again before the outbox has recorded the send.
 _FIND_ALIKE_SQL = f"""
 SELECT wanted.digest, l.dead_letter_id AS id, t.secret,
        deadletters_awaits_outcome(t) AND l.recovery_status <> {RecoveryStatus.RECOVERED}
@@ -97,10 +102,10 @@ class Arrival(NamedTuple):
     """An imported message with the keys that can match it to a letter.
 
     Attributes:
-        identity: The message's identity, escaped for storage.
-        digest: The hash of the type, destination, body and variant. Two messages with the same identity but different
-            digests get separate letters.
-        source_id: The identity as a UUID.
+        identity: The source's own ID for the message, such as a task ID, escaped for storage.
+        digest: The hash of the type, destination, body and `variant` (any other distinguishing value, such as a routing
+            key). Two messages with the same identity but different digests get separate letters.
+        source_id: The identity as a UUID, or a new UUID if the message has no identity.
         fallback_id: Replaces `source_id` if a producer has reused the identity for a message with another digest.
         import_key: Identifies this failure of the message, so that importing it twice has no effect.
         token: The message's token, if it was issued and the connector may use it.
@@ -124,17 +129,17 @@ class Arrival(NamedTuple):
         """Compute a message's keys without any query. `token` is left as None, for the caller to look up."""
         side = Side.WORKER if kind.is_worker else None
         key = message.identity
-        queue = message.consumer_queue or message.destination
+        queue = message.consumer_queue or message.destination  # The consumer may know the queue by another name.
         body = message.body
         if broker_task := identify_broker_task(message, kind):
             # Compute the same keys as for the worker's report of this task, so that both find the same letter.
             task_name, key = broker_task
             body = decompress(message.headers, body)
             message = replace(message, type=task_name, message_format=CELERY_FORMAT)
-            # A letter with this side accepts reports from other sources, so an untrusted file must not get it.
+            # Other sources can change a letter whose side is `BROKER`, so a letter from an untrusted file has no side.
             side = Side.BROKER if kind.is_trusted else None
         task = None
-        if kind is not SourceKind.REPORTER:
+        if kind is not SourceKind.REPORTER:  # A generic program or file, whose messages are not parsed as tasks.
             # Trust the decoded body only if it comes from a worker that has access to the database.
             view = message.decoded if kind is SourceKind.WORKER else None
             task = read_task(
@@ -173,9 +178,11 @@ class Candidate(NamedTuple):
         sightings: The letter's reports from those two sides.
         original_id: The `source_id` that the letter had before it was recovered with an edited payload, or None.
         is_untyped: The message had no type, so `message_type` is the name of a queue.
-        digest: The `Arrival.digest` of the message that created the letter, or None for an outbox letter.
+        digest: The `Arrival.digest` of the message that created the letter, or None if the letter was not imported
+            but came from the built-in outbox queue.
         body_digest: The SHA-256 hash of the current body, including any edit.
         import_keys: The `Arrival.import_key` of each of the letter's occurrences.
+        current_item_id: The `RecoveryItem` that tracks the letter in its recovery run, or None.
         is_rejected: A worker has rejected the message, so the broker may report the same failure.
     """
 
@@ -205,10 +212,10 @@ class Candidate(NamedTuple):
 
     def has_imported(self, arrival: Arrival) -> bool:
         """Return True if this letter already has the failure that `arrival` reports."""
-        if arrival.message.is_first_fetch:
+        if arrival.message.is_first_fetch:  # The source knows that it has never returned this failure before.
             return False
-        # Without a `failure_id`, a new failure looks like a repeated import. Ignoring it is safe only while the letter
-        # is still open or held.
+        # `failure_id` tells the failures of one message apart. Without it, a new failure looks like a repeated import.
+        # Ignoring the report is then safe only while the letter is still open (`PENDING`) or held.
         if arrival.message.failure_id is None and self.status not in (RecoveryStatus.PENDING, RecoveryStatus.HELD):
             return False
         return arrival.import_key in self.import_keys or arrival.import_key in self.sightings.paired
@@ -216,9 +223,9 @@ class Candidate(NamedTuple):
     def is_outdated_crash(self, message: ImportedMessage) -> bool:
         """Return True if `message` reports a worker crash that later events have made irrelevant.
 
-        If the letter is recovering or recovered, the crash is outdated if it has no token and its delivery started
-        before the latest recovery. For any other letter, the crash is outdated if the task has since failed with a real
-        error.
+        - For a recovering or recovered letter: the crashed delivery started before the latest recovery, and did not
+          carry a recovery token.
+        - For any other letter: the task has since failed with a real error.
         """
         if not message.is_crash or not message.failed_at:
             return False
@@ -233,6 +240,7 @@ class Candidate(NamedTuple):
         """
         if message.failed_at and self.last_recovery_at and message.failed_at < self.last_recovery_at - MAX_CLOCK_SKEW:
             return False
+        # `likeness.origin` is the queue in which the consumer says that the message failed, or "" if it does not say.
         return message.likeness is not None and message.likeness.origin in ("", self.destination)
 
     def find_counterpart(self, arrival: Arrival) -> Sighting | None:
@@ -263,23 +271,26 @@ class Candidate(NamedTuple):
         has_same_identity = arrival.identity is not None and arrival.identity == self.identity
         if arrival.side is Side.WORKER and has_same_identity:
             return True  # A task keeps its ID if it retries in another queue, or replaces itself with another task.
-        # `RECOVERED_TASK_HEADER` names the task that the token was issued for. The reporting connector has already
-        # checked that this message is that task.
+        # `RECOVERED_TASK_HEADER` names the task that the token was issued for. Its presence is enough, because the
+        # reporting connector has already checked it against this message.
         is_same_task = message.headers.get(RECOVERED_TASK_HEADER) or arrival.digest == self.digest
+        # For a Celery task, nothing else has to match if the report or the letter came from a broker.
         if is_same_task and arrival.side and self.side and Side.BROKER in (arrival.side, self.side):
             return True
+        # In all other cases, compare the queue, then the type, and then the identity or the body.
         is_outbox_letter = self.digest is None  # Its destination is an outbox route, so no queue can be compared.
         queue = message.destination
-        # `message.destination` may come from the `destinations` option, so use the queue where it really failed.
+        # With a `route`, `message.destination` may be a configured or guessed queue. Use the queue where it failed.
         if message.route:
             queue = message.route.failed_in or None
         if not is_outbox_letter and queue not in (None, self.destination):
             return False
         if self.message_type == (excerpt(message.type, MAX_TYPE_LENGTH) or "unknown"):
             return has_same_identity or self.has_body(message.body)
-        # The types differ. But a message without a type is named after its queue, and a framework may record the type
-        # for only some failures. So with the same identity, it is enough that one of the two is untyped. With different
-        # identities, both must be untyped.
+        # The types differ, but a type may be just a queue's name, which an *untyped* message gets as a stand-in. A
+        # framework may record the real type for only some failures, so the message can still be the same:
+        # - With equal identities, the message or the letter must be untyped.
+        # - With different identities, both must be untyped.
         untyped = [message.type in (message.destination, message.imported_from), self.is_untyped]
         may_have_same_type = any(untyped) if has_same_identity else all(untyped)
         return self.has_body(message.body) and may_have_same_type
@@ -320,14 +331,16 @@ class Matcher:
         }
         alike = fetch_all(_FIND_ALIKE_SQL, [list(digests), connector.name]) if digests else []
         letter_ids += [row.id for row in alike]
+        # A Celery task from a broker (which has a `side`) is found by its task ID, even if it has no `identity`.
         source_ids = [key for arrival in arrivals if arrival.identity or arrival.side for key in arrival.ids]
         only_source = None if connector.kind.is_trusted else connector.name
         rows = fetch_all(_LOCK_CANDIDATES_SQL, [uuid_array(letter_ids), uuid_array(source_ids), only_source])
 
         self.source = connector.name
         self.letters: dict[UUID, Candidate] = {}
-        # `own_by_source_id` has only this connector's letters. `by_original_id` has all, by their ID before any edit.
+        # This connector's letters, by their current `source_id`.
         self.own_by_source_id: dict[UUID, Candidate] = {}
+        # The letters of all sources, by the `source_id` that they had before any edit.
         self.by_original_id: defaultdict[UUID, list[Candidate]] = defaultdict(list)
         for row in rows:
             side = Side(row.side) if row.side else None
@@ -338,6 +351,7 @@ class Matcher:
             if letter.source == self.source:
                 self.own_by_source_id[letter.source_id] = letter
         tokens = find_tokens(format_token(row.secret) for row in alike if row.is_awaited)
+        # (letter, token) pairs by likeness digest. The token is None if the letter's recovery awaits no outcome.
         self.by_likeness: defaultdict[str, list[tuple[Candidate, IssuedToken | None]]] = defaultdict(list)
         for row in alike:
             if row.id in self.letters:

@@ -215,9 +215,11 @@ def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
     payload = dump_json(record["payload"]).encode() if has_payload else None
     message = read_message(values, payload)
     if values.get("source_reason") in CRASH_REASONS:
-        message["failed_at"] = _read_utc_time(values, "failed_at")  # Unlike `read_message`, this checks the range.
-    # An interrupted task needs a warning that stops automatic recovery, even if the worker has sent none.
-    # `REDELIVERED_WARNING` is not enough, because later reports can remove it.
+        # For a crash, this is when the delivery started. Read it again, because `read_message` checks no range.
+        message["failed_at"] = _read_utc_time(values, "failed_at")
+    # An interrupted task may have done part of its work, so it needs a `MAY_HAVE_RUN` warning, which stops automatic
+    # recovery. Add one if the worker has sent none. `REDELIVERED_WARNING` has that code too, but does not count,
+    # because later reports can remove it.
     is_warned = any(warning.code == WarningCode.MAY_HAVE_RUN and warning != REDELIVERED_WARNING for warning in warnings)
     if not is_warned and (interruption := _find_interruption(values)):
         warnings.insert(0, interruption)
@@ -229,7 +231,7 @@ def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
         message_format=CELERY_FORMAT if is_task else "",
         identity=values.get("id") or record["record_id"],
         failure_id=record["record_id"],
-        parameters=get_parameters(record),  # Invalid names are no reason to refuse a failure.
+        parameters=get_parameters(record),  # The task's parameter names. Invalid names are ignored.
         headers=_decode_typed(values, "headers"),
         properties=_decode_typed(values, "properties"),
         reason=SOURCE_REASONS.get(values.get("source_reason", ""), reason),
@@ -258,6 +260,7 @@ def _is_undeclared_task(values: Mapping[str, Any]) -> bool:
 
 
 def _read_warnings(values: Mapping[str, Any]) -> list[LetterWarning]:
+    """Combine the parallel lists `warnings` (the texts) and `warning_codes`. The codes are optional."""
     texts, codes = values.get("warnings", []), values.get("warning_codes", [])
     if not all(isinstance(text, str) for text in texts):
         raise ValueError("each warning must be a string")

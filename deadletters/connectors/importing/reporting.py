@@ -60,18 +60,21 @@ def report_receipt(*, user: Any, token: str, consumer_group: str = "") -> UUID |
         DeadLetter.DoesNotExist: The token was never issued, or belongs to a source whose workers send the receipts.
         WrongConsumerGroup: The message was sent for another consumer group.
     """
+    # A user's permission can be limited to some sources. That limit is checked below, once the source is known.
     log.authorize_ignoring_limits(user, permissions.REPORT)
     secret = parse_token(token)
     if secret is None:
         raise field_error("token", _("is not a recovery token"))
     issued = find_tokens([token]).get(secret)
     connector = get_connectors().get(issued.source) if issued else None
+    # Workers send their own receipts, whether they report over HTTP (`is_remote`) or use the database.
     if issued is None or issued.is_remote or (connector and connector.kind.is_worker):
         raise DeadLetter.DoesNotExist
     actor = log.authorize(user, permissions.REPORT, sources=[issued.source])
     if not is_intended_consumer(issued, consumer_group):
         raise WrongConsumerGroup
     letter = DeadLetter.objects.locked().only("pk").get(pk=issued.dead_letter_id)
+    # A repeated receipt is not audited.
     if letter.tokens.filter(pk=issued.id, confirmed_at=None).exists():
         log.record(actor=actor, action="receipt", dead_letter_id=letter.pk)
     return confirm_recovery(token, consumer_group=consumer_group)

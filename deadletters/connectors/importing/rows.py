@@ -4,7 +4,12 @@ Start with `RowBuilder.build`. Each `describe_…` method returns one group of k
 `deadletters_import`, which creates and reopens letters, and of `deadletters_pair_sightings`, which stores the second
 report of a failure that both a worker and a broker have seen (see `sightings.py`). Both are in `connectors.sql`.
 
+The inputs come from `matching.py`. An `Arrival` is an imported message with its lookup keys, and a `Candidate` is an
+existing letter. A `Match` says which letter the message belongs to. `Match.token` is set if the message is a failed
+recovery of that letter. `Match.counterpart` is set if the other side has already reported the same failure.
+
 The messages come from other systems, so texts are truncated, and recovery tokens in errors and warnings are masked.
+Each error also gets a *fingerprint*, a hash by which letters with the same error are grouped.
 """
 
 import json
@@ -76,7 +81,8 @@ _MIN_TIME = datetime(1970, 1, 1, tzinfo=UTC)
 _MAX_TIME = datetime(9000, 1, 1, tzinfo=UTC)
 _MAX_NOTICE_LENGTH = 1_000
 _WARNING_CODES = frozenset(WarningCode)
-# The limits for `ImportedMessage.decoded`. They are higher than those that the client has already applied.
+# The limits for `ImportedMessage.decoded`, a worker's decoded copy of a body that is not JSON. They are higher than the
+# limits that the client has already applied.
 _REPORTED_LIMITS = ViewLimits(values=15_000, characters=200_000, depth=30, items=5_000)
 
 
@@ -110,8 +116,10 @@ class RowBuilder:
         if arrival.digest != letter.digest and not letter.has_body(arrival.message.body):
             row["decoded"] = None  # The letter keeps its own body, and `decoded` belongs to a different one.
         if is_from_other_source and arrival.side is Side.BROKER and letter.side:
-            row["warnings"] = None  # They are about redelivering through this broker, which this letter does not use.
+            # The warnings are about redelivering through this broker, but the letter is recovered by its own source.
+            row["warnings"] = None
         if match.counterpart:
+            # A row for `deadletters_pair_sightings`, which adds this report to the failure that is already stored.
             number = match.counterpart.occurrence_number
             return row | {"event_data": None, "number": number, "is_from_worker": arrival.side is Side.WORKER}
         return row | self.describe_recovery(arrival.message, letter, match.token)
@@ -131,13 +139,17 @@ class RowBuilder:
         for code, text in _select_warnings(reported):
             warning: dict[str, Any] = {"code": code, "text": self.excerpt(mask_tokens(text), _MAX_NOTICE_LENGTH)}
             if code == WarningCode.IN_FLIGHT:
+                # The message may still be queued. A recovery's message is named by that recovery's number, `cycle`.
                 delivery = str(match.token.cycle) if match.token else ORIGINAL_MESSAGE
                 warning |= {"delivery": delivery, "failed_at": failed_at}
             elif (code, text) == REDELIVERED_WARNING:
+                # Another delivery may have done the work. The key finds this message's `DeliveryCount`.
                 warning["delivery"] = get_message_key(message.token, message.headers)
             elif code == WarningCode.MAY_HAVE_RUN and message.is_crash and code not in codes:
+                # A crash's first such warning is about the crash itself, which may turn out to be harmless.
                 warning["delivery"] = LOST_DELIVERIES
             elif code == WarningCode.MAY_NOT_RETURN:
+                # Another failure may go unnoticed. If consumers send receipts, this warning is only a notice.
                 warning["has_receipts"] = self.connector.sends_receipts
             warnings.append(warning)
             codes.add(code)
@@ -154,6 +166,12 @@ class RowBuilder:
         """Return the row's keys that tell the SQL function `deadletters_import` which recovery has failed.
 
         The result is empty if the message has no token and failed before the letter's latest recovery.
+
+        Returns:
+            - `ends_recovery`: Whether this failure proves that the recovery has failed.
+            - `item_id`: The `RecoveryItem` that tracks the letter in its recovery run.
+            - `recovered_number`: Which of the letter's failures was being recovered, counting from 1.
+            - `token_cycle`: The number of the recovery. Present only if there is a token.
         """
         if token:
             return {
@@ -166,9 +184,8 @@ class RowBuilder:
         delay = failed_at - recovered_at if failed_at and recovered_at else timedelta(0)
         if delay < -MAX_CLOCK_SKEW:
             return {}  # Another copy of the message, which failed before the recovery.
-        # The message has no token, so it may be another copy, and the recovered copy may have succeeded. The recovery
-        # run counts the failure anyway. But the recovery itself is ended only for a connector whose messages never keep
-        # their token.
+        # Without a token, this may be another copy of the message, while the recovered copy has succeeded. So the
+        # failure ends the recovery only if the connector never carries tokens. The recovery run counts it either way.
         is_tokenless_source = letter.source == self.connector.name and not self.connector.carries_tokens
         return {
             "ends_recovery": is_tokenless_source and delay >= timedelta(0),
@@ -183,6 +200,7 @@ class RowBuilder:
         """
         message = arrival.message
         if self.connector.kind is SourceKind.REMOTE_WORKER and message.message_format != CELERY_FORMAT:
+            # A worker that reports over HTTP, but does not run Celery.
             return compute_generic_digest(message.type, message.identity, message.body, headers, message.properties)
         return compute_digest(arrival.task, message.body, headers) if arrival.task else None
 
@@ -198,6 +216,8 @@ class RowBuilder:
             if key not in (TOKEN_HEADER, PARAMETERS_HEADER, BY_NAME_HEADER, REASON_HEADER, ERROR_HEADER)
         }
         hidden = _list_hidden_parts(arrival)
+        # Celery repeats the arguments in its `argsrepr` and `kwargsrepr` headers, which may therefore contain secrets.
+        # Keep such a header only if the sender has used it to hide arguments.
         if arrival.task or message.message_format == CELERY_FORMAT:
             headers = remove_reprs(headers, kept=[REPR_HEADERS[part] for part in hidden])
         metadata = {"headers": typed_json.encode(headers), "properties": typed_json.encode(message.properties)}
@@ -305,15 +325,17 @@ class RowBuilder:
         Returns None without parsing the payload if a quick text search finds no sign of a secret.
         """
         message = arrival.message
-        if letter and letter.digest != arrival.digest:  # The message may be an edited version of the letter.
+        if letter and letter.digest != arrival.digest:
+            # The message may be an edited version of the letter, so use the secrets of the stored letter.
             return load_letter_secrets([letter.id])[letter.id]
         body = message.body[: MAX_PAYLOAD_BYTES + 1]
         text = worker_view or body.decode(errors="replace")
-        # A search of the text is reliable only for JSON. An `argsrepr` header can hide arguments whose names do not
-        # look secret.
+        # The quick search works only for JSON. It would also miss the arguments that an `argsrepr` header hides,
+        # because their names need not look secret.
         if text.startswith(("{", "[")) and "argsrepr" not in text + metadata and not mentions_secret(text + metadata):
             return None
         hidden = _describe_hidden(arrival, _list_hidden_parts(arrival))
+        # `parameters` below is one text: the task's parameter names, the separator `HIDDEN`, and the hidden arguments.
         payload = mask_payload(
             body,
             source=self.connector.name,
@@ -354,6 +376,7 @@ class RowBuilder:
                 trace=excerpt_ends(mask_tokens(original.trace), limits.trace),
                 detail=to_json_safe(original.detail, detail_limit),
             )
+            # `compute_fingerprint` calls `hide` on each text that it hashes. Passing `collect` records those texts.
             hashed_texts: list[str] = []
 
             def collect(text: str) -> str:
@@ -379,7 +402,8 @@ def _list_hidden_parts(arrival: Arrival) -> list[str]:
     message, task = arrival.message, arrival.task
     if task is None:
         return []
-    # If only the worker could decode the body, it has already compared the arguments with these headers.
+    # If only the worker could decode the body (`is_checked` is False), the headers cannot be compared with the
+    # arguments here. The worker has already compared them, so any header that is present counts as hiding arguments.
     is_compared = not task.is_checked and message.decoded is not None
     reprs = REPR_HEADERS.values() if is_compared else find_hiding_reprs(message.headers, task.args, task.kwargs)
     headers = remove_reprs(message.headers, kept=reprs)
@@ -439,13 +463,11 @@ def _choose_failure_time(message: ImportedMessage) -> datetime | None:
     failed_at = _get_reported_time(message)
     if failed_at is None or not message.is_crash:
         return failed_at
-    # A crash's `failed_at` is when its task started, which may be too long ago for alerts to notice. So the time of the
-    # import is normally stored instead.
-    # But a receipt or an erasure of personal data may have come between the start and the import, and must still count
-    # as later than the failure. So keep the start time for a recovery (which has a token), and after an erasure.
+    # A crash's `failed_at` is when its task started. Keep that time if a later event must still count as later: the
+    # receipt of a recovery (the message has a token), or an erasure of personal data.
     if message.token or Erasure.objects.filter(started_at__gte=failed_at).exists():
         return failed_at
-    return None
+    return None  # The task may have started too long ago for alerts to notice the failure.
 
 
 def _update_sightings(arrival: Arrival, match: Match) -> Sightings | None:
@@ -458,10 +480,10 @@ def _update_sightings(arrival: Arrival, match: Match) -> Sightings | None:
         return None
     delivery_count = _count_deliveries(arrival.message, arrival.side)
     if letter is None:
-        # `Sightings.load` assumes a first report without a token, so that need not be stored. A new letter can have a
-        # token if the token's own letter has been purged.
+        # A first report without a token or a count need not be stored, because `Sightings.load` defaults to it.
         if not token and not delivery_count:
             return None
+        # A new letter's message can have a token, for example if that token's own letter has been purged.
         sightings = Sightings().add(arrival.side, token, 1)
     elif match.counterpart:
         sightings = letter.sightings.pair(match.counterpart, arrival.import_key)

@@ -47,7 +47,7 @@ def store_or_salvage(connector: Connector, messages: Sequence[ImportedMessage]) 
         if isinstance(error, Error) and not is_data_error:
             raise  # The message is not the cause, so it stays in its source.
         problem = mask_and_truncate(f"{type(error).__name__}: {error}".partition("\n")[0], 500)
-    if half := len(messages) // 2:
+    if half := len(messages) // 2:  # There are several messages, so try each half by itself.
         return store_or_salvage(connector, messages[:half]) + store_or_salvage(connector, messages[half:])
     log.error("message_salvaged", connector=connector.name, error=problem)
     return [stored for part in _split(messages[0], problem) for stored in store_messages(connector, [part])]

@@ -62,8 +62,8 @@ class Sightings(NamedTuple):
 
     Attributes:
         unpaired: The failures that only the worker or only the broker has reported so far.
-        paired: The `Arrival.import_key` of each report that completed a pair. Such a report creates no occurrence, so
-            its key is kept here to recognise a repeated import.
+        paired: The unique key (`Arrival.import_key`) of each report that completed a pair. Such a report is not stored
+            as a failure of its own, so its key is kept here to recognise a repeated import.
         delivery_counts: A count for each message that the broker may have delivered more than once. Its JSON key is
             "tallies".
     """

@@ -2,6 +2,13 @@
 
 `matching.py` decides which letter each message belongs to, and `rows.py` builds the values to store. This module takes
 the locks, writes the rows, and then runs the follow-up steps, such as importing notes and updating warnings.
+
+A message is looked up by its *source ID*, which is its ID in the source, converted to a UUID. If a different message
+already has that ID, the letter is stored under a *fallback ID*, which also depends on the message's digest.
+
+`connector.kind` decides which letters a connector may change. A *trusted* connector is a broker's dead-letter queue, or
+a worker with access to the database. A trusted worker may also change a broker's letter for the same Celery task, and
+vice versa. Sources that report over HTTP or through files are untrusted, and change only their own letters.
 """
 
 import json
@@ -61,6 +68,7 @@ class ImportOutcome(StrEnum):
 _OUTCOMES = {
     Effect.CREATE: ImportOutcome.CREATED,
     Effect.REOPEN: ImportOutcome.REOPENED,
+    # The other side has already reported this failure, so it does not count again.
     Effect.PAIR: ImportOutcome.DUPLICATE,
 }
 
@@ -84,6 +92,7 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     if not messages:
         return []
     builder = RowBuilder(connector)
+    # An `Arrival` is a message together with the IDs and the digest by which its letter is found.
     arrivals = [Arrival.build(message, connector.kind) for message in messages]
     # Fill the builder's cache of errors before locking. This is the slow part, and other sources may need the locks.
     for arrival in arrivals:
@@ -91,7 +100,7 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     lock_imports(connector, messages)
     tokens = find_tokens((message.token for message in messages), connector)
     arrivals = [arrival._replace(token=tokens.get(parse_token(arrival.message.token))) for arrival in arrivals]
-    # An untrusted source may not change a broker's letter for the same task, so it gets its own, with a warning.
+    # An untrusted source may not change a broker's letter for the same task, so warn that there will be two.
     copy_indexes = [] if connector.kind.is_trusted else _find_broker_copies(arrivals)
     for index in copy_indexes:
         message = arrivals[index].message
@@ -107,8 +116,8 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     )
     successes = MessageSuccess.objects.filter(source_id__in=[arrival.source_id for arrival in arrivals])
     succeeded = set(successes.values_list("source_id", flat=True))
-    # Update warnings and statuses from earlier reports. A new letter has such reports only if it is a crash, or if a
-    # success with its ID is known.
+    # Update warnings and statuses from what is already known about the letters' deliveries. For a new letter, something
+    # can be known only if its message is a crash, or if a success with its ID has been reported.
     evidence.settle(
         {
             result.dead_letter_id
@@ -123,8 +132,10 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     store_triage(connector.name, triage)
 
     letter_ids = list(dict.fromkeys(result.dead_letter_id for result in results.values()))
-    # Extract the letters' subjects, and purge the letters whose subjects have had their personal data erased.
+    # Find each letter's subjects, such as its customer. A letter is purged if a subject's data has been erased.
     scan.apply_on_arrival(letter_ids)
+    # A new letter is also purged if its message was sent before the erasure, because its stored failure time may be
+    # later than the real one.
     sent_at = {
         result.dead_letter_id: time
         for index, result in results.items()
@@ -135,9 +146,9 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     counts = Counter(result.outcome for result in results.values())
     if stored := len(messages) - counts[ImportOutcome.DUPLICATE]:
         execute(_COUNT_IMPORTS_SQL, [connector.name, stored])
-        hooks.wake()
+        hooks.wake()  # Run the application's dead-letter hooks.
     if counts[ImportOutcome.REOPENED]:
-        wakeups.wake_dispatcher()
+        wakeups.wake_dispatcher()  # A recovery run may be waiting for the results of these letters.
     return [results[index] for index in range(len(messages))]
 
 
@@ -155,7 +166,9 @@ def _store_one_per_letter(builder: RowBuilder, arrivals: dict[int, Arrival]) -> 
     changed_ids: set[UUID] = set()
     for index, arrival in arrivals.items():
         match = matcher.match(arrival)
+        # A letter that does not exist yet has no id, so its source ID stands in.
         key = match.letter.id if match.letter else match.source_id
+        # The failure is already stored, or a later event has made it obsolete.
         if match.effect is Effect.IGNORE:
             results[index] = StoredMessage(key, ImportOutcome.DUPLICATE)
             continue
@@ -180,12 +193,11 @@ def _store_one_per_letter(builder: RowBuilder, arrivals: dict[int, Arrival]) -> 
 def _must_end_pass(connector: Connector, match: Match, changed_ids: set[UUID]) -> bool:
     """Return True if this message and all later ones must wait for the next pass over the batch.
 
-    Suppose that the messages A and B have the same ID, and are followed by C. This pass creates a letter for A, so B
-    has to wait for the next pass, where it may get a letter of its own. C must wait too, or its letter would be created
-    before B's. Workers' reports are exempt, because their order does not matter.
-
-    `changed_ids` has the source IDs of the letters that this pass creates, and the ids of those that it updates.
+    This keeps new letters in the order of their messages. Suppose that A and B have the same ID, and C follows them.
+    This pass creates a letter for A, so B waits for the next pass, where it may get a letter of its own. C must wait
+    too, or its letter would be created before B's. Workers' reports are exempt, because their order does not matter.
     """
+    # `changed_ids` includes the source ID of each letter that this pass is about to create.
     return match.letter is None and match.source_id in changed_ids and not connector.kind.is_worker
 
 
@@ -212,7 +224,7 @@ def _write_rows(
         fetch_all("SELECT deadletters_pair_sightings(%s)", [json.dumps(pairs, default=str)])
     if stray_tokens:
         fetch_all("SELECT deadletters_record_other_letters(%s)", [json.dumps(stray_tokens, default=str)])
-        wakeups.wake_dispatcher()
+        wakeups.wake_dispatcher()  # The recovery of each token now counts as failed in its run.
 
 
 def lock_imports(connector: Connector, messages: Sequence[ImportedMessage]) -> None:
@@ -222,8 +234,9 @@ def lock_imports(connector: Connector, messages: Sequence[ImportedMessage]) -> N
     """
     erased.lock_erasures(is_shared=True)
     execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_import'), hashtext(%s))", [connector.name])
-    # A broker can report the same task as any worker, so its lock is exclusive. The workers of two sources never report
-    # the same task, so they share the lock.
+    # The first import lock covers one source. The second covers Celery tasks, which a worker and a broker can both
+    # report. Workers take it in shared mode, because the workers of two sources never report the same task. A broker
+    # takes it exclusively, but only if its batch has a Celery task.
     if connector.kind.is_worker:
         execute("SELECT pg_advisory_xact_lock_shared(hashtext('deadletters_import_tasks'))")
     elif any(identify_broker_task(message, connector.kind) for message in messages):
@@ -248,7 +261,7 @@ def find_succeeded_letters(connector: Connector, successes: Sequence[Success]) -
         get_fallback_id(get_source_id(success.identity), success.digest) for success in successes if success.digest
     ]
     sources = Q(source_table=connector.name)
-    if connector.kind is SourceKind.WORKER:
+    if connector.kind is SourceKind.WORKER:  # A trusted worker's success also applies to a broker's letter.
         sources |= Q(origin__side=Side.BROKER)
     letters = DeadLetter.objects.filter(sources, pk__in=_find_imported(source_ids))
     return list(letters.values_list("pk", flat=True))

@@ -7,8 +7,9 @@ Two different calls can have the same message ID, so a success is stored in up t
 
 - The first row is keyed by the message's ID alone. It shows that some call with this ID has succeeded.
 - The second row is written if the report has a digest of the call, or says that the task logged a problem. Its key
-  includes those details, and the time of the success is stored there. The success of one call therefore never
-  overwrites the success of another.
+  includes those details, so the success of one call never overwrites the success of another.
+
+The time of the success goes into the second row if there is one, and otherwise into the first.
 """
 
 from collections.abc import Iterable, Sequence
@@ -62,7 +63,7 @@ def save_successes(source: str, successes: Sequence[Success]) -> None:
     for success in successes:
         key = get_source_id(success.identity)
         if success.digest or success.has_logged_problem:
-            reported.append((key, None))
+            reported.append((key, None))  # The first row gets no time from this report.
             key = _get_key(key, success.digest, has_logged_problem=success.has_logged_problem)
         # A success from the future would close the letters of later failures.
         is_future = success.succeeded_at and success.succeeded_at > now + MAX_CLOCK_SKEW
@@ -95,6 +96,6 @@ def find_successes(messages: Iterable[tuple[UUID, str]]) -> dict[tuple[UUID, str
         successes[source_id, digest] = {
             source: SuccessTimes(*(times.get((source, key)) for key in own_keys))
             for source in sources
-            if (source, source_id) in times
+            if (source, source_id) in times  # Every success writes the row that is keyed by the ID alone.
         }
     return successes

@@ -20,8 +20,8 @@ MAX_ACTOR_LENGTH = 200
 def store_triage(source: str, triage_by_letter: Mapping[UUID, Triage]) -> None:
     """Copy to letters the holds and notes that operators have added in the source system since the last import.
 
-    Each letter's `origin` remembers the values that were last imported, and unchanged values are skipped. An import
-    therefore does not undo an operator's actions in the dashboard.
+    Each letter's JSON field `origin` remembers the hold and a hash of the note from the last import. Unchanged values
+    are skipped, so that an import does not undo an operator's actions in the dashboard.
 
     Removing a hold in the source system does not release the letter, because an operator may have confirmed the hold in
     the dashboard.
@@ -44,6 +44,8 @@ def store_triage(source: str, triage_by_letter: Mapping[UUID, Triage]) -> None:
             held_ids.append(letter_id)
 
     if held_ids:
+        # Hold the letters as an operator would. A letter that is already held is included, so that a hold from a policy
+        # or a failure group becomes the letter's own.
         DeadLetter.objects.filter(pk__in=held_ids, recovery_status__in=(OPEN, HELD)).update(
             recovery_status=HELD,
             operator_disposition=Disposition.HOLD_INDEFINITELY,
@@ -57,6 +59,6 @@ def store_triage(source: str, triage_by_letter: Mapping[UUID, Triage]) -> None:
 
 def _add_note(letter_id: UUID, text: str, author: str) -> None:
     text, author = excerpt(text.strip(), MAX_NOTE_LENGTH), excerpt(author, MAX_ACTOR_LENGTH)
-    DeadLetter.objects.filter(pk=letter_id).record_operator(author, text)
+    DeadLetter.objects.filter(pk=letter_id).record_operator(author, text)  # Sets the last operator and note.
     if text:
         Note.objects.create(dead_letter_id=letter_id, text=text, author=author)

@@ -146,7 +146,7 @@ class KafkaConnector(BrokerConnector):
         }
         custom_format = CustomFormat(header_names, envelope_reader, keep=get_application_headers)
         super().__init__(name, list(self.consumers), None, list(self.replay_groups), custom_format)
-        self.rules_digest = get_digest(self.consumers)
+        self.rules_digest = get_digest(self.consumers)  # Stored with each route, to detect a change of `topics`.
 
     def count_pending(self, cursor: Any) -> int:
         return self._open_reader(cursor).count_pending()
@@ -157,6 +157,7 @@ class KafkaConnector(BrokerConnector):
             for records in batches:
                 messages = [self._convert(record, pairs, reader) for record, pairs in records]
                 yield Batch(messages=_warn_of_copies(messages), cursor=reader.cursor, warnings=reader.warnings)
+        # End with an empty batch, so that the cursor and the warnings are saved even if there were no records.
         yield Batch(cursor=reader.cursor, warnings=reader.warnings, is_incomplete=reader.has_open_transaction)
         if reader.errors:  # Raise only now, so that an unreadable topic does not block the others.
             raise ConnectorError(" ".join(reader.errors))
@@ -186,7 +187,8 @@ class KafkaConnector(BrokerConnector):
         diagnosis = diagnose(names, latest_headers, value).add(reading)
         recovery = _read_recovery(latest_headers)
         headers = {name: header for name, header in headers.items() if name not in _OWN_HEADERS}
-        # A consumer with a custom format may drop our headers, so any failure in a replay topic counts as a recovery.
+        # A recovery is normally recognised by its `LETTER_HEADER`. A consumer with a custom format may drop that
+        # header, so any failure that it reports in a replay topic counts as a recovery too.
         is_replayed = reading.is_custom and diagnosis.topic in self.replay_groups
         properties = _build_properties(record, diagnosis, is_recovery=is_replayed or recovery is not None)
         if properties.get("may_be_deletion"):
@@ -196,10 +198,13 @@ class KafkaConnector(BrokerConnector):
 
         _timestamp_type, timestamp = record.timestamp()
         position = f"{topic}/{record.partition()}/{record.offset()}"
-        # A recreated topic reuses offsets, so add the topic's ID and the record's timestamp to make this unique.
+        # `occurrence` identifies this dead-letter record, so that importing it twice has no effect. It includes the
+        # topic's ID and the timestamp, because a recreated topic reuses offsets.
         occurrence = f"{reader.topics[topic]['id']} {position} {timestamp}"
         consumer = self._find_consumer(properties)
         original = _identify_original(record, diagnosis, application_headers, consumer)
+        # Failures with the same identity and variant share a letter. If the original record cannot be identified, use
+        # the dead-letter record's own position, which no other failure has.
         identity, variant = original or (position, occurrence)
         # The topic that the consumer reads. For a replayed record, use the consumer's original topic.
         consumer_queue = diagnosis.topic or topic
@@ -222,6 +227,7 @@ class KafkaConnector(BrokerConnector):
             failed_at=_choose_failure_time(record, diagnosis, reader),
             sent_at=parse_epoch(timestamp),
             attempts=diagnosis.attempts,
+            # Letters of one stream are recovered in order, so this keeps the order of each key.
             stream=None if key is None else f"{consumer_queue} {key.hex()}",
             imported_from=topic,
             warnings=[*route.warnings, *warnings],
@@ -229,6 +235,7 @@ class KafkaConnector(BrokerConnector):
         message = _ignore_original_topic(reading, consumer).complete(message, application_headers)
         if recovery:
             message = self._link_to_letter(message, recovery, diagnosis, latest_headers)
+        # A reference has only the position of the original record, so there is no key or value to send again.
         if diagnosis.is_reference:
             reason = "Its share group did not copy the record's key and value to the dead-letter topic."
             return replace(message, destination=None, route=None, unrecoverable_reason=reason, warnings=())
@@ -237,7 +244,7 @@ class KafkaConnector(BrokerConnector):
     def _unwrap(self, record: "Message", pairs: Pairs) -> Reading:
         """Apply the `header_names` and `envelope_reader` options to a record, and return the result.
 
-        If the record wraps the original message, its key and value are replaced in place by the original ones.
+        If the record is an envelope around the original message, this also sets the original key and value on `record`.
         """
         readable = [(name, to_readable(header)) for name, header in pairs]
         value = record.value()
@@ -253,8 +260,8 @@ class KafkaConnector(BrokerConnector):
         """Link a failed recovery to its existing letter, by returning `message` with that letter's token and identity.
 
         The recovery's headers alone are no proof. A consumer can copy them to other records, and another consumer group
-        can fail on the same record. The key, topic and group must therefore match too. On a mismatch, `message` is
-        returned unchanged.
+        can fail on the same record. So `message` is returned unchanged if its key, topic or consumer group differs from
+        the recovery's.
 
         Args:
             message: The newly imported failure.
@@ -283,7 +290,8 @@ class KafkaConnector(BrokerConnector):
             return message
         if isinstance(token := headers.get(TOKEN_HEADER), str):
             message = replace(message, token=token)
-        # If the topic is unknown, keep the new identity. The letter then matches only if its body is the same.
+        # Without a topic, this may still be another record with copied headers, so `message` keeps its own identity.
+        # The token then links it to the letter only if the two have the same body.
         if not diagnosis.topic:
             return message
         return replace(message, identity=recovery.identity, type=recovery.type)
@@ -298,6 +306,8 @@ class KafkaConnector(BrokerConnector):
         """Return `route` with the destination that the `topics` option gives for the record's consumer, if any.
 
         The topic in the record's own headers is never used as the destination, because any producer can write headers.
+
+        In the result, `configured` is the destination or "", and `doubt` is a warning for the operator or "".
         """
         route = route._replace(configured="", doubt="", rules_digest=self.rules_digest)
         consumer = None if properties.get("may_be_deletion") else self._find_consumer(properties)
@@ -330,9 +340,11 @@ class KafkaConnector(BrokerConnector):
 
         Return None if the `topics` option does not allow that destination for the letter with these `properties`.
         """
+        # A replay topic has one group. It is allowed if the letter failed in that group, or names no group.
         if group := self.replay_groups.get(destination):
             return group if properties.get("consumer_group", group) == group else None
         consumer = self._find_consumer(properties)
+        # The only other allowed destination is the original topic of a consumer that sets `use_original_topic`.
         return consumer.group if consumer and consumer.destination == destination else None
 
     def accepts_receipt(self, destination: str, properties: Mapping[str, Any], consumer_group: str) -> bool:
@@ -350,6 +362,7 @@ class KafkaConnector(BrokerConnector):
         recovery_headers = {TOKEN_HEADER: message.token, GROUP_HEADER: group, LETTER_HEADER: json.dumps(recovery)}
         application_headers = get_application_headers(message.headers)
         headers = to_pairs(application_headers | recovery_headers, properties.get("header_order", ()))
+        # A tombstone is stored with an empty body. Send it as a tombstone again, unless it has been given a body.
         value = None if properties.get("is_tombstone") and not message.body else message.body
         try:
             kafka.get_producer(self.servers, self.client).send(topic, key=key, value=value, headers=headers)
@@ -366,6 +379,7 @@ class KafkaConnector(BrokerConnector):
         pairs = to_pairs(message.headers, properties.get("header_order", ()))
         readable = [(name, to_readable(value)) for name, value in pairs]
         consumers = self.consumers.get(str(properties.get("topic")), ())
+        # Besides the destination itself, the message may name these topics as the place where it failed.
         origins = [consumer.topic for consumer in consumers if consumer.destination == message.destination]
         reading = self.custom_format.read_letter(message, to_bytes(properties.get("key")), readable, origins)
         if not reading.is_custom:
@@ -393,6 +407,8 @@ def _identify_original(
     group = diagnosis.group or (consumer.group if consumer else "")
     if not (group and is_topic_name(diagnosis.topic)) or None in (diagnosis.partition, diagnosis.offset):
         return None
+    # Use the original record's timestamp, which is the same for all copies. With `has_failure_time`, the dead-letter
+    # record has the time of the failure instead, so take the original timestamp from the headers.
     timestamp = diagnosis.timestamp if diagnosis.has_failure_time else record.timestamp()[1]
     # The identity is the original "topic/partition/offset". That alone could match a different record, because any
     # producer can write these headers and a recreated topic reuses offsets. The variant tells such records apart.
@@ -447,8 +463,8 @@ def _choose_failure_time(record: "Message", diagnosis: Diagnosis, reader: Reader
     now = time.time()
     _timestamp_type, milliseconds = record.timestamp()
     partition = str(record.partition())
-    # A record that is imported a second time also uses its timestamp. Its subject's data may have been erased since the
-    # first import. With the current time, the record would look like a new failure, and bring that data back.
+    # Also use the timestamp for a record that may have been imported before. Its personal data may have been erased
+    # since. With the current time, the record would look newer than the erasure, and bring that data back.
     uses_timestamp = diagnosis.has_failure_time or reader.may_have_imported(record)
     seconds = min(milliseconds / 1000, now) if uses_timestamp and milliseconds > 0 else now
     cursor = reader.topics[str(record.topic())]
@@ -469,10 +485,10 @@ def _read_recovery(headers: Mapping[str, Any]) -> _Recovery | None:
 
 
 def _ignore_original_topic(reading: Reading, consumer: ListedConsumer | None) -> Reading:
-    """Return `reading` without its `origin` if that origin is the consumer's original topic.
+    """Return `reading` with an empty `origin` if the record says that it failed in the consumer's original topic.
 
-    A recovered record fails in the replay topic, but a team's dead-letter code may still report the original topic. The
-    import would see the mismatch, and would not recognise the record as a failed recovery.
+    For example, a recovery fails in "orders-replay", but the team's dead-letter code always reports "orders". If that
+    origin were kept, it would differ from the letter's destination, and the record would not be matched to the letter.
     """
     return replace(reading, origin="") if consumer and reading.origin == consumer.topic else reading
 

@@ -87,7 +87,8 @@ class Diagnosis:
     def add(self, reading: Reading) -> "Diagnosis":
         """Return a copy with the error and origin from a custom format, which override those from framework headers.
 
-        `reading` is the result of the connector's `header_names` and `envelope_reader` options.
+        `reading` is the result of the connector's `header_names` and `envelope_reader` options. With a custom format,
+        the dead-letter record's timestamp is taken to be the time of the failure.
         """
         if not reading.is_custom:
             return self
@@ -181,7 +182,7 @@ def diagnose(names: Sequence[str], latest: Mapping[str, Any], value: bytes | Non
     if prefix == _CONNECT:
         connector = get_text(latest, f"{prefix}connector.name")
         failure = _read_exception(latest, f"{prefix}exception.", "class.name")
-        group = f"connect-{connector}" if connector else ""
+        group = f"connect-{connector}" if connector else ""  # Kafka Connect's default name for the group.
         return Diagnosis(failure=failure, group=group, **origin)
     if prefix == _STREAMS:
         return Diagnosis(failure=_read_exception(latest, prefix, "exception"), **origin)

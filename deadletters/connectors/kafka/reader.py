@@ -91,7 +91,7 @@ class TopicCursor(TypedDict):
         last_records: The `RecordPosition` of the last record that was read from each partition.
         leader_epochs: The leader epoch of each partition when it was last read to its end.
         rewound_from: The `RecordPosition` that each partition had reached before its latest rewind.
-        failed_at: The latest time of a failure in each partition, in seconds since the epoch.
+        failed_at: The failure time that was given to each partition's last imported record, as a Unix time.
     """
 
     id: str
@@ -129,6 +129,7 @@ class Reader:
         self._starts: dict[Partition, int] = {}
         """The earliest offset that Kafka still has in each partition."""
         self._leader_epochs: dict[Partition, int | None] = {}
+        """The current leader epoch of each partition, as Kafka reported it to `find_pending`."""
         self._unverified: dict[Partition, RecordPosition] = {}
         """The last imported record of each partition. It is removed once it has been fetched again and compared."""
         self._connection_errors = ConnectionErrors()
@@ -293,6 +294,7 @@ class Reader:
         if not saved:
             return False
         last = RecordPosition(*saved)
+        # A record is new if it lies beyond the old position, or if a later leader has written it at a reused offset.
         return (record.offset() or 0) <= last.offset and (record.leader_epoch() or 0) <= (last.leader_epoch or 0)
 
     def _read_batch(self, consumer: Consumer, batch_size: int) -> list[Record]:
@@ -333,8 +335,9 @@ class Reader:
         leader_epoch = event.leader_epoch() if is_record else self._leader_epochs[partition]
         position = RecordPosition(offset, leader_epoch)
         last = self._unverified.pop(partition, None)
-        # Compare epochs, not offsets. Compaction may have removed the last imported record, which is harmless. Only a
-        # different leader can have reused its offset.
+        # The first event of a partition should be the last imported record, `last`. If its leader epoch differs, a new
+        # leader has reused that offset. A different offset alone is harmless, because compaction may have removed the
+        # record.
         if last and position.leader_epoch != last.leader_epoch:
             self._add_loss(
                 f'Partition {number} of "{topic}" no longer has the last record that was imported, and other '

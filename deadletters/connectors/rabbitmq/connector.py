@@ -11,6 +11,14 @@ discards the message at the limit. There are two precautions:
 Recovering (`redeliver`) publishes through the default exchange, so that only the failed queue gets the message. It
 keeps the original routing keys where possible, because they may be needed to dead-letter the message again.
 `_plan_route` chooses the keys during the import, and `_publish` explains how they are sent.
+
+Three objects describe an imported message:
+
+- `Reading`: the original message, extracted from a team's *custom format* for dead letters. For example, the body may
+  be an *envelope* that wraps the original. The options `header_names` and `envelope_reader` describe that format.
+- `Diagnosis`: the error, queue and routing keys that the message's headers record.
+- `Route`: the candidates for the letter's destination. The queue where the message failed comes first, then the queue
+  from the `destinations` option, and then a guess.
 """
 
 import os
@@ -110,10 +118,13 @@ class _Delivery:
 
     Attributes:
         tag: The delivery tag with which the message is acknowledged.
-        is_repeat: True if the message was delivered before, normally to an earlier import. RabbitMQ 4 also counts
-            deliveries from the quorum queue where the message failed.
-        delivery_count: How often the message was returned to a quorum queue unacknowledged. RabbitMQ 4 includes the
-            returns to the queue where it failed.
+        is_repeat: True if the message was delivered before, normally to an earlier import. Every type of queue reports
+            this. It is also True for a copy from `_move_to_end`.
+        delivery_count: How often the message was returned unacknowledged. Only a quorum queue counts this, and a copy
+            from `_move_to_end` starts at zero.
+
+    On RabbitMQ 4, `is_repeat` and `delivery_count` also reflect deliveries from the quorum queue where the message
+    failed.
     """
 
     queue: str
@@ -220,10 +231,11 @@ class _Session:
         headers, properties = wire.decode_properties(encoded)
         count = headers.get("x-delivery-count")
         if headers.get(wire.UNREADABLE_HEADER) == encoded:
-            # The delivery count is unreadable too, so assume a risky one. A redelivered message is then replaced by a
-            # copy, whose properties can be read.
+            # The properties could not be decoded, so the delivery count is unknown. Assume a risky count. If the
+            # message is a redelivery, the import then replaces it with a copy whose properties can be read.
             count = RISKY_DELIVERY_COUNTS.start
             properties = {"delivery_mode": 2}  # Persistent
+        # A copy from `_move_to_end` carries the exchange and routing key of the message that it replaced.
         match headers.pop(REQUEUED_HEADER, None):
             case [str(exchange), str(routing_key)]:
                 is_repeat = True
@@ -255,9 +267,9 @@ class _Backlog:
 
     Attributes:
         remaining: How many more messages to take. It is None until the queue's length has been read.
-        repeat_batch_size: A redelivered message ends its batch if the batch has at least this many messages. That
-            message may have made an earlier import fail. If this import fails too, the delivery count of every message
-            in the batch rises. To limit that damage, the size starts at one, and doubles with each batch.
+        repeat_batch_size: A smaller batch limit, which is checked after each redelivered message. That message may have
+            made an earlier import fail, and another failure would raise the delivery count of its whole batch. The
+            limit starts at one, and doubles with each batch.
         consumers: The number of other consumers, whose unacknowledged messages an import cannot see.
     """
 
@@ -350,6 +362,7 @@ class RabbitMQConnector(BrokerConnector):
                     while backlogs:
                         backlog = backlogs.popleft()
                         yield from self._fetch_batch(session, backlog, unsettled)
+                        # Another consumer may be holding messages that this import has not seen.
                         is_complete &= not backlog.consumers
                         if backlog.remaining:
                             backlogs.append(backlog)
@@ -386,13 +399,13 @@ class RabbitMQConnector(BrokerConnector):
     def _fetch_batch(self, session: _Session, backlog: _Backlog, unsettled: Counter[str]) -> Iterator[Batch]:
         """Take the next messages of a queue, and yield them as at most one `Batch`.
 
-        `unsettled` counts, by checksum, the messages that are stored but not acknowledged. This adds the batch's
-        messages to it. Acknowledging the batch removes them again.
+        `unsettled` counts, by checksum, the messages that are stored but not acknowledged. It is updated in place: the
+        batch's messages are added now, and removed when the batch is acknowledged.
         """
         if backlog.remaining is None:
             backlog.measure(session)
         deliveries = self._take_batch(session, backlog)
-        # The caller calls `acknowledge` once it has stored the batch, which empties this list.
+        # `acknowledge` empties this list. The caller calls it after storing the batch.
         unstored = list(deliveries)
         checksums = Counter(delivery.checksum for delivery in deliveries)
 
@@ -406,6 +419,7 @@ class RabbitMQConnector(BrokerConnector):
                 session.wait_for_consumers(backlog.queue, backlog.consumers, seconds=ACK_TIMEOUT_SECONDS)
             unsettled.subtract(checksums)
 
+        # If the queue has another consumer, even an empty batch is yielded, to carry `consumer_warning`.
         if not (deliveries or backlog.consumers):
             return
         queue = backlog.queue
@@ -468,7 +482,7 @@ class RabbitMQConnector(BrokerConnector):
         """
         session.ping()  # If the channel was closed, the broker has already taken the message back.
         headers = {name: value for name, value in delivery.headers.items() if name != "x-delivery-count"}
-        headers.pop("CC", None)
+        headers.pop("CC", None)  # RabbitMQ would also deliver the copy to the queues that CC names.
         headers[REQUEUED_HEADER] = [delivery.exchange, delivery.routing_key]
         try:
             self._publish(delivery.body, headers, delivery.properties, delivery.queue)
@@ -498,6 +512,8 @@ class RabbitMQConnector(BrokerConnector):
 
         Any sender can write these values, so a queue that the connector's options do not list is marked as a guess.
         """
+        # `origin` is the queue where the message says that it failed. A dead-letter queue (`self.queues`) is ignored.
+        # If `origin` differs from the diagnosed queue, start a new diagnosis, without that queue's routing keys.
         if reading.origin and reading.origin not in self.queues and reading.origin != diagnosis.queue:
             diagnosis = Diagnosis(failure=diagnosis.failure, type=diagnosis.type, queue=reading.origin)
             if reading.origin not in self.list_queues():
@@ -524,19 +540,22 @@ class RabbitMQConnector(BrokerConnector):
         if wire.UNREADABLE_HEADER in headers:
             destination = ""
             reason = "Its AMQP properties could not be decoded."
+        # `header_types` has the AMQP types of the headers (see `wire`). Keep only those that a recovery will send.
         if types := remove_failure_headers(properties.pop("header_types", {})):
             properties["header_types"] = types
         routing, warnings = _plan_route(session, delivery, diagnosis, destination)
         properties |= routing
         warnings = [*route.warnings, *warnings]
         contents = _read_contents(delivery, properties, destination or queue)
+        # `identify_task` cannot read a task's name from a body such as a pickle. The import then cannot merge this
+        # failure with the worker's report of it.
         if contents.is_task and not identify_task(contents.headers, delivery.body, properties.get("content_type")):
             warnings.append(UNPAIRED_TASK_WARNING)
         if may_be_stored:
             warnings.append(REPEAT_WARNING)
-        # Decide whether the import should look for an existing copy of this failure. A failure time identifies a copy
-        # exactly, so it is safe to look for any redelivered message. Without that time, look only if an interrupted
-        # import may have stored the message.
+        # Decide whether the import should check that this failure is not stored already:
+        # - With a failure time, which identifies the failure exactly, check every redelivered message.
+        # - Without one, check only a message that an interrupted import may have stored.
         may_be_duplicate = delivery.is_repeat if diagnosis.failed_at else may_be_stored
         return ImportedMessage(
             body=contents.body,
@@ -555,6 +574,8 @@ class RabbitMQConnector(BrokerConnector):
             failure=diagnosis.failure,
             reason=diagnosis.reason,
             failed_at=diagnosis.failed_at,
+            # Without a failure time, the time of sending shows whether the message predates an erasure of personal
+            # data.
             sent_at=None if diagnosis.failed_at else parse_epoch(properties.get("timestamp")),
             attempts=diagnosis.attempts,
             imported_from=queue,
@@ -564,23 +585,28 @@ class RabbitMQConnector(BrokerConnector):
     def redeliver(self, message: Redelivery) -> None:
         """Send a letter to its destination queue, with a recovery token and without the headers of earlier failures.
 
-        The message keeps its original routing keys where possible. Celery and Dramatiq tasks get their retry count
-        reset.
+        Celery and Dramatiq tasks get their retry count reset. The routing keys depend on the letter:
+
+        - Normally, they are the `routing_keys` property, which `_plan_route` stored during the import.
+        - A *rerouted* letter has a destination that an operator has chosen, or that has changed since the import. The
+          stored keys were chosen for the old destination, so the keys in the letter's headers are preferred.
+        - A letter from a file may have no stored keys. It uses those in its headers, if it returns to the queue where
+          it failed.
         """
         message = self._read_letter(message)
         headers = remove_failure_headers(message.headers) | {TOKEN_HEADER: message.token}
-        headers.pop("CC", None)
+        headers.pop("CC", None)  # RabbitMQ would also deliver the message to the queues that CC names.
         properties = dict(message.properties)
-        # Read the original route from the headers. Report a consumer for the destination, so that `diagnose` does not
-        # mistake it for a queue that only delays retries.
+        # Read the original route from the headers. Pretend that the destination has a consumer, so that `diagnose` does
+        # not mistake it for a queue that only delays retries.
         diagnosis = diagnose(message.headers, "", count_consumers=lambda queue: int(queue == message.destination))
-        # Normally, use the keys that `_plan_route` stored during the import. They were chosen for the destination at
-        # that time, so a rerouted letter prefers the keys in its headers.
         keys = properties.get("routing_keys", ())
+        # A key is unsafe if a queue has that name. The import has dropped such keys, and warned of it. If a stored key
+        # has become unsafe since, `_publish` must refuse the message instead of silently dropping the key.
         is_planned = "routing_keys" in properties and not message.is_rerouted
         if message.is_rerouted:
             keys = diagnosis.routing_keys or keys
-            headers.pop(ROUTING_HEADER, None)
+            headers.pop(ROUTING_HEADER, None)  # An earlier recovery's exchange and key lead to the old queue.
         # From here on, the recorded route applies only if the letter returns to the queue where it failed.
         diagnosis = diagnosis if diagnosis.queue == message.destination else Diagnosis()
         if "routing_keys" not in properties:  # The letter has no planned route, as when it comes from a file.
@@ -592,15 +618,18 @@ class RabbitMQConnector(BrokerConnector):
             headers = restart_task(headers) | {RECOVERED_TASK_HEADER: task_id}
             properties["expiration"] = None
             # Celery sends a retry to the queue that the routing key names, so the destination must be the first key.
-            # Our worker client restores the original exchange and key from `ROUTING_HEADER`.
             keys = [message.destination, *keys]
+            # Save the original exchange and key in `ROUTING_HEADER`, from which Deadletters' client restores them in
+            # the worker. Skip the default exchange (""), and the exchanges with which Celery delays tasks.
             if diagnosis.routing_keys and diagnosis.exchange and not diagnosis.exchange.startswith("celery_delayed_"):
                 headers[ROUTING_HEADER] = {"exchange": diagnosis.exchange, "routing_key": diagnosis.routing_keys[0]}
+        # An edited message gets a new ID (see `_ID_HEADERS`), and no longer names the original sender in `user_id`.
         if message.is_edited:
             properties |= {"message_id": str(message.id), "user_id": None}
             headers |= {name: str(message.id) for name in _ID_HEADERS if name in headers}
         body = message.body
         if not task_id and (actor_message := dramatiq.parse_message(body)):
+            # Dramatiq keeps the retry count, the token and the queue's name in the body.
             body = actor_message.restart(message.token, message.destination if message.is_rerouted else "")
         self._publish(body, headers, properties, message.destination, keys, requires_keys=is_planned)
 
@@ -631,9 +660,11 @@ class RabbitMQConnector(BrokerConnector):
         """Publish a message to exactly one queue, and wait for the broker's confirmation.
 
         This uses the default exchange, because the original exchange could also route copies to queues whose consumers
-        have already succeeded. The default exchange routes by the BCC header as well as by the routing key. The message
-        can therefore keep its original `keys`, and reach `queue` through BCC. The consumer sees the first key, and a
-        dead-letter exchange routes by all of them.
+        have already succeeded.
+
+        The message keeps its original routing `keys`, and reaches `queue` through the BCC header. For example, with
+        `keys=["order.paid"]` and `queue="billing"`, the routing key is "order.paid" and BCC is `["billing"]`. The
+        consumer sees only the first key, but a dead-letter exchange routes by all of them.
 
         If one of the `keys` is the name of another queue, that queue would get a copy, so the key is dropped. With
         `requires_keys`, `Terminal` is raised instead. See `Connector.redeliver` for the meaning of the exceptions.
@@ -763,17 +794,22 @@ def _plan_route(
 
     keys = diagnosis.routing_keys
     if not keys and delivery.exchange:
-        # The original key was not recorded. Use the current one, which most ways of moving a message preserve.
+        # The original key was not recorded. Use the current one, which most ways of moving a message preserve. This
+        # does not apply to the default exchange (""), where the current key is just the dead-letter queue's name.
         keys = [delivery.routing_key]
     usable_keys = session.find_usable_keys(keys, destination) if destination else list(keys)
+    # `has_way_back` means that RabbitMQ or a known framework dead-lettered the message, and should do so again.
     warnings = _warn_of_lost_key(delivery, diagnosis, keys, usable_keys) if diagnosis.has_way_back else [PARKED_WARNING]
-    # If the recovery has any key besides the destination's name, that name is an extra key, sent in BCC.
+    # If the recovery keeps an original key, `_publish` adds the destination's name as an extra key. A retry through an
+    # exchange is then routed by that extra key too.
     if set(usable_keys) - {destination} and has_retry_loop(delivery.headers, destination):
         text = (
             f'Recovery adds the routing key "{destination}". If the message is retried through an exchange, other '
             "queues whose bindings match that key get a copy."
         )
         warnings.append(LetterWarning(WarningCode.OTHER, text))
+    # A consumer may retry by publishing to the exchange and key with which it got the message. For a recovery, that is
+    # the default exchange, where any key other than the destination's name reaches no queue.
     retry_headers = [name for name in remove_failure_headers(delivery.headers) if _RETRY_HEADER.search(str(name))]
     if retry_headers and usable_keys and usable_keys[0] != destination and not is_celery_task:
         text = (
@@ -783,10 +819,12 @@ def _plan_route(
         warnings.append(LetterWarning(WarningCode.MAY_NOT_RETURN, text))
 
     route: dict[str, Any] = {"routing_keys": usable_keys}
+    # If the message still has its `expiration`, the recovery is sent with it, so warn. A Celery task needs no warning,
+    # because `redeliver` clears its expiration.
     if "expiration" in delivery.properties and not is_celery_task:
         text = "It can expire in its destination, and is then lost unless that queue dead-letters it."
         warnings.append(LetterWarning(WarningCode.MAY_NOT_RETURN, text))
-    elif diagnosis.expiration:
+    elif diagnosis.expiration:  # RabbitMQ removed the property when it dead-lettered the message, so restore it.
         route["expiration"] = diagnosis.expiration
     return route, warnings
 
@@ -794,13 +832,12 @@ def _plan_route(
 def _warn_of_lost_key(
     delivery: _Delivery, diagnosis: Diagnosis, keys: Sequence[str], usable_keys: Sequence[str]
 ) -> list[LetterWarning]:
-    """Return a list with one warning if a recovery that fails might not return to the dead-letter queue, or else [].
+    """Return a warning if the recovery lacks the routing key that leads back to the dead-letter queue, or else [].
 
-    That can happen if the message needs its original routing key to get there, and the recovery lacks that key. Either
-    the key was not recorded, or it had to be dropped because it may be the name of a queue.
+    Either the original key was not recorded, or it had to be dropped because it may be the name of a queue.
     """
-    # Check whether the message reached the dead-letter queue under its original key, to which Spring adds a prefix. If
-    # not, its queue dead-letters with a fixed key, and the original key does not matter.
+    # The original key matters only if it has routed the message to the dead-letter queue. `endswith` allows for the
+    # prefix that Spring adds. A queue or framework that dead-letters with a fixed key does not need it.
     is_routed_by_key = bool(keys) and delivery.routing_key.endswith(keys[0]) and not diagnosis.is_moved_by_framework
     if not is_routed_by_key:
         return []

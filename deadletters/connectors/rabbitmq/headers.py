@@ -47,8 +47,8 @@ class Diagnosis:
         routing_keys: The key with which the message reached that queue, then its CC keys. Empty if they are unknown.
         expiration: The `expiration` property that RabbitMQ removed when it dead-lettered the message.
         is_moved_by_framework: The framework moves a failed message to a fixed queue, whatever its routing key.
-        has_way_back: A recovery that fails would return to the dead-letter queue, because RabbitMQ or a framework
-            moved the message there.
+        has_way_back: RabbitMQ or a known framework moved the message to the dead-letter queue, so a recovery that fails
+            should return there too.
     """
 
     failure: Failure | None = None
@@ -142,6 +142,7 @@ def _read_deaths(deaths: Sequence[Mapping[str, Any]], count_consumers: CountCons
         return latest
     if earlier := _read_earlier_failure(deaths):
         return earlier
+    # Messages leave a delay queue by expiring, so any other reason, such as a full queue, is the real failure.
     if deaths[0].get("reason") != "expired":
         return latest
     # Treat the queue as a delay queue if its name suggests so, or if the message expired there repeatedly. A repeat
@@ -195,5 +196,6 @@ def _read_spring(
     # Spring records the exchange and routing key. They identify the queue only if the exchange is the default one.
     if headers.get("x-original-exchange") == "" and isinstance(key, str) and count_consumers(key) is not None:
         return replace(diagnosis, queue=key)
+    # Spring's headers do not identify the queue, so use the last one in which `x-death` shows a consumer's failure.
     earlier = _read_earlier_failure(deaths) or Diagnosis()
     return replace(diagnosis, queue=earlier.queue, doubt=earlier.doubt)

@@ -3,7 +3,8 @@
 Reading a slow request body, or waiting for a database lock, blocks a thread. Without a limit, one busy source
 could block every thread and make the dashboard unreachable. Requests over the limit are refused with `SourceBusy`.
 
-The limits apply per process. The stand-alone server does not need them, because it queues a busy source's requests.
+The limits apply per process. The web server of the stand-alone product does not need them, because it queues a busy
+source's requests.
 """
 
 import threading

@@ -113,7 +113,8 @@ def store_batch(source: str, texts: list[str], url: str, *, was_queued: bool, ga
         source: The name of the remote source.
         texts: The JSON text of each record, from `split_records`.
         url: The URL at which the dashboard can later check that this web server is reachable.
-        was_queued: True on the stand-alone server, which limits each source's threads itself. False on plain WSGI.
+        was_queued: True if the stand-alone product's web server has queued the request. That server limits each
+            source's threads itself. False on a plain WSGI server, where `admission` limits them.
         gather: Whether failures may wait briefly, to be committed together with those of other requests.
 
     Returns:
@@ -176,6 +177,7 @@ def _commit_in_turn(source: str, records: list[ParsedRecord], *, was_queued: boo
     elif was_queued:
         committer.commit(records, store, gather=gather)
     else:
+        # On a plain WSGI server, limit the threads that this source blocks, and do not wait for more uploads.
         with admission.limit_imports(source):
             committer.commit(records, store, gather=False)
 
@@ -189,6 +191,7 @@ def _commit_records(source: str, records: list[ParsedRecord], *, lock_seconds: f
     connector = RemoteConnector(source)
     batch = build_batch(records)
     with statement_timeout(TIMEOUT_SECONDS):
+        # Failures and successes need the import lock. If it is taken, wait for it here, with a shorter timeout.
         if (batch.messages or batch.successes) and not try_lock_source(connector):
             try:
                 with statement_timeout(lock_seconds):

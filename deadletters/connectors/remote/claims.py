@@ -9,7 +9,9 @@ The dashboard cannot reach a remote service's broker, so the service's workers p
 3. The worker publishes the tasks, and reports each outcome to `acknowledge`.
 
 A published task can run and report its result before step 3. The recovery is then *overtaken*, and its row is simply
-deleted. A recovery whose lease has expired is never sent again, because the worker may have published it.
+deleted.
+
+If a lease expires, the recovery is never handed to another claim, because the worker may have published it.
 
 Rows are updated with the drainer's own code: a `Delivery` wraps a leased row, a `Result` describes its outcome, and
 `record.write` saves the results. All functions run in the caller's transaction, and lock letters before outbox rows.
@@ -92,6 +94,9 @@ def claim(
 
     Repeating a claim is safe: a `claim_id` that already has recoveries gets the same ones again, with a new lease.
 
+    Some of the selected recoveries are ended instead of returned: those that are overtaken, and those that may have
+    been published already.
+
     Args:
         source: The name of the remote source.
         worker_id: The ID of the worker that is claiming.
@@ -112,7 +117,8 @@ def claim(
     if not expired_by_id:
         queue_names = list(filter(is_storable_text, destinations))
         broker_names = list(filter(is_storable_text, brokers))
-        # The SQL function uses these three durations to decide how long a recovery stays reserved for other workers.
+        # The SQL function uses these durations to decide whether an earlier claim has expired, because its worker has
+        # been silent for too long (`get_max_silence`) or because the claim is too old (`PATIENCE`).
         waits = [conf().lease, pace.get_max_silence(), pace.PATIENCE]
         expired_by_id = dict(
             fetch_all(
@@ -124,6 +130,8 @@ def claim(
         return []
 
     deliveries = _lease(expired_by_id, claim_id, worker_id)
+    # Find the secret of each recovery's token. `cycle` tells the recoveries of one letter apart. `load_letters` omits a
+    # letter whose recovery already has a result.
     secrets = find_token_secrets([(delivery.row.dead_letter_id, delivery.row.cycle) for delivery in deliveries])
     letters = load_letters(list(secrets.values()))
     recoveries, results = [], []
@@ -133,11 +141,11 @@ def claim(
             results.append(_discard_overtaken(delivery))
             continue
         letter = letters[secret]
-        if letter.was_sent:
+        if letter.was_sent:  # An earlier attempt has sent this recovery, but it was not confirmed.
             message = "The broker did not confirm the message. It may have arrived, so it was not sent again."
             results.append(_end(delivery, message))
             continue
-        if expired_by_id[delivery.row.message_id]:
+        if expired_by_id[delivery.row.message_id]:  # An earlier claim got this recovery, and never acknowledged it.
             results.append(_end(delivery, EXPIRED_MESSAGE, cause=Cause.WORKER_LOST))
             continue
         metadata = json.loads(letter.metadata)
@@ -179,7 +187,7 @@ def _begin_claim(
     )
     if not state.is_described:  # The worker has no row, or its row lists other destinations or brokers.
         save_heartbeat(source, worker_id=worker_id, max_gap=pace.get_max_gap(), **status)
-    elif not state.is_recent:
+    elif not state.is_recent:  # The row was last written more than `HEARTBEAT_INTERVAL` ago.
         save_heartbeat(source, worker_id=worker_id, max_gap=pace.get_max_gap())
     return bool(state.is_repeated)
 
@@ -199,8 +207,8 @@ def acknowledge(source: str, acknowledgements: Sequence[Acknowledgement]) -> Non
         return
     rows_by_id = {row.pk: row for row in rows.values_list("pk", "lease_token", "created_at", named=True)}
 
-    # A "released" recovery normally goes back in the queue. Find those that are overtaken, which means that their task
-    # has already reported a result. Back in the queue, they would later be treated as possibly sent.
+    # A "released" recovery normally goes back in the queue. An overtaken one must not, because its task has already
+    # reported a result. If it stayed in the queue, it would later be treated as possibly sent.
     released_ids = [
         acknowledgement.recovery_id for acknowledgement in acknowledgements if acknowledgement.outcome == "released"
     ]
@@ -270,10 +278,12 @@ def end_abandoned(limit: int) -> int:
     without an acknowledgement.
     """
     is_removed = ~Q(source__in=RemoteSource.objects.values("name"))
+    # An overtaken row is left alone while a worker still holds its lease.
     is_overtaken = ~_is_awaited() & (Q(lease_expiry=None) | Q(lease_expiry__lte=Now()))
-    # After a lease has expired, wait for one more lease period. Wait for up to `PATIENCE` if the worker still has
-    # records to upload (`spooled`), because the acknowledgement may be among them. `HEARD_UNTIL` is a clock that stops
-    # while the source cannot reach the dashboard, so that an outage does not expire leases.
+    # After its lease has expired, a worker gets more time to acknowledge:
+    # - Every worker gets one more lease period.
+    # - A worker that still has records to upload (`spooled`) gets up to `PATIENCE`.
+    # `HEARD_UNTIL` is a clock that stops while the source cannot reach the dashboard, so an outage expires no lease.
     holder = SourceWorker.objects.live().filter(source=OuterRef("source"), worker_id=OuterRef("instance_id"))
     may_still_acknowledge = Q(Exists(holder.filter(spooled__gt=0)), lease_expiry__gt=HEARD_UNTIL - pace.PATIENCE)
     is_expired = Q(lease_expiry__lte=HEARD_UNTIL - conf().lease) & ~may_still_acknowledge
@@ -298,7 +308,8 @@ def _get_rows(source: str | None = None) -> QuerySet[Any]:
 
     If `source` is None, return the rows of all remote sources.
     """
-    # `lane` is the row's destination. It repeats the expression of an index, so that PostgreSQL can use that index.
+    # A remote recovery has no stream, and its destination is `REMOTE_PREFIX` plus the source's name. The alias `lane`
+    # repeats the expression by which destinations are indexed, so that PostgreSQL can use that index.
     rows = OutboxMessage.objects.alias(lane=Coalesce("destination", Value(""))).filter(
         stream_id=None, processed_at=None
     )

@@ -12,7 +12,7 @@ class RemoteConnector(WorkerConnector):
     """
 
     label = "Remote"
-    kind = SourceKind.REMOTE_WORKER
+    kind = SourceKind.REMOTE_WORKER  # It may change only the letters of its own source.
     polls = False
-    imports_exclusively = False
-    sends_receipts = True
+    imports_exclusively = False  # Several workers can upload at once.
+    sends_receipts = True  # The workers confirm each recovery that succeeds.

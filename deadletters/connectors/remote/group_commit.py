@@ -63,6 +63,7 @@ class GroupCommitter:
             SourceBusy: The wait was too long. The records may still be committed, and sending them again is safe.
         """
         with self._lock:
+            # If these records do not fit, start a new group. The full group's first thread still commits that group.
             if sum(map(len, self.next_group.uploads)) + len(records) > MAX_RECORDS:
                 self.next_group = _Group()
             group = self.next_group
@@ -90,6 +91,7 @@ class GroupCommitter:
                 store([record for upload in group.uploads for record in upload])
                 group.is_committed = True
         except Exception as error:
+            # Storing each upload separately would not help if the source is busy, or if there is only one upload.
             if isinstance(error, SourceBusy) or len(group.uploads) == 1:
                 raise
             group.has_error = True

@@ -4,7 +4,8 @@ A worker asks for recoveries with a *claim* request. If every worker of a large 
 requests would overload the dashboard. Only a few workers, the *pollers*, therefore claim regularly. The others claim
 only when the response to a heartbeat tells them to. `lifecycle/sql/recovery/pollers.sql` chooses the pollers.
 
-This module also defines how long a worker can be silent before its claimed recoveries count as lost.
+This module also defines how long a worker can be silent before its claimed recoveries count as lost. Those times
+depend on `conf().lease`, the duration for which a claim leases a recovery.
 """
 
 from datetime import timedelta
@@ -75,6 +76,7 @@ def set_pace(source: str, worker_id: UUID, *, has_broker: bool, follows_pace: bo
         Whether the worker should claim recoveries now, and the time until its next heartbeat. It should claim if it is
         needed as a poller, or if a recovery has waited longer than `OVERDUE`.
     """
+    # The SQL uses the first three durations to find the recoveries that this worker may claim, as in `claims.claim`.
     waits = [conf().lease, get_max_silence(), PATIENCE, OVERDUE]
     # MATERIALIZED evaluates the decision only once. A worker that should claim gets no heartbeat delay.
     ((should_claim, delay),) = fetch_all(

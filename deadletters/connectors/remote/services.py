@@ -121,11 +121,14 @@ def remove_source(*, user: Any, name: str, reason: str = "") -> None:
     """
     actor = log.authorize(user, permissions.REMOVE_SOURCE, sources=[name])
     _lock(name).delete()
+    # With the source deleted, its waiting recoveries count as abandoned.
     claims.end_abandoned(MAX_ENDED_RECOVERIES)
+    # Delete the records about the source's workers: reachability, heartbeats, task statistics and running tasks.
     Reception.objects.filter(source=name).delete()
     SourceWorker.objects.filter(source=name).delete()
     TaskCount.objects.filter(source=name).delete()
     TaskDelivery.objects.filter(source=name).delete()
+    # If the source has imported any failure, keep the row that counts them.
     ConnectorState.objects.filter(name=name, imported_count=0).delete()
     policies = RecoveryPolicy.objects.filter(source=name).exclude(mode=PolicyMode.MANUAL)
     for before in policies.select_for_update().values("id", "name", "source", "message_type", "mode"):

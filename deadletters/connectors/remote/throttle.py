@@ -33,7 +33,7 @@ class _Bucket(NamedTuple):
     Attributes:
         balance: The number of requests that the worker had left at `updated_at`.
         updated_at: The `time.monotonic()` of the worker's last request.
-        upload_count: How many uploads with a recovery's result the source had sent at `updated_at`. Each later upload
+        upload_count: The source's entry in `_upload_counts` at `updated_at`. Each upload that is counted after that
             adds `REQUESTS_PER_UPLOAD` to the balance.
     """
 
@@ -76,11 +76,12 @@ def reset(source: str, worker_id: UUID, endpoint: str) -> None:
 
 
 def allow_for_upload(source: str, body: bytes) -> None:
-    """Allow a source's workers `REQUESTS_PER_UPLOAD` extra requests if an upload has a recovery token ("dlr_...").
+    """Allow a source's workers `REQUESTS_PER_UPLOAD` extra requests if the upload `body` has a recovery's result.
 
     After reporting the result of a recovery, a client asks for further recoveries more often for a while. An upload
     need not name its worker, so every worker of the source gets the allowance.
     """
+    # A result is recognized by the prefix of its recovery token.
     if b'"dlr_' in body:
         with _lock:
             _upload_counts[source] += 1

@@ -38,7 +38,8 @@ def authenticate(token: str) -> RemoteSource | None:
     if not (rows := fetch_all(_FIND_SQL, [USE_PRECISION, _hash(token)])):
         return None
     (row,) = rows
-    # The first use after the token's expiry is always recorded, even if the previous use was recent.
+    # The first use after the token's expiry is always recorded, even if the previous use was recent. It shows
+    # that a worker still sends the expired token, which causes an alert.
     if not row.is_recent or (row.has_ended and not row.was_refused):
         SourceToken.objects.filter(digest=_hash(token)).update(last_used_at=Now())
     return None if row.has_ended else RemoteSource.from_db(DEFAULT_DB_ALIAS, ["name"], [row.source_id])

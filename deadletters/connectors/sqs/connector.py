@@ -1,11 +1,19 @@
 """Import Amazon SQS dead-letter queues, and redeliver their messages to the queues where they failed.
 
 `fetch` receives messages, and deletes them from SQS once they are stored. Normally a queue's *redrive policy* has moved
-them to the dead-letter queue, and SQS names the *source queue* that they came from. Otherwise,
-`_find_route` infers the source queue.
+them to the dead-letter queue, and SQS names the *source queue* that they came from. If SQS does not name it,
+`_find_route` infers it.
 
 `redeliver` sends a message with a recovery token as an extra attribute. If the message fails again, the token links the
 new failure to the existing letter. SQS limits a message's size and attributes, so the token does not always fit.
+
+A message's body can be wrapped in three ways. An import removes the wrappings in this order:
+
+1. A team's own dead-letter format. `CustomFormat` reads it, using the options `header_names` and `envelope_reader`.
+2. The wrapper of Dramatiq, NServiceBus or Lambda (see `envelopes`). The letter gets the property `envelopes.WRAPPER`.
+3. The envelope around a Celery task (see `_convert_task`). The letter gets the property "envelope".
+
+In boto3's messages, "MessageAttributes" holds the sender's headers, and "Attributes" holds SQS's own metadata.
 """
 
 import json
@@ -212,13 +220,17 @@ class SQSConnector(BrokerConnector):
         key = _get_group(message["Attributes"])
         attributes = _read_attributes(message)
         reading = self.custom_format.read(message["Body"].encode(), key, [*attributes.items()])
+        # The message is in the team's own format, so continue with the original message that was read from it.
         if reading.is_custom:
             message = _replace_contents(message, reading)
         contents = envelopes.unpack(reading.body, _read_attributes(message), message["Attributes"])
+        # The team's format (`reading.origin`) and a framework (`contents.report`) can each name the queue where the
+        # message failed. The team's format wins, except when it names a dead-letter queue.
         if reading.origin and reading.origin not in self.queues:
             contents = replace(contents, report=replace(contents.report, queue=reading.origin))
         route, warnings = self._find_route(message, contents, queue, list_sources)
         imported = _convert(message, contents, queue, route, warnings, get_size_limit(route.destination))
+        # Add the error, attempts and warnings from the team's own format, if there are any.
         return reading.complete(imported, remove_failure_headers(contents.headers))
 
     def _find_route(
@@ -230,12 +242,12 @@ class SQSConnector(BrokerConnector):
     ) -> tuple[Route, list[LetterWarning]]:
         """Work out in which queue a message failed. Return its `Route`, and warnings about recovering it.
 
-        `queue` is the dead-letter queue. The first available answer is used:
+        `queue` is the dead-letter queue. The route's destination is the first of these that is known:
 
         1. The source queue that SQS names.
-        2. The queue that a framework has recorded in the message.
+        2. The queue that a framework has recorded in the message, if `_is_expected` confirms it.
         3. The queue that the `destinations` option gives.
-        4. The queue whose redrive policy leads to `queue`, if there is exactly one.
+        4. A guess: the framework's unconfirmed queue, or else the only queue whose redrive policy leads to `queue`.
         """
         reported_queue = _get_source_queue(message["Attributes"]) or _find_framework_queue(contents.report, queue)
         sources = [reported_queue] if reported_queue else list_sources(queue)
@@ -247,17 +259,20 @@ class SQSConnector(BrokerConnector):
         if not _get_source_queue(message["Attributes"]) and not self._is_expected(reported_queue, queue, list_sources):
             doubt = f'Only the message itself says that it failed in "{reported_queue}", which is not in known_queues.'
             route = route._replace(failed_in="", guess=reported_queue, doubt=doubt)
+        # Match the message against the `destinations` option (step 3).
         route = self.apply_rules(route._replace(type=contents.report.type or route.type), queue, headers)
         destination = route.destination
         warnings = route.warnings
         # A "parked" message may have been sent here by hand or by custom code, so a failed recovery may not return.
         is_parked = not self._was_moved(message["Attributes"], contents.report)
+        # Without a destination, an operator must choose one. Warn only if a second failure may not return to `queue`.
         if destination is None:
             return route, [PARKED_WARNING] if is_parked or not sources else []
-        # A single `destinations` rule cannot distinguish the messages of several source queues.
+        # With several source queues and only one `destinations` rule, the rule may name the wrong queue.
         if len(sources) > 1 and len(self.rules[queue]) == 1:
             text = f'Several queues use "{queue}", so it may not have failed in its destination.'
             warnings.append(LetterWarning(WarningCode.ROUTE, text))
+        # If the recovery fails, the message returns only if the destination dead-letters it to an imported queue.
         leads_to_imported_queue = destination in sources or any(
             destination in list_sources(imported_queue) for imported_queue in self.queues
         )
@@ -346,6 +361,8 @@ class SQSConnector(BrokerConnector):
     def _read_letter(self, message: Redelivery) -> Redelivery:
         """Return the letter with the current `header_names` and `envelope_reader` options applied.
 
+        The letter may have been imported before those options were set.
+
         Raises:
             Terminal: The envelope reader failed, or the message names an unexpected original queue.
         """
@@ -356,6 +373,7 @@ class SQSConnector(BrokerConnector):
         letter = replace(message, properties=properties)
         key = _get_group(properties)
         reading = self.custom_format.read_letter(letter, key, [*message.headers.items()], self.queues)
+        # The message from inside the envelope has its own headers, so the stored attribute types do not apply.
         if reading.is_unwrapped:
             properties |= {"MessageAttributeTypes": {}, **_build_group_attribute(reading.key)}
         return replace(message, body=reading.body, headers=dict(reading.headers), properties=properties)
@@ -453,11 +471,12 @@ def _replace_contents(message: Mapping[str, Any], reading: Reading) -> dict[str,
 
 
 def _get_type(headers: Mapping[str, Any]) -> str:
+    """Return the message type from the CloudEvents header "ce-type" or the header "type", or "" if there is none."""
     return next((headers[name] for name in ("ce-type", "type") if isinstance(headers.get(name), str)), "")
 
 
 def _build_route(headers: Mapping[str, Any], failed_in: str, sources: Sequence[str]) -> Route:
-    """Return a `Route` that records `failed_in` as the queue where the message failed, or "" for unknown.
+    """Return the `Route` of a message that failed in the queue `failed_in`, which is "" if it is unknown.
 
     `sources` lists the queues whose failures go to the dead-letter queue. If `failed_in` is unknown and there is
     exactly one source, that source becomes the route's guess.
@@ -498,6 +517,7 @@ def _convert(
         destination=None if contents.unrecoverable_reason else destination,
         route=None if contents.unrecoverable_reason else route,
         unrecoverable_reason=contents.unrecoverable_reason,
+        # A Dramatiq message has an ID of its own that links its failures. SQS's ID then tells those failures apart.
         identity=contents.identity or message["MessageId"],
         failure_id=message["MessageId"] if contents.identity else "",
         token=headers.get(TOKEN_HEADER),
@@ -508,12 +528,13 @@ def _convert(
         failed_at=report.failed_at,
         sent_at=parse_epoch(int(system.get("SentTimestamp", 0))),
         attempts=max(attempts, report.attempts),
+        # The messages of one FIFO group are ordered, so they form a stream.
         stream=f"{destination}/{system.get('MessageGroupId')}" if queue.endswith(".fifo") else None,
         imported_from=queue,
         warnings=warnings,
     )
-    # Unwrap a Celery task. The exception is a task with a token in its SQS attributes. Its letter was stored with the
-    # envelope, was then recovered, and has now failed again. The envelope must stay, to match that letter.
+    # A Celery task is normally unwrapped. The exception is a task with a token in its SQS attributes: it was recovered
+    # from a letter that still has its envelope. Keep the envelope, so that the new failure matches that letter.
     if imported.token is None and (task := open_envelope(message["Body"])):
         return _convert_task(imported, *task)
     if contents.has_token_in_wrapper or _has_room_for_token(imported, attributes, size_limit):

@@ -80,6 +80,7 @@ def _unpack_dramatiq(body: bytes, attributes: Mapping[str, Any]) -> Contents | N
     if not (message := dramatiq.parse_message(decoded)):
         return None
     return Contents(
+        # Store the body without the retry count, traceback and token of earlier attempts.
         body=message.without_attempts(),
         headers={**attributes, TOKEN_HEADER: message.token} if message.token else attributes,
         report=read_report(attributes, decoded) or Report(),
@@ -106,10 +107,12 @@ def _unpack_nservicebus(body: bytes, attributes: Mapping[str, Any]) -> Contents 
         body = b""
         with suppress(ValueError):  # If the body is empty or stored in S3, `Body` is a placeholder, not Base64.
             body = b64decode(get_text(envelope, "Body"), validate=True)
+        # The letter stores the decoded body. Only a placeholder stays in the envelope, to be sent again.
         if body:
             del envelope["Body"]
     else:
         return None
+    # The letter has one set of headers. The wrapper lists the names in each part, so that `pack` can split them again.
     merged = {**attributes, **headers}
     return Contents(
         body=body,
@@ -138,8 +141,8 @@ def pack(message: Redelivery) -> tuple[bytes, dict[str, Any]]:
     kept = {name: value for name, value in remove_failure_headers(headers).items() if name != TOKEN_HEADER}
 
     if wrapper.get("format") == "dramatiq" and (actor_message := dramatiq.parse_message(body)):
-        # Dramatiq acknowledges a message in the queue that its body names. That name cannot be derived from the
-        # destination, which may start with a namespace, so the message cannot go to another queue.
+        # Dramatiq acknowledges a message in the queue that its body names, so refuse to send it to another queue. The
+        # name in the body cannot be updated, because a destination may have an unknown prefix: "<namespace>_<queue>".
         queue = actor_message.queue
         if message.is_rerouted and message.destination != queue and not message.destination.endswith(f"_{queue}"):
             raise Terminal(f'Dramatiq would acknowledge this message in its own queue. Send it to "{queue}".')

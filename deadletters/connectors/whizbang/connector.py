@@ -44,12 +44,15 @@ _XID_RANGE = 2**31
 """How far apart two 32-bit transaction ids can be and still be compared."""
 
 # The system column `xmin` is the transaction that last wrote a row. The comparison uses `age()`, because 32-bit
-# transaction IDs wrap around. A smaller age means a later transaction.
+# transaction IDs wrap around. A smaller age means a later transaction. So a row is selected if it was written by the
+# transaction in the parameter `xmin`, or by a later one.
 _NEW_ROWS = """
   FROM wh_dead_letters
  WHERE recovered_at IS NULL AND dead_letter_id > %(after)s
    AND (%(xmin)s::text IS NULL OR age(xmin) <= age(xid(%(xmin)s::text::xid8)))
 """
+# The body is the envelope's `event_data`, or the whole envelope if it has none. A failure time before 1970 or in the
+# future becomes NULL.
 _BATCH_SQL = f"""
 SELECT dead_letter_id, source_table, source_id, stream_id, message_type, destination, perspective_name,
        coalesce(envelope -> 'event_data', envelope)::text AS body, metadata::text, failure_reason, error_text,
@@ -152,6 +155,7 @@ class WhizbangConnector(Connector):
             # An all-zero UUID also means that the message has no stream.
             stream=str(row["stream_id"]) if row["stream_id"] and row["stream_id"].int else None,
             imported_from=f"{self.schema}.wh_dead_letters",
+            # Carry over the hold and the operator's note from Whizbang.
             triage=Triage(is_held, note=row["operator_notes"] or "", actor=row["operator_actor"] or ""),
         )
 
@@ -175,6 +179,7 @@ class WhizbangConnector(Connector):
                 if row["recovery_status"] in (_HELD, _PERMANENTLY_FAILED):
                     if not self.release_held:
                         raise Terminal("Whizbang holds the letter. Release it there, or set the release_held option.")
+                    # Release the letter. Scheduling an attempt resets its `recovery_status`.
                     connection.execute("SELECT schedule_next_dead_letter_attempt(%s::uuid, now())", [letter_id])
                 (result,) = connection.execute("SELECT recover_dead_letter(%s::uuid) AS is_queued", [letter_id])
                 if not result["is_queued"]:
