@@ -69,8 +69,8 @@ class Copies:
 
     def __init__(self, mentions: Mentions) -> None:
         self.mentions = mentions
-        # The links of the letters that still have a subject with this ID. Rows about those letters are not changed.
-        # Such a letter was kept by the erasure, or has a subject of another type (order 42 rather than customer 42).
+        # Finds the *kept* letters, which still have a subject with this ID after the purge (the query is lazy). Either
+        # they could not be purged, or their subject has another type (order 42 rather than customer 42).
         self.same_id_links = DeadLetterSubject.objects.filter(id__iexact=mentions.id)
 
     def find(self, rows: QuerySet[Any], *fields: str) -> Iterator[Any]:
@@ -89,6 +89,7 @@ class Copies:
         for row in self.find(rows, *fields):
             values = {name: self.mentions.redact(getattr(row, name)) for name in fields}
             for name in fields:
+                # "[erased]" can be longer than the ID, so the text may no longer fit its column.
                 if max_length := rows.model._meta.get_field(name).max_length:
                     values[name] = values[name][:max_length]
             if changes := {name: value for name, value in values.items() if value != getattr(row, name)}:
@@ -107,8 +108,11 @@ class Copies:
             notes.delete()
 
     def erase_groups(self, groups: QuerySet[FailureGroup]) -> int:
-        """Erase the ID from failure groups. A group whose sample letter was purged also gets a new sample."""
-        # The job that updates the groups may be creating one from a letter that has just been purged.
+        """Erase the ID from failure groups. A group whose sample letter was purged also gets a new sample.
+
+        A group's text is left unchanged if the group is under a legal hold, or its sample is a kept letter.
+        """
+        # Wait for the job that updates the groups. It may be creating a group from a letter that has just been purged.
         regrouping.lock_grouping()
         ids = list(groups.select_for_update(no_key=True).values_list("pk", flat=True))
         rollup.replace_samples(ids)
@@ -128,7 +132,9 @@ class Copies:
             fields = group["fields"]
             redacted = {name: self.mentions.redact(fields[name]) for name in GROUP_FIELDS if name in fields}
             has_mention = any(text != fields[name] for name, text in redacted.items())
+            # As in `erase_groups`, skip a group whose sample is a kept letter.
             if has_mention and not self.same_id_links.filter(dead_letter=fields["sample_letter_id"]):
+                # `search_text` repeats the group's texts. None marks the group as not yet indexed.
                 snapshot["group"] = json.dumps([{**group, "fields": {**fields, **redacted, "search_text": None}}])
                 alias.save(update_fields=["snapshot"])
                 count += 1
@@ -139,12 +145,13 @@ class Copies:
 
         A note is left unchanged if a legal hold protects it, or if it is about a letter or subject that is kept.
         """
-        regrouping.lock_grouping()  # A user who is splitting a group may be copying its notes.
+        regrouping.lock_grouping()  # Wait for any split of a group, which copies the group's notes.
         held_links = DeadLetterSubject.objects.filter(IS_PROTECTED, subject_key=OuterRef("subject_key"))
         notes = (
-            notes.exclude(IS_PROTECTED)
+            notes.exclude(IS_PROTECTED)  # A legal hold covers, or may cover, the note's letter.
             .exclude(_is_group_held("group"))
-            .exclude(Exists(held_links))
+            .exclude(Exists(held_links))  # The note is about a subject that has such a protected letter.
+            # The note is about a kept letter, or about a subject with this ID that still has letters.
             .exclude(Exists(self.same_id_links.filter(dead_letter=OuterRef("dead_letter"))))
             .exclude(Exists(self.same_id_links.filter(subject_key=OuterRef("subject_key"))))
         )
@@ -160,10 +167,8 @@ class Copies:
         """Erase the ID from recovery runs, and return the number of runs that changed.
 
         A run can mention the ID in its texts, in its scope (the selection of letters), and in the JSON Patch with which
-        it edits payloads. An unfinished run is stopped in two cases:
-
-        - Its patch is erased.
-        - Its scope is erased while it is still selecting its letters.
+        it edits payloads. An unfinished run is stopped if its patch is erased. A run that is still selecting its
+        letters (`PREPARING`) is also stopped if its scope is erased.
         """
         count = 0
         text_fields = ("reason", "stop_params", "warnings")
@@ -173,13 +178,18 @@ class Copies:
             selects_by_id = isinstance(terms, dict) and self.mentions.are_in_filter(terms)
             if selects_by_id:
                 values |= {"scope": ERASED_SCOPE, "scope_label": "Letters of an erased subject"}
-            elif not terms:
+            elif not terms:  # The scope has no filter. For example, it is a list of letter ids.
                 values["scope_label"] = self.mentions.redact(run.scope_label)
             is_preparing = run.state == RunState.PREPARING
-            # A patch for the subject's letters is erased even if the patch itself does not mention the ID.
+            # Clear the patch and stop the run in either case:
+            # - The run filters by the subject, and has a patch or is still preparing. Such a patch was written for the
+            #   subject's letters, so it is erased even if it does not mention the ID.
+            # - The patch mentions the ID.
             if (selects_by_id and (run.patch or is_preparing)) or self.mentions.are_in(run.patch):
                 values["patch"] = ""
-                if not run.has_ended:  # Seeing `stop_reason`, the dispatcher skips the rest and ends the run.
+                if not run.has_ended:
+                    # The dispatcher is the job that advances runs. When it finds a RUNNING run with a `stop_reason`,
+                    # it skips the remaining letters and ends the run.
                     values |= {"state": RunState.RUNNING, "stop_reason": run.stop_reason or StopReason.ERASED}
                     wakeups.wake_dispatcher()
             if any(getattr(run, name) != value for name, value in values.items()):
@@ -196,6 +206,7 @@ class Copies:
         run_ids = RecoveryItem.objects.filter(dead_letter_id__in=letter_ids).values("run")
         remaining = RecoveryItem.objects.filter(run=OuterRef("pk"), dead_letter_id__in=DeadLetter.objects.values("pk"))
         runs = RecoveryRun.objects.filter(~Exists(remaining), pk__in=run_ids)
+        # A run that is still preparing may select more letters, so it keeps its patch.
         return runs.exclude(patch="").exclude(state=RunState.PREPARING).update(patch="")
 
     def erase_saved_views(self, views: QuerySet[SavedView]) -> int:
@@ -238,17 +249,19 @@ class Copies:
     def erase_delivery_log(self, entries: QuerySet[Any]) -> int:
         """Erase the subject from the delivery log entries of messages that have no letter.
 
-        Such a message has succeeded, or its letter was purged earlier. There are two cases:
+        For example, the message has succeeded, or its letter was purged earlier. What happens to an entry depends on
+        the subjects that its `failure_detail` lists:
 
-        - The entry's `failure_detail` lists the subject. The entry's whole error is removed.
-        - The entry only mentions the ID. The ID is replaced in `failure_message`. If `failure_detail` contains the ID,
-          that field is cleared.
+        - It lists the erased subject. The entry's whole error is removed.
+        - It lists the ID only under another type, such as order 42 rather than customer 42. The entry is unchanged.
+        - It lists no subject with this ID. Mentions are replaced in `failure_message`, and a `failure_detail` that
+          mentions the ID is cleared.
         """
         letters = DeadLetter.objects.filter(source_id=OuterRef("message_id"))
         versions = DeadLetterPayload.objects.filter(message_id=OuterRef("message_id"))
         entries = entries.filter(~Exists(letters), ~Exists(versions)).alias(types=get_subject_types(self.mentions.id))
         count = entries.filter(types__contains=[self.mentions.type]).update(failure_message=None, failure_detail=None)
-        # Skip the entries in which the ID belongs to a subject of another type.
+        # Continue with the entries that list no subject with this ID.
         entries = entries.filter(types=[])
         ids = [entry.pk for entry in self.find(entries, "failure_detail")]
         count += entries.filter(pk__in=ids).update(failure_detail=None)
@@ -315,7 +328,8 @@ def filter_by_group(rows: QuerySet[Any], field: str, groups: Sequence[FailureGro
     """
     # A title matters only if it was copied from the error message of the group's sample letter.
     titles = [group.title for group in groups if group.title and group.sample_message.startswith(group.title)]
-    titles += [title.removesuffix(".") for title in titles]  # Notifications from before 0.3.0 have the full stop.
+    # Search with and without the title's full stop, which only notifications from before 0.3.0 include.
+    titles += [title.removesuffix(".") for title in titles]
     quotes = [
         *(str(group.pk) for group in groups),
         # A notification has the title between ": " and " in ". Escape that text for JSON, without the outer quotes.

@@ -26,7 +26,7 @@ _SEPARATOR = r"""s?(?:(?:[_ .-]?|", ?"(?:subject_)?)id)?(?:[\s:=#/"'\\+_(-]|%3A|
 _UNSPACED = r"\u0e00-\u109f\u1780-\u17ff\u2e80-\ud7ff"
 # A letter or digit that continues a word.
 _LETTER = rf"[^\W_{_UNSPACED}]"
-# A word starts after an escape such as %20, \n or \u003c, although these end with a letter or a digit.
+# Escapes such as %20, \n and \u003c end with a letter or a digit, but the text after them still starts a new word.
 _ESCAPES = (
     r"%[0-9a-f]{2}",
     r"\\[nrt]",
@@ -59,8 +59,11 @@ class Mentions:
         start, end = _build_start_pattern(subject_id), _build_end_pattern(subject_id)
         stream_ids = "|".join(self._list_stream_ids())
 
-        # In both patterns, group 1 is the text before the ID, such as "order ". A redaction keeps that text.
-        # `next_to_type` also accepts the type after the ID, as in `"id": "42", "type": "order"`.
+        # There are two patterns. For order 42:
+        # - `anywhere` matches 42 as a whole word, with or without the type before it.
+        # - `next_to_type` needs the type before the ID ("order 42") or after it (`"id": "42", "type": "order"`).
+        # In both, group 1 is the text before the ID, such as "order ", which a redaction keeps. Both also match the
+        # UUID of a stream that is named after the subject (see `_list_stream_ids`).
         id_or_stream = f"{id_forms}{end}|{stream_ids}"
         anywhere = f"({_WORD_START}{type_before}|{start}){id_or_stream}"
         next_to_type = f'({_WORD_START}{type_before}|id": "(?={id_forms}{type_after})){id_or_stream}'
@@ -78,12 +81,13 @@ class Mentions:
     def _list_stream_ids(self) -> list[str]:
         """Return the UUIDs of the message streams that could be named after the subject, such as "order:42".
 
-        These UUIDs are erased like the ID. Each is an unkeyed hash of the stream's name, so anyone could use it to
-        confirm a guess at the ID.
+        A stream is a sequence of ordered messages. Its UUID is an unkeyed hash of its name, so anyone could use the
+        UUID to confirm a guess at the ID. These UUIDs are therefore erased like the ID.
         """
         names = [f"{self.type}:{self.id}", f"{self.type}-{self.id}"]
         if self.is_distinctive:
             names.append(self.id)
+        # A name that is already a UUID is not hashed, so it has no second form to search for.
         return [str(stream_uuid(name)) for name in names if not as_uuid(name)]
 
     def _split(self, text: str) -> list[str]:
@@ -110,6 +114,7 @@ class Mentions:
         if isinstance(value, list):
             return [self.redact(item) for item in value]
         if isinstance(value, dict):
+            # The patterns see one string at a time, so they would miss a short ID whose type is under another key.
             if value.get("subject_type") == self.type and value.get("subject_id") == self.id:
                 value = {**value, "subject_id": ERASED}
             return {key: self.redact(item) for key, item in value.items()}
@@ -154,9 +159,9 @@ def _is_distinctive(subject_id: str) -> bool:
     """Return True if the ID is unusual enough not to appear in a text by chance, as a word, a number or a date."""
     if re.fullmatch(r"[^@\s]+@[^@\s]+", subject_id):  # An email address
         return True
-    if subject_id.isalpha():
+    if subject_id.isalpha():  # Only letters, so it could be an ordinary word
         return len(subject_id) >= 16
-    if any(map(str.isalpha, subject_id)):
+    if any(map(str.isalpha, subject_id)):  # Letters with digits or punctuation
         return len(subject_id) >= 8
     digit_count = sum(map(str.isdigit, subject_id))
     return digit_count >= 10
@@ -200,6 +205,7 @@ def _build_start_pattern(subject_id: str) -> str:
 
 def _build_end_pattern(subject_id: str) -> str:
     """Return a lookahead that stops the ID from matching the start of a longer word, such as 42 in 421."""
+    # A Chinese or Thai letter, for example, continues the ID only if the ID ends in a non-ASCII character.
     letter = _LETTER if subject_id[-1].isascii() else r"[^\W_]"
     if "@" in subject_id:  # ann@shop.example.org is not ann@shop.example.
         return rf"(?!{letter}|[.-]{letter})"
@@ -207,7 +213,7 @@ def _build_end_pattern(subject_id: str) -> str:
 
 
 def _compile_other_ids(other_ids: Iterable[str], end: str) -> re.Pattern[str] | None:
-    """Compile a pattern that captures any of the IDs in its exact case, or return None if there are no IDs."""
+    """Compile a case-sensitive pattern that captures any of `other_ids`, or return None if there are none."""
     forms: set[str] = set()
     for other_id in other_ids:
         forms.update((other_id, quote_plus(other_id), _escape_json(other_id, ensure_ascii=True)))

@@ -167,6 +167,8 @@ def classify(letters: QuerySet[DeadLetter], *, unblock_streams: bool) -> QuerySe
         rules.append(When(IS_LEGALLY_HELD, then=Value("legal_hold")))
         rules.append(When(IS_POSSIBLY_HELD, then=Value("rules_pending")))
     if not unblock_streams:
+        # A letter blocks a stream (a sequence of ordered messages) if it has a `StreamBlock`, or if the stream names it
+        # in `held_by`. The stream's later messages then wait for the letter.
         blocks = Q(Exists(StreamBlock.objects.filter(pk=OuterRef("pk"))))
         blocks |= Q(pk__in=Stream.objects.filter(held_by__isnull=False).values("held_by"))
         rules.append(When(blocks, then=Value("blocks_stream")))
@@ -193,6 +195,7 @@ def list_other_subjects(letters: QuerySet[Any], mentions: Mentions) -> list[dict
     For example, erasing a customer also deletes letters about their orders. `letters` must be annotated by `classify`.
     Subjects of the same type as the erased subject come first.
     """
+    # "rules_pending" and "blocks_stream" letters are counted too, although the erasure may keep them.
     erasable = letters.exclude(code__in=["recovering", "legal_hold"])
     links = DeadLetterSubject.objects.filter(dead_letter__in=erasable.values("pk"))
     counts = links.exclude(type=mentions.type, id=mentions.id).values_list("type", "id").annotate(n=Count("*"))
@@ -206,7 +209,7 @@ def list_other_subjects(letters: QuerySet[Any], mentions: Mentions) -> list[dict
 def find_released(letters: QuerySet[DeadLetter], mentions: Mentions) -> ReleasedMessages | None:
     """Return the queued messages that would run if the erasure deleted these letters and unblocked their streams.
 
-    A report must not show the subject's ID, so a stream with that same id is not listed.
+    A report must not show the subject's ID, so a stream whose UUID equals that ID is not listed.
     """
     released = find_released_messages(classify(letters, unblock_streams=True).filter(code="purgeable"))
     if released is None:
@@ -216,11 +219,15 @@ def find_released(letters: QuerySet[DeadLetter], mentions: Mentions) -> Released
 
 
 def list_kept_rows(erasure: Erasure) -> Iterator[Kept]:
-    """Yield `Kept` entries for the rows in which the erasure's final search still found the subject's ID."""
+    """Yield `Kept` entries for the rows in which the erasure's final search still found the subject's ID.
+
+    That search is skipped if the user lacks the reveal permission. A single "not_searched" entry then says so.
+    """
     if not erasure.can_reveal:
         tables = [model._meta.db_table for model in list_searched_models()]
         yield Kept(code="not_searched", reason=str(NOT_SEARCHED), tables=tables)
         return
+    # `{table: {"count": number of rows, "letters": first letter ids}}`. The loop removes the tables that it reports.
     mentions = dict(erasure.mentions)
     for code, (reason, known_tables) in KEPT_ROWS.items():
         if rows := {table: mentions.pop(table) for table in known_tables if table in mentions}:

@@ -88,7 +88,8 @@ def erase_subject(
 ) -> ErasureReport:
     """Start or continue the user's erasure of a subject. Call this again for as long as the state is "running".
 
-    Each batch runs in one atomic block, together with its audit entries and the erasure's progress.
+    Each batch runs in one atomic block, which `statement_timeout` opens. The block also saves the batch's audit entries
+    and the erasure's progress.
 
     Args:
         user: Needs the purge permission for every source.
@@ -161,8 +162,8 @@ def _authorize(user: Any, subject_type: str, subject_id: str) -> log.Actor:
 def _apply_rules(subject_type: str) -> None:
     """Apply the subject rules to the letters that they have not processed yet, so that the erasure finds them all.
 
-    This must happen before the `Erasure` row is created. From then on, the rules no longer link earlier letters to the
-    erased subject. Raises `ValidationError` ("rules_pending") if unprocessed letters remain.
+    This must happen before the `Erasure` row is created. Once that row exists, the rules no longer link the subject to
+    letters that failed before the erasure. Raises `ValidationError` ("rules_pending") if unprocessed letters remain.
     """
     record_settings()
     rules, version = load_rules()
@@ -232,12 +233,13 @@ def _advance(erasure: Erasure, steps: Steps, deadline: float) -> bool:
     Returns:
         False if the batch was rolled back and has to be tried again.
     """
-    # Skip the steps that earlier batches have completed.
+    # `erasure.step` names the current step, and `erasure.position` is the key of the last row that it has processed.
+    # Skip the steps before the current step.
     remaining = list(dropwhile(lambda step: step.name != erasure.step, steps))
     if not remaining:  # The erasure is new, or its step no longer applies.
         remaining = list(steps)
         erasure.position = None
-        erasure.mentions = {}
+        erasure.mentions = {}  # The last steps count the remaining mentions again.
     for step, next_step in zip_longest(remaining, remaining[1:]):
         erased_before = deepcopy(erasure.erased)
         erasure.step = step.name
@@ -245,7 +247,7 @@ def _advance(erasure: Erasure, steps: Steps, deadline: float) -> bool:
             return False
         if erasure.position is not None:  # The step has more rows.
             break
-        erasure.batch_size = None
+        erasure.batch_size = None  # The step is complete. Undo any reduction by `_try_batch`.
         if next_step:
             erasure.step, erasure.finished_at = next_step.name, None
         else:
@@ -297,6 +299,7 @@ def _build_result(erasure: Erasure, mentions: Mentions, *, unblock_streams: bool
     return ErasureReport(
         state="finished",
         letters=copies.pop("letters", 0),
+        # Without the reveal permission, these counts could confirm that a guessed secret occurs in masked text.
         copies=copies if erasure.can_reveal else {},
         remaining_letters=sum(group.count or 0 for group in kept),
         kept=[

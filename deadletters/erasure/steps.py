@@ -211,7 +211,10 @@ class Steps:
         return purged
 
     def erase_subject(self, _erasure: QuerySet[Erasure]) -> int:
-        """Delete the subject's notes and counts. The step's only row is the erasure itself, so this runs once."""
+        """Delete the subject's notes and counts.
+
+        This step reads no table. Its `rows` contain only the erasure's own row, so that it runs exactly once.
+        """
         self.copies.erase_subject()
         return 0
 
@@ -233,12 +236,12 @@ class Steps:
         Rows of the subject's own letters are not counted, because the report lists those letters separately.
         """
         table = rows.model._meta.db_table
-        # One letter can have several rows in a table. It is counted only once for each batch.
+        # In `LETTER_TABLES`, count letters instead of rows. A letter whose rows span two batches is counted twice.
         key = "dead_letter_id" if table in LETTER_TABLES else "pk"
         if table in LETTER_TABLES:
             links = self.links.filter(dead_letter=OuterRef(key))
             rows = rows.exclude(Exists(links))
-        elif rows.model in (SubjectCount, SubjectDelta):
+        elif rows.model in (SubjectCount, SubjectDelta):  # The report lists the subject's counts with its letters.
             rows = rows.exclude(Exists(self.links.filter(subject_key=OuterRef("subject_key"))))
         text = join_columns(rows.model)
         candidates = rows.filter(self.mentions.as_filter(text)).values_list(text, key).iterator(chunk_size=20)

@@ -27,9 +27,9 @@ _RULES = [
         (rf"^\(({_SYMBOL})\)", ""),  # Azure and OAuth
         (rf"Error\(\d{{3}}, '({_SYMBOL})'", ""),  # Elasticsearch
         (r"(?:StatusCode\.|\[SSL: |\[type=)(\w+)", ""),  # gRPC, OpenSSL and Pydantic
-        # Oracle errors and signals. The next three rules match `error_code: 1234`, `"error": "invalid_grant"` and
-        # `"code": "card_declined"`.
+        # Oracle errors and Unix signals
         (r"(ORA-\d{5}|SIG(?:ABRT|BUS|KILL|SEGV|TERM))\b", ""),
+        # error_code: 1234
         (
             (
                 r"""(?:[eE]rr(?:or)?[ _]?[cC]ode|codeName)["']?(?: ?[:=] ?["']?| (?=\d))"""
@@ -37,12 +37,15 @@ _RULES = [
             ),
             "",
         ),
+        # "error": "invalid_grant"
         (r"""["']error["']: ?["']([A-Za-z_]+)["']""", ""),
+        # "code": "card_declined"
         (r"""["'](?:code|reason)["']: ?["']([a-z]++(?:[_A-Z][a-z]++)+)["']""", ""),
         (r"""(?:'index': \d+|'errmsg': .{1,300}?), 'code': (\d+)""", ""),  # MongoDB
         (r"(?:HTTP(?: Error)?|[sS]tatus(?:[ _]code)?|responded with)[:= ]{1,3}([45]\d\d)\b", "HTTP "),
         (r"([45]\d\d) (?:Client Error|Server Error|error responses)", "HTTP "),
-        (r"""\(([45]\d\d), b["']""", ""),  # SMTP, and its enhanced status
+        # An SMTP reply such as (550, b'5.1.1 No such user'). This rule finds "550", and the next finds "5.1.1".
+        (r"""\(([45]\d\d), b["']""", ""),
         (r"""\d, b?["']([45]\.\d\.\d{1,3}) """, ""),
         (r"\[(?:Errno|WinError) (-?\d+)\]", "Errno "),
         (r"exit(?:ed with)? (?:status|code):? (-?\d{1,3})\b", "exit "),
@@ -61,17 +64,19 @@ _PROBLEM = re.compile(
 )
 # PostgreSQL, SQLAlchemy and Pydantic quote data after these markers, so the search for codes stops there.
 _QUOTED_DATA = re.compile(r"\n(?:DETAIL:|\[SQL:)|input_value=")
-# The messages of these exceptions are not searched. Either the class already says as much as the error number
-# (`FileNotFoundError`), or the message is only data (`KeyError`).
+# The messages of these exceptions are not searched for codes. For example, `FileNotFoundError` already says as much as
+# its error number, and the message of a `KeyError` is only data.
 _CODELESS_TYPE = re.compile(
     r"(?:Key|Attribute|Name|Connection[A-Z]\w+|BrokenPipe|File\w+|\w+ADirectory|Permission)Error|sqlalchemy\..+"
 )
+# The exceptions of database drivers. `_RULES` is not applied to their messages, and their `code` is always kept.
 _DATABASE_TYPE = re.compile(r"(?:sqlite3|psycopg2?|asyncpg|pymysql|MySQLdb|pyodbc|django\.db\.utils|redis|valkey)\.")
 # Exceptions whose message starts with an error number, as in MySQL's "(1062, 'Duplicate entry')".
 _NUMBERED_TYPE = re.compile(r"(?i:sql|smtp|odbc)|django\.db\.")
 _ERROR_NUMBER = re.compile(r"""\('?(\d{3,5}|[0-9A-Z]{5})'?, ["']""")
 # The text before the actual reason, such as "certificate verify failed: ".
 _PREAMBLE = re.compile(r".*(?:(?:port \*|socket \*|verify) failed|caused error): (?:FATAL: )?")
+# Reduces "table orders" to "table", so that the name does not become part of the phrase.
 _OBJECT_NAME = re.compile(r"\b(table|column|index) \w+")
 _FIRST_WORDS = re.compile(r"(?:[A-Za-z]+\b ?){0,4}")
 
@@ -114,19 +119,24 @@ def remove_identifier(exception: ParsedException) -> ParsedException:
     temporary failure from a permanent one.
     """
     name = exception.type.rpartition(".")[2]
+    # Without a code, the message itself may be a bare identifier, as in `UnknownProduct: A-17`.
     identifier = exception.code or exception.message
     if _DATABASE_TYPE.match(exception.type) or not _IDENTIFIER.fullmatch(identifier):
         return exception
     # The identifier can be data if the class or the message reports a failed lookup or a rejected object.
     if _LOOKUP_TYPE.fullmatch(name):
-        # A code that the message does not repeat is kept if it names a problem, or if the class name is ambiguous.
+        # A class such as UnknownProduct. The identifier is normally data. It is kept if it is missing from the message,
+        # and either names a problem ("not_found") or belongs to an ambiguous class.
         is_data = identifier in exception.message or not (_names_problem(identifier) or _AMBIGUOUS_TYPE.match(name))
     elif phrase := _LOOKUP_MESSAGE.match(exception.message):
+        # A message such as "unknown product A-17". The identifier is data if it is the object that was looked up.
         is_data = identifier in (phrase["after"], phrase["before"])
     elif _REJECTION_TYPE.fullmatch(name):
+        # A class such as InvalidCoupon, whose message repeats the code: "SUMMER10" is data, but "expired" is not.
         is_data = identifier in exception.message and not _names_problem(identifier)
     else:
         is_data = False
+    # An identifier that the message labels as a code ("error code: 12") is always kept.
     if not is_data or identifier in _find_labelled_codes(exception.message[:MAX_SEARCHED_LENGTH]):
         return exception
     return replace(exception, code="", message=re.sub(rf"\b{re.escape(identifier)}\b", "<id>", exception.message))
@@ -168,7 +178,7 @@ def find_phrase(exception: ParsedException, hide: Callable[[str], str]) -> str:
 def _search(text: str) -> list[str]:
     """Return the error codes in `text`.
 
-    These are the matches of `_RULES`, and at most one word from the first line that names a problem ("card_declined").
+    These are the matches of `_RULES`. The first line can add one symbol that names a problem, such as "card_declined".
     """
     text = _QUOTED_DATA.split(text, maxsplit=1)[0]
     symbols = _BARE_SYMBOL.findall(text.partition("\n")[0])

@@ -47,11 +47,13 @@ def mask_error_line(error: str, limit: int = 4_000) -> str:
 def mask_other_error_lines(error: str, limit: int) -> list[str]:
     """Return further masked lines of an error for the search index, such as the lines of its causes."""
     text = error.lstrip(" \t\r\n")
+    # The first line is already indexed, and the text has no causes to add.
     if _starts_with_headline(text) and "\nCaused by:\n" not in text:
         return []
     # Each of `starts` is a text whose first line is to be indexed. Its other lines are context for masking.
     chain = parse_error_text(clean_error_text(error))[:MAX_SEARCHED_EXCEPTIONS]
     starts = [_format(exception, text) for exception in chain if exception.type]
+    # Also index the first line of the text, unless it is only "Traceback (most recent call last):".
     if not python.HEADER.search(text.partition("\n")[0]):
         starts.append(text)
     return [_mask_first_line(start, limit) for start in starts]
@@ -60,13 +62,15 @@ def mask_other_error_lines(error: str, limit: int) -> list[str]:
 def _starts_with_headline(text: str) -> bool:
     """Return True if the first line of an error text is already the best line to show, so no parsing is needed.
 
-    This is the case for a single line, and usually for the errors that the built-in queues write. It is false for a
-    first line such as `MaxRetriesExceeded`, which only says that retries have ended. The real error is further down.
+    This is the case for a single line, and usually for the errors that the built-in queues write.
     """
     if "\n" not in text.rstrip():
         return True
+    # A first line such as `MaxRetriesExceeded` only says that retries have ended. The real error is further down.
     if RETRY_WRAPPER.match(text[:MAX_LINE_LENGTH]):
         return False
+    # The built-in queues write errors in two forms: the exception's line above its traceback, and
+    # "<why the message was dead-lettered> last error: <error>".
     return python.starts_with_summary(text) or has_stored_error(text)
 
 
@@ -84,10 +88,10 @@ def _format(exception: ParsedException, text: str) -> str:
 
 
 def _find_enclosing_secret(exception: ParsedException, text: str, limit: int) -> str:
-    """Check whether the line of `exception` is part of a secret that starts on an earlier line of `text`.
+    """Return the masked line of `exception` if it is inside a multi-line secret in `text`, or else "".
 
-    A line inside a multi-line secret can look like an exception, and masking that line by itself would expose it. In
-    that case, return the line as it is masked together with the earlier lines. Otherwise return "".
+    A line inside such a secret can look like an exception, and masking that line by itself would expose it. The line
+    is therefore masked twice, alone and with the lines before it. If the results differ, the second is returned.
     """
     part = exception.message or exception.type
     if (start := text.rfind(part)) < 0:

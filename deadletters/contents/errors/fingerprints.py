@@ -7,10 +7,13 @@ letters written by other languages. A letter's fingerprint has one of these vers
 - 2: A hash of the cause and reason, which SQL computes for letters without an error text.
 - 4: The rules in this package.
 
-Changing these rules requires a new `VERSION`, after which `triage.groups.refingerprint` regroups every letter. Groups
-keep their old fingerprints, because earlier failures still refer to them. If a change affects only some errors, keep
-`VERSION` instead. Write a migration that sets `GroupFingerprint.is_revised` for the fingerprints of those errors, so
-that only their letters are regrouped.
+After a change to these rules, `triage.groups.refingerprint` must regroup the stored letters:
+
+- To regroup every letter, increase `VERSION`.
+- If the change affects only some errors, keep `VERSION`. Write a migration that sets `GroupFingerprint.is_revised` for
+  the fingerprints of those errors, so that only their letters are regrouped.
+
+Groups also keep their old fingerprints, because the failures recorded before the change still refer to them.
 """
 
 import json
@@ -78,7 +81,8 @@ class Fingerprint:
         default_pattern: Stands in for the pattern if the failure has no error text, as in "no reason recorded".
         message: The first line of the error message, not masked.
         location: The innermost application frame, or "" if there is none.
-        error_class: The masked, qualified name of the exception that ended the task, or "". Policies match on it.
+        error_class: The masked, qualified name of the exception that ended the task (for Java, its root cause), or "".
+            Policies match on it.
         error_code: The masked code of that exception, or "".
     """
 
@@ -114,7 +118,7 @@ def compute_fingerprint(
     An interruption, such as a time limit, can strike anywhere, so only its type and `message_type` count.
 
     Args:
-        error_text: The stored message and stack trace. If it is blank, `cause` and `reason` are used instead.
+        error_text: The stored message and stack trace. If it is blank, `cause`, `reason` and `message_type` count.
         cause: Why the message was dead-lettered, a `Cause` value.
         reason: A `FailureReason` value.
         message_type: The task name or message type. It counts for errors without application frames, and for
@@ -140,13 +144,15 @@ def compute_fingerprint(
     codes = [find_codes(exception, hide) for exception in chain]
     # `site_parts` are hashed into `Fingerprint.site`, and `value_parts` into `Fingerprint.value`.
     site_parts = _list_site_parts(chain, codes, hide)
+    # Without an application frame, nothing says where the error occurred. Use its message and message type instead.
     if not location:
         message_pattern = normalize_message(remove_identifier(chain[0]).message)
         site_parts += [message_pattern.key, mask_source(message_type)]
     invalid_fields = [find_invalid_field(exception, hide) for exception in chain]
     value_parts = site_parts + _list_line_parts(chain, invalid_fields)
 
-    # The title and message describe one exception. For some formats, that is not the first exception in the chain.
+    # Choose `shown`, the exception that the title and message describe. The built-in queues start their text with the
+    # outermost exception, so use that. For other texts, `find_headline` chooses. For Java, it picks the root cause.
     shown, shown_codes = chain[0], codes[0]
     if not python.starts_with_summary(text) and (headline := find_headline(text)) != shown:
         shown, shown_codes = headline, find_codes(headline, hide)
@@ -178,6 +184,8 @@ def _hash_custom_key(custom_key: object, text: str, message_type: str, hide: Cal
     key = custom_key if isinstance(custom_key, str) else json.dumps(custom_key, ensure_ascii=False)
     if not key:
         return None
+    # A connector's key names only a queue, so add the message type. A text with a Python traceback shows that the key
+    # came from a handler instead, and a handler's key is used unchanged.
     if key.startswith(_BROKER_KEYS) and not python.HEADER.search(text):
         key += f"\n{message_type}"
     return _hash(f"custom:{mask_text(hide(key))}")
@@ -188,9 +196,8 @@ def _parse_chain(text: str, hide: Callable[[str], str]) -> tuple[str, Sequence[P
 
     For an error without application frames, both results are masked.
     """
-    # Without application frames, the message becomes part of the fingerprint. Viewers can see the fingerprint, and
-    # could use it to test guesses at a secret in the message. Other texts are not masked here, because that would slow
-    # down the creation of every dead letter.
+    # Without application frames, the message is hashed into the fingerprint. Viewers can see that hash, and could use
+    # it to test guesses at a secret, so mask the text first. Masking every text would slow down each new dead letter.
     chain = parse_error_text(text)
     if not any(exception.frames for exception in chain):
         masked = mask_text(hide(text))
@@ -231,6 +238,7 @@ def _list_site_parts(
     # so that the stored code "503" and "HTTP 503" in a message count as the same code.
     signatures = [f"{_get_signature(exception)} {find_phrase(exception, hide)}" for exception in chain]
     distinct_codes = {code.removeprefix("HTTP ") for exception_codes in codes for code in exception_codes}
+    # The outermost exception is also listed first, so that its place in the chain counts despite the sorting.
     return [signatures[0], *sorted(set(signatures)), *sorted(distinct_codes)]
 
 
@@ -254,6 +262,7 @@ def _build_title(exception: ParsedException, code: str, codes: Sequence[str], in
     If the exception has no type, return the pattern of its message, which may be empty.
     """
     title = exception.type.rpartition(".")[2]
+    # Omit a code that only repeats the class name.
     if title and code and codes[0] != title:
         title += f" [{code}]"
     if exception.type and invalid_field:
@@ -262,6 +271,7 @@ def _build_title(exception: ParsedException, code: str, codes: Sequence[str], in
 
 
 def _get_signature(exception: ParsedException) -> str:
+    """Return an exception's type and its application frames as one masked text."""
     names = [exception.type.replace("<locals>.", ""), *exception.frames]
     return " ".join(map(mask_source, names))
 

@@ -18,6 +18,7 @@ MAX_PATTERN_LENGTH = 300
 # The start of the note that ends a truncated message, as in "… (truncated, 9,000 characters)".
 _TRUNCATION_MARKER = re.compile(r"… \((?:cut|truncated), ")
 _OPENING_QUOTE = re.compile(r"(?<!\w)[bBfFrRuU]{0,2}([\"'`“‘«„])")
+# Maps each opening quote to a regex for its closing quote, which must not be escaped or be followed by a letter.
 _CLOSING_QUOTES = {
     opening: re.compile(rf"(?:(?<!\\)|(?<=\\\\)){closing}(?!\w)")
     for opening, closing in {'"': '"', "'": "'", "`": "`", "“": "”", "‘": "’", "«": "»", "„": "[“”]"}.items()
@@ -43,6 +44,7 @@ _COMMON_WORD = (
     "|id|name|key|type|data|input|record|profile|session|token|password|email|address|balance|limit|quota|status"
     "|settings|credentials|permissions?|certificate|request|response|error|timeout|lookup|update|service|[a-z]+tion)"
 )
+# A name such as "ann" or "Ann Lee". It is never a `_COMMON_WORD`, so that "user profile" is kept.
 _NAME = rf"(?!{_COMMON_WORD}(?![\w\-]|\.\w))[^\W\d]\w*+(?>[.'\\\-]\w++){{0,8}}+(?-i: [A-Z][a-z]+)?"
 _HOST_START = r"(?<![\w.\-])"
 _DOMAIN_SUFFIX = "(?:com|net|org|io|dev|cloud|internal|local|localdomain|lan|corp|svc|consul|example|eu|uk|de|fr|ch)"

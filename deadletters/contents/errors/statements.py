@@ -33,7 +33,7 @@ def normalize_statement(source: str) -> str:
 
     The text starts with the masked statement, without spaces, parentheses and commas. Its identifiers follow. For
     example, `charge(order, amount)` becomes "chargeorderamount charge order amount". If the traceback underlines an
-    argument or item, its position is appended.
+    argument or item, its position is appended (see `_find_failing_item`).
     """
     source = source[:MAX_SOURCE_LENGTH]
     tokens = _split_tokens(_CARETS.sub("", source))
@@ -84,6 +84,7 @@ def _remove_wrapping(tokens: list[str]) -> list[str]:
             wraps_value = symbol == "(" and result[-1:] in (["="], [":"])
             openings.append(len(result) if wraps_value else None)
         elif openings and symbol == ",":
+            # A comma makes this bracket a tuple, so it stays.
             openings[-1] = None
         elif openings and symbol in ")]}" and (index := openings.pop()) is not None:
             del result[index]

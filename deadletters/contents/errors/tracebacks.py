@@ -123,6 +123,7 @@ def split_traceback(text: str, in_app_paths: Sequence[str] = ()) -> list[Chained
         for line, source in pairwise(lines)
         if (frame := _FRAME.match(_GROUP_MARGIN.sub("", line)))
     ]
+    # An application that is installed in site-packages would look like a library, so find its directory.
     if application_path := find_application_path(frames):
         in_app_paths = [*in_app_paths, application_path]
 
@@ -148,6 +149,7 @@ def split_traceback(text: str, in_app_paths: Sequence[str] = ()) -> list[Chained
         for section in reversed(sections)
         for relation, exception_lines in section
     ]
+    # Show the text above the traceback at the start of the outermost exception.
     chain[0].parts[:0] = _split_message(lines[:start])
     return chain
 
@@ -193,6 +195,7 @@ def _split_exception(lines: Sequence[str], summary: str, in_app_paths: Sequence[
     message = "\n".join(message_lines)
     if summary and message.strip() == summary:
         parts.append(TracebackPart(kind=PartKind.REPEATED, text=message))
+    # The message repeats the summary, and then has further lines.
     elif summary and message.startswith(summary) and message.startswith("\n", len(summary)):
         parts.append(TracebackPart(kind=PartKind.REPEATED, text=summary))
         parts.append(TracebackPart(kind=PartKind.TEXT, text=message[len(summary) + 1 :]))

@@ -18,6 +18,7 @@ MAX_JSON_LENGTH = 16_000
 MAX_ATTRIBUTE_LENGTH = 190
 """The values of longer attributes are ignored, so that every attribute fits in a filter."""
 ROOTS = frozenset({"payload", "header"})
+"""The bare attributes which show that a message's payload and its headers were examined."""
 MISSING = "!"
 """The prefix that turns a field name into the attribute "does not have this field", as in `!payload.country`."""
 
@@ -31,13 +32,14 @@ def extract_attributes(payload: MaskedJSON, metadata: MaskedJSON, parameters: st
     """
     attributes: set[str] = set()
     headers = metadata.get("headers") or MaskedJSON({})
-    # The headers are only a part of the metadata, so `hidden_reason` is read from the `whole` metadata.
+    # `hidden_reason` is set if masking could not examine a whole document. For the headers, that is the metadata.
     for root, document, whole in (("payload", payload, payload), ("header", headers, metadata)):
         if not whole.hidden_reason and len(document.text) <= MAX_JSON_LENGTH:
             attributes.update(_flatten(root, document.value))
     if "payload" in attributes:
         arguments = name_arguments(payload.value, parameters)
         attributes.update(_flatten("arguments", {mask_text(name): value for name, value in arguments.items()}))
+    # Drop the attributes of the "arguments" container itself, which is not a field of the message.
     return attributes - {"arguments", "arguments={}"}
 
 
@@ -50,6 +52,7 @@ def _flatten(field: str, value: object) -> Iterator[str]:
     """Yield the attributes of `value` and its members. `field` is the path to `value`, such as `payload.items[]`."""
     if len(field) > MAX_ATTRIBUTE_LENGTH:
         return
+    # A list item has no bare name, because the list has already yielded its own.
     if not field.endswith("[]"):
         yield field
     if isinstance(value, dict):

@@ -1,7 +1,10 @@
 """Read and mask the bodies (payload and metadata) of messages that are still in a queue.
 
 `source` is the name of a queue table. An inbox or outbox message contains its own body, so its *body id* is the
-message's id. A message for a perspective only refers to a stored event, so its body id is the id of that event.
+message's id. A message in the perspectives queue only refers to a stored event, so its body id is the event's id.
+
+Messages and events both keep the payload in `event_data`. A body is *small* up to `SMALL_BYTES`, and otherwise
+*large*.
 """
 
 from collections.abc import Collection, Iterator
@@ -87,11 +90,14 @@ def read_bodies(source: str, body_ids: Collection[UUID]) -> Iterator[MaskedBody]
     type_field = "event_type" if source == PERSPECTIVES else "message_type"
 
     def select(ids: Collection[UUID], length: int) -> QuerySet[Any, Any]:
+        # Select one byte or character more than `length`, so that a longer value can be recognized.
         payload = select_payload(F("event_data"), length + 1)
         metadata = select_json(F("metadata"), min(length, MAX_JSON_LENGTH) + 1)
         rows: QuerySet[Any] = model.objects.filter(pk__in=ids)
+        # The columns follow the fields of `MaskedBody`. `PARAMETERS` selects the names of a task's arguments.
         return rows.values_list("pk", type_field, PARAMETERS, payload, metadata)
 
+    # Read the start of every body. If the start shows that a body is large, read that body again in full.
     for row in select(body_ids, SMALL_BYTES).order_by(select_size("event_data")):
         pk, _message_type, _parameters, data, metadata = row
         is_large = any(len(part or "") > SMALL_BYTES for part in (data, metadata))
@@ -109,6 +115,7 @@ def read_payloads(source: str, body_ids: Collection[UUID]) -> Iterator[tuple[UUI
 def read_metadata(source: str, body_ids: Collection[UUID]) -> Iterator[tuple[UUID, MaskedJSON]]:
     """Yield the ID and the masked metadata of each body that exists, without reading its payload."""
     bodies: QuerySet[Any] = BODY_MODELS[source].objects.filter(pk__in=body_ids)
+    # As in `read_bodies`, read the start of every value, and query again only for a large one.
     for pk, start in bodies.values_list("pk", select_json(F("metadata"), SMALL_BYTES + 1)):
         text = start
         if len(start or "") > SMALL_BYTES:

@@ -45,9 +45,11 @@ def is_allowed_edit(
         if _is_envelope(_parse(b64decode(before, validate=True))):
             return False
     # Celery reads a task's name and id from the headers (protocol 2), the body (protocol 1) or a mixture.
+    # `fields` has the merged headers and body keys twice: before the edit, and after it.
     fields = [{**body, **headers} if isinstance(body, dict) else headers for body in (old, new)]
     if not is_for_celery:
         has_name_and_id = any("task" in names and "id" in names for names in fields)
+        # Allow the edit if neither version of the message is a task, or if the message only resembles a task.
         if not has_name_and_id or _is_harmless_body(old, new, headers):
             return True
     # The worker would decompress or unpickle the edited bytes.
@@ -58,7 +60,8 @@ def is_allowed_edit(
         return False
     try:
         json.loads(after, object_pairs_hook=_reject_duplicates)
-        # A damaged protocol 2 body can be replaced by one that has only arguments.
+        # The fixed parts must not change. If the old body is damaged and has none, compare with an empty protocol 2
+        # body, so that the new body may have only arguments.
         expected = _get_fixed_parts(old) or _get_fixed_parts([[], {}, {}])
         return _get_fixed_parts(new) == expected
     except (ValueError, RecursionError):
@@ -89,8 +92,11 @@ def _is_envelope(body: Any) -> bool:
 def _is_harmless_body(old: Any, new: Any, headers: Mapping[str, Any]) -> bool:
     """Return True if an edit is safe although the body has the keys "task" and "id", like a Celery task.
 
-    A body without arguments, callbacks, a chain or a chord is probably not a Celery task. Its edit is safe if it adds
-    none of these and leaves "task" unchanged, because the other keys cannot make a worker run different code.
+    The edit cannot make a worker run different code if all of these hold:
+
+    - Neither version of the body has arguments, callbacks, a chain or a chord.
+    - The body already had "id", and its "task" is unchanged.
+    - The headers do not name a task.
     """
     if "task" in headers or not isinstance(old, dict) or not isinstance(new, dict):
         return False
@@ -116,9 +122,11 @@ def _get_fixed_parts(body: Any) -> str | None:
     if not isinstance(args, list) or not isinstance(kwargs, dict):
         return None
     # Append "=" to each name, so that keyword arguments named "task" and "options" are not mistaken for a signature.
+    # If `kwargs` has kombu's `__type__` marker, keep the names, so that `_find_code_selectors` can recognize it.
     if "__type__" not in kwargs:
         kwargs = {f"{name}=": value for name, value in kwargs.items()}
     code_selectors = dict(_find_code_selectors([args, kwargs]))
+    # The first item records the protocol, so that an edit cannot switch to the other one.
     return json.dumps([isinstance(body, dict), rest, code_selectors], sort_keys=True)
 
 

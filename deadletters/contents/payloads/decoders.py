@@ -86,7 +86,7 @@ def decode_body(
 
     Args:
         body: The stored bytes.
-        source: The letter's `source_table`.
+        source: The letter's `source_table`: the name of a connector or of a built-in queue's table.
         message_type: The message type or task name.
         metadata: The `metadata` column, whose headers and properties give the content type and the compression.
         worker_view: The JSON text that the consumer has reported for a body that we cannot decode, if any.
@@ -99,9 +99,11 @@ def decode_body(
     headers, declared_type, encodings = _read_declarations(metadata)
     content_type = declared_type.partition(";")[0].strip().lower()
     parameters = {name.lower(): value.strip('" ') for name, value in _PARAMETER.findall(declared_type)}
+    # The DECODERS setting uses short names for the built-in queues, such as "inbox".
     source = SHORT_NAMES.get(source, source)
     path = _find_decoder(content_type, source, message_type)
-    # Prefer a built-in or configured decoder. If there is none for this body, use the worker's view.
+    # Use the worker's view only if the body cannot be decoded here. That is the case if its content type has no
+    # built-in support (`READABLE_TYPES`), and no configured decoder can run.
     can_run_decoder = path and body
     if worker_view and content_type not in READABLE_TYPES and not can_run_decoder:
         return worker_view
@@ -121,8 +123,10 @@ def decode_body(
         )
         value = _run_decoder(path, encoded)
     elif "msgpack" in formats or (formats == ["gzip"] and data[:1] and data[0] in _MSGPACK_ARRAYS | _MSGPACK_MAPS):
+        # MessagePack is declared, or the content type says only "gzip" and the first byte looks like MessagePack.
         value = read_msgpack(data)
     elif "json" in formats or formats in ([""], ["gzip"]):
+        # JSON is declared, or the content type does not name a format: it is missing, or says only "gzip".
         value = _read_loose_json(data, parameters.get("charset", "").lower())
     else:
         raise PayloadUnreadable("The body is not JSON, and no decoder is configured for its content type.")
@@ -166,6 +170,7 @@ def _read_declarations(metadata: str | Mapping[str, Any]) -> tuple[Mapping[str, 
     # The first content type wins. `properties["content_type"]` comes first, because kombu reads only that one.
     for key, value in (("content_type", properties.get("content_type")), *properties.items(), *headers.items()):
         name = key.lower().replace("-", "").replace("_", "")
+        # A header whose value was bytes is stored as {"$bytes": text}.
         text = value.get("$bytes") if isinstance(value, Mapping) else value
         if not isinstance(text, str) or not 0 < len(text) <= _MAX_HEADER_LENGTH:
             continue
@@ -205,6 +210,7 @@ def _unwrap(data: bytes, formats: list[str], encodings: str) -> bytes:
     if len(data) > MAX_BYTES:
         raise PayloadUnreadable(f"The body has more than {MAX_BYTES:,} bytes, so it is not decoded.")
     declares_compression = bool(_COMPRESSION_NAME.search(" ".join([encodings, *formats])))
+    # Try Base64 if it is declared, if the content should be binary, or if the data starts like gzip in Base64.
     if "base64" in encodings or "msgpack" in formats or declares_compression or data.startswith(_BASE64_GZIP_MAGIC):
         with suppress(ValueError):
             data = b64decode(data.translate(None, b"\r\n"), validate=True)
@@ -218,10 +224,11 @@ def _check_json_size(text: str) -> None:
     """Raise PayloadUnreadable if parsing the text could exceed the limits."""
     if not text.lstrip().startswith(("[", "{")):
         return
-    # Estimate the size without parsing: count the quotes, and then the commas and opening brackets outside strings.
-    # A key and its value need four quotes. This check allows twice as many, including escaped quotes.
+    # Estimate the size without parsing. A key and its value need up to four quotes. Allow twice as many, because
+    # escaped quotes are counted too.
     if text.count('"') > 8 * LIMITS.values:
         raise PayloadUnreadable(_TOO_LARGE)
+    # Outside strings, each comma or opening bracket stands for about one value.
     structure = _JSON_STRING.sub("", text)
     value_count = sum(map(structure.count, ",[{"))
     if value_count > LIMITS.values or exceeds_depth(structure, LIMITS.depth):

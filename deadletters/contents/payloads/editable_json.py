@@ -5,8 +5,10 @@ the edit, `restore_secrets` puts the original values back. Exact digits, key ord
 
 An edit must not reveal a secret. A value is often masked only *by position*, for example because its key is "password".
 Moving its mask to the key "comment" would expose it. `restore_secrets` therefore masks the edited payload again, and
-rejects the edit if a secret is no longer hidden. The first check uses *stand-ins*, dummy values in place of the
-secrets, so that a rejection says nothing about the real values. User input is never compared with a secret.
+rejects the edit if a secret is no longer hidden.
+
+That check runs twice: first with dummy values (*stand-ins*), and then with the secrets. A rejection in the first run
+says nothing about the real values. User input is never compared with a secret.
 
 Throughout this module, `shown` is the output of `queues.masking.documents.mask` for a value, and `parameters` has the
 names of a task's positional arguments (see `common.calls`).
@@ -52,12 +54,12 @@ class Secret:
     """The original key or value behind a numbered mask.
 
     Attributes:
-        placeholder: The string in the editor, which contains the numbered mask.
+        placeholder: The string in the editor. It is `shown` with the number added to each mask.
         value: The original key or value.
         shown: The masked form, without a number. It is normally a `Masked` string. It is a plain `str` if the original
             already contained the mask's characters.
         stand_in: A dummy value that is masked at the same position, so that an edit can be checked without the secret.
-            If no dummy would be masked there, this is the original value.
+            The original value is used instead if it is masked at any position, or if no dummy is masked at this one.
         owner: For a masked key, the `id()` of the object that contains it. None for a value.
     """
 
@@ -126,6 +128,7 @@ def mask_secrets(document: Any, parameters: str = "") -> tuple[Any, dict[int, Se
         number = len(secrets) + 1
         # A second "#" separates the number from digits that follow the mask.
         placeholder = re.sub(rf"{MASK}(?=([\d#])?)", lambda m: f"{MASK}#{number}{'#' if m[1] else ''}", shown)
+        # A value that is masked for its own text is hidden at any position, so it needs no dummy.
         stand_in = _STAND_INS[0] if _is_masked_by_position(shown) else value
         secrets[number] = Secret(placeholder=placeholder, value=value, shown=shown, stand_in=stand_in, owner=owner)
         return placeholder
@@ -133,8 +136,8 @@ def mask_secrets(document: Any, parameters: str = "") -> tuple[Any, dict[int, Se
     draft = _replace_masked(document, mask(document, parameters), number_mask)
     if not secrets:
         return draft, secrets
-    # Find a stand-in for each secret: mask the draft with the current stand-ins, and give the next one to every secret
-    # that was left visible. The final None falls back to the real value.
+    # Find a stand-in for each secret. Fill the draft with the current stand-ins, and mask it. Each secret whose
+    # stand-in stays visible gets the next of `_STAND_INS`. The final None falls back to the real value.
     for stand_in in (*_STAND_INS[1:], None):
         shown = mask(_fill(draft, secrets, "stand_in"), parameters)
         exposed = list(_find_exposed(draft, shown, secrets))
@@ -251,6 +254,8 @@ def _check_masked_keys(keys: Sequence[tuple[str, Secret | None]], path: tuple[st
     refused: adding a key that looks like a secret, and combining masked keys from different objects.
     """
     owners = {secret.owner for _key, secret in keys if secret}
+    # Several owners mean that the masked keys come from different objects. A key that would be masked but has no
+    # `secret` was added by the user.
     if len(owners) > 1 or (owners and any(not secret and MASK in mask(key) for key, secret in keys)):
         raise _refuse("moved_mask", path)
 
@@ -263,7 +268,7 @@ def _find_exposed(
     `value` is the draft with its numbered masks. `shown` is the result of filling in those masks and masking the
     document again. Keys are not checked, because a key is masked in the same way wherever it is.
     """
-    if _is_masked_by_position(shown):
+    if _is_masked_by_position(shown):  # This whole value is hidden, including any secrets inside it.
         return
     if isinstance(value, list):
         is_object = isinstance(value, JSONObject)  # A `JSONObject` is a list of (key, value) pairs.
@@ -275,12 +280,14 @@ def _find_exposed(
                 yield from _find_exposed(member, shown_child, secrets, (*path, f"[{index}]"))
     elif (number := _get_mask_number(value)) is not None:
         before = secrets[number].shown
+        # Its position no longer hides this secret. It is exposed if it relied on its position before the edit, or if
+        # its own text is now masked differently.
         if _is_masked_by_position(before) or shown != before:
             yield number, path
 
 
 def _get_children(shown: Any) -> Iterable[Any]:
-    """Return the values in a masked object or array. Anything else has no children, and yields None endlessly."""
+    """Return the values in a masked object or array. For anything else, yield None for each child to be compared."""
     if isinstance(shown, dict):
         return shown.values()
     if isinstance(shown, list):

@@ -37,7 +37,7 @@ _PARTS = (
     re.compile(r"[^\s,;=:/|]+"),
     re.compile(r"[\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12}|[\da-f]{8}-[\da-f]{24}|[\da-f]{16,}", re.IGNORECASE),
 )
-"""Split a compound value such as "Root=1-abc;Parent=def" into fields, and find UUIDs, X-Ray IDs and hexadecimal IDs."""
+"""The first regex splits a value such as "Root=1-abc;Parent=def". The second finds UUIDs, X-Ray IDs and hex IDs."""
 _HEXADECIMAL = re.compile(r"[\da-f-]{14,}")
 
 
@@ -47,7 +47,7 @@ def list_headers(metadata: MaskedJSON) -> list[tuple[str, str]]:
     A value that contains a mask is left out.
     """
     root = metadata.value if isinstance(metadata.value, dict) else {}
-    # jsonb orders keys by their length, so "headers" precedes "properties".
+    # jsonb orders keys by their length, so "headers" is read first. `get_header` thus prefers it to "properties".
     pending: deque[tuple[str, Any]] = deque(item for item in root.items() if item[0] not in _OWN_KEYS)
     headers = []
     for _ in range(MAX_VALUES):

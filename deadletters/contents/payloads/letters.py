@@ -4,6 +4,9 @@ There are two stages. `with_contents` or `read_letters` loads only the start of 
 as `payload_start`. `mask_letter` then wraps the letter in a `MaskedLetter`, the letter's *masked view*. Only recovery,
 editing and the audited reveal action use the unmasked contents.
 
+A letter stores its payload in the jsonb column `envelope`, or as bytes in `envelope_raw`. Editing replaces that payload
+and sets `edited_version`. The original is then kept as version 1 in `DeadLetterPayload`.
+
 Masking never raises: a part that cannot be processed is hidden, and `MaskedJSON.hidden_reason` says why.
 """
 
@@ -59,7 +62,10 @@ STORED_BYTES_PER_QUERY = 256 * 1024
 SIZE_CLASS_BYTES = 2_048
 """With `smallest_first`, sizes are rounded down to this step, so letters of similar size keep their order."""
 SMALL_BYTES = 32_000
-"""The largest message that a page loads just to hide the message's secrets in its error. See `select_size`."""
+"""The size limit for `skip_large`, as measured by `select_size`.
+
+A page that shows an error must also load the message, to hide the secrets that the error quotes. This bounds that work.
+"""
 _LETTER_ERRORS = (
     errors.DataError,
     errors.OutOfMemory,
@@ -75,9 +81,10 @@ LETTER_PAYLOAD = Coalesce(KeyTransform("event_data", "envelope"), "envelope", ou
 """Selects the jsonb payload: `envelope["event_data"]`, or the whole `envelope` if another client stored it so."""
 PARAMETERS = Coalesce(Left(KT("metadata__parameters"), MAX_PARAMETERS_LENGTH), Value(""), output_field=TextField())
 """The names of a task's positional arguments, with which its payload must be masked. See `common.calls`."""
-# A deploy can rename a task's parameters. A worker that refuses a recovery therefore reports the names that it knows,
-# and masking uses these later names too. They are looked up only for the letters that match `_MAY_HAVE_LATER`.
+# A deploy can rename a task's parameters after the task has failed. When a worker refuses to run the recovery, it
+# reports the names in its own code. Masking uses these *later* names as well as the original names.
 _LATER_PARAMETERS = Func("pk", function="deadletters_get_later_parameters", output_field=TextField())
+# Later names are looked up only if the letter was sent again, has failed again, or its task was unknown to a worker.
 _MAY_HAVE_LATER = (
     Q(recoveries_total__gt=0) | Q(occurrence_count__gt=1) | Q(source_reason=SourceReason.UNREGISTERED_TASK.value)
 )
@@ -98,7 +105,10 @@ reported that it does not know the task.
 
 @dataclass(frozen=True)
 class MaskedLetter:
-    """The masked contents of a letter. Each part is masked when it is first used."""
+    """The masked contents of a letter. Each part is masked when it is first used.
+
+    `_letter` has the annotations of `with_contents`. `_only` lists the JSON keys that are needed, or is None for all.
+    """
 
     _letter: Any
     _only: Set[str] | None = None
@@ -121,6 +131,7 @@ class MaskedLetter:
             original = versions.values_list(select_payload(LETTER_PAYLOAD), flat=True).first()
         if original is None and self._only is None:  # The cached parts are complete, so they can be reused.
             return Secrets(self.payload, self._metadata)
+        # Mask again, because the cached parts have the edited payload, or may lack the keys outside `_only`.
         payload = self._mask_payload(letter.payload_start if original is None else original)
         return Secrets(payload, mask_column(letter.metadata_start))
 
@@ -197,13 +208,14 @@ def _hash_versions(rules: str, decoders: str) -> str:
 def with_contents(letters: QuerySet[DeadLetter], max_length: int = MAX_PAYLOAD_BYTES) -> QuerySet[DeadLetter]:
     """Annotate `letters` with the contents that `mask_letter` needs, and defer the columns of unlimited size.
 
-    Each annotation is cut off one character after its limit, so that truncation can be detected. A row can still take
-    several MB. `source_table` and `message_type` must not be deferred.
+    The contents are cut off one character after their limit, so a value longer than the limit is known to be truncated.
+    A row can still take several MB. `source_table` and `message_type` must not be deferred.
 
-    Masking detects truncation only at the default `max_length`. If you pass a lower limit, skip the letters whose
-    `payload_start` or `worker_view` is longer than that limit.
+    If you lower `max_length`, skip the letters whose `payload_start` or `worker_view` exceeds it. Masking knows only
+    the default limit, so it would treat those truncated values as complete.
     """
     json_length = min(max_length, MAX_JSON_LENGTH) + 1
+    # For a payload that is stored as bytes, `envelope["decoded"]` can hold the JSON form that a worker has reported.
     worker_view = Case(When(envelope_raw__isnull=False, then=Left(KT("envelope__decoded"), max_length + 1)))
     return letters.defer(*CONTENT_COLUMNS).annotate(
         payload_start=select_payload(LETTER_PAYLOAD, max_length + 1),
@@ -272,6 +284,7 @@ def read_batch(
         return
     for letter_id in letter_ids:
         if letter := letters.get(letter_id):
+            # `error_text` is deferred. Fill it with the start of the error, so that using it needs no query.
             letter.error_text = letter.error_start
             yield letter.pk, letter
 
@@ -290,7 +303,8 @@ def _filter_letters(letter_ids: Sequence[UUID], *, skip_large: bool) -> QuerySet
 def mask_letter(letter: DeadLetter, only: Set[str] | None = None) -> MaskedLetter:
     """Return the masked view of a letter that was loaded with `with_contents` or `read_letters`.
 
-    `only` lists the JSON keys that the caller will read. Other members may then be left out, which saves time.
+    `only` lists the JSON keys that the caller will read. Other members may then be left out, which saves time. If the
+    query for the letter's page has already stored a view in `letter.masked_view`, that view is returned.
     """
     return getattr(letter, "masked_view", None) or MaskedLetter(letter, only)
 
@@ -298,8 +312,8 @@ def mask_letter(letter: DeadLetter, only: Set[str] | None = None) -> MaskedLette
 def select_size(payload_column: str, *other_columns: str) -> Any:
     """Return an SQL expression for the size in bytes of a row's payload and `other_columns`, without reading them.
 
-    The result can be too low, because PostgreSQL reports sizes after compression. For the payload, the real size in
-    `envelope_bytes` is used if the row has one.
+    The result can be too low, because PostgreSQL reports sizes after compression. Some rows also record the payload's
+    uncompressed size in `envelope_bytes`, and that size is used if it is larger.
     """
     payload_size = Greatest("envelope_bytes", select_stored_size(payload_column), select_stored_size("envelope_raw"))
     sizes: list[Any] = [payload_size, *map(select_stored_size, other_columns)]

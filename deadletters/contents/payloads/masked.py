@@ -49,8 +49,8 @@ def mask_payload(
         document = mask_json(text, is_complete=is_complete, parameters=parameters, only=only)
         if not document.is_hidden:
             return document
-    # The payload needs a decoder, but a decoder cannot read truncated bytes. Passing no bytes lets `decode_body` fall
-    # back to `worker_view`.
+    # The payload could not be shown as JSON, so it needs a decoder. A decoder cannot read truncated bytes. In that
+    # case, pass no bytes, so that `decode_body` falls back to `worker_view`.
     if worker_view and not is_complete:
         data = b""
     try:
@@ -58,7 +58,7 @@ def mask_payload(
     except PayloadUnreadable as error:
         return MaskedJSON(None, error.reason, has_decoder_error=isinstance(error, DecoderError))
     document = replace(mask_json(text, parameters=parameters), is_decoded=True)
-    # A worker writes a notice in place of the values that it has left out of its view.
+    # In `worker_view`, a notice replaces each value that was too large. Report such a document as incomplete.
     if not document.hidden_reason and LIMIT_NOTICE.search(document.text):
         return replace(document, hidden_reason="Values that exceed the worker's size limit are omitted.")
     return document

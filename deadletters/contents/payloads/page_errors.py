@@ -24,6 +24,7 @@ from queues.masking.quoted import UNKNOWN_SECRETS, Secrets
 MAX_ERROR_LENGTH = 70_000
 """How many characters of an error are indexed and returned. This is more than a page shows."""
 MAX_OCCURRENCES = 50
+"""How many of a letter's failures (occurrences) have their errors indexed, starting with the newest."""
 ERROR_START = Left("error_text", MAX_ERROR_LENGTH)
 """The expression with which to select an error for this module. A shorter prefix would not match the indexed hash."""
 
@@ -97,10 +98,10 @@ def _find_indexed(errors: Collection[Error]) -> dict[Error, str]:
     for letter_id, text in errors:
         entry = entries.get(letter_id)
         start = text[:MAX_ERROR_LENGTH]
-        if not text or (entry and not entry.has_secrets):
+        if not text or (entry and not entry.has_secrets):  # There is nothing to hide.
             hidden[letter_id, text] = start
         elif entry and entry.errors and (key := _hash(start)) in entry.errors:
-            hidden[letter_id, text] = entry.errors[key] or start
+            hidden[letter_id, text] = entry.errors[key] or start  # None means that this error quotes no secret.
     return hidden
 
 

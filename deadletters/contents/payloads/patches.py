@@ -215,16 +215,18 @@ def _locate_arguments(document: Any, number: int, operation: dict[str, Any], par
     position in the patch, for error messages.
     """
     arguments = read_arguments(document, parameters)
+    # Do not translate if the payload is not a task, or has a real "arguments" key that the path could mean.
     if arguments is None or (isinstance(document, dict) and "arguments" in document):
         return operation
     operation = dict(operation)
     for member in {"from", "path"}.intersection(_REQUIRED_MEMBERS[operation["op"]]):
         match JsonPointer(operation[member]).parts:
+            # A name such as "*rest" stands for several arguments, so it is not translated.
             case ["arguments", name, *rest] if name and not name.startswith("*"):
                 # Keyword arguments are under "kwargs" in an object, or at index 1 in Celery's [args, kwargs, embed].
                 keyword = JsonPointer.from_parts(["kwargs" if isinstance(document, dict) else "1", name]).path
                 pointer = next((argument.pointer for argument in arguments if argument.name == name), keyword)
-                if pointer != keyword and not rest:
+                if pointer != keyword and not rest:  # The path is a whole positional argument, not a part of one.
                     operation["op"] = _adapt_to_positional(operation["op"], member, number)
                 operation[member] = pointer + JsonPointer.from_parts(rest).path
     return operation
@@ -233,10 +235,11 @@ def _locate_arguments(document: Any, number: int, operation: dict[str, Any], par
 def _adapt_to_positional(name: str, member: str, number: int) -> str:
     """Return the operation to use on a positional argument in place of the operation `name`.
 
-    "add" becomes "replace", because adding would shift the later arguments. Other operations that could shift them
-    raise `PatchMismatch`. `member` is the operation's key that points to the argument: "from" or "path".
+    Inserting or removing a positional argument would shift the arguments after it to other parameters. "add" therefore
+    becomes "replace", and the other operations that insert or remove raise `PatchMismatch`.
+
+    `member` is the operation's key that points to the argument: "from" or "path".
     """
-    # Inserting or removing a positional argument would give the later ones other names.
     if name in ("remove", "move") or (name == "copy" and member == "path"):
         raise PatchMismatch(ItemReason.PATCH_PATH_MISSING, number=number)
     return "replace" if name == "add" else name
@@ -252,7 +255,8 @@ def _apply_operation(document: Any, number: int, operation: dict[str, Any]) -> A
                 raise PatchMismatch(ItemReason.PATCH_EXPOSES_SECRET)
             if name == "copy":  # Older versions of the library cannot copy the whole document.
                 operation = {"op": "add", "path": operation["path"], "value": source}
-        # Older versions also insert the value without copying it, so later operations would change the patch.
+        # Older versions of the library insert the operation's own value into the document. Pass a copy, so that the
+        # following operations cannot change the patch through that value.
         document = JsonPatch([deepcopy(operation)]).apply(document, in_place=True)
     except JsonPatchTestFailed as error:
         raise PatchMismatch(ItemReason.PATCH_TEST_FAILED, number=number) from error

@@ -60,6 +60,7 @@ def hide_in_warnings(letter: DeadLetter, texts: Sequence[str]) -> list[str]:
     """Return a letter's warning `texts` with secrets masked, including any that they quote from its payload."""
     if not texts:
         return []
+    # The query for a letter's page stores its `MaskedLetter` in this attribute. Reusing it saves a query.
     view = getattr(letter, "masked_view", None)
     secrets = view.secrets if view else load_secrets(letter.pk)
     return [mask_text(secrets.hide(text)) for text in texts]
@@ -86,6 +87,7 @@ class LazySecrets:
             upcoming = self._letter_ids[start : start + LETTERS_PER_QUERY]
             self._loaded = load_letter_secrets(upcoming, PAGE_SECONDS)
         secrets = self._loaded[letter_id]
+        # The batch may have run out of time before this letter. `hide_secrets` then reads the letter alone.
         return hide_secrets(letter_id, error) if secrets is UNKNOWN_SECRETS else secrets.hide(error)
 
 
@@ -117,13 +119,15 @@ def find_payloads(source: str, message_ids: Collection[UUID]) -> tuple[dict[UUID
     if not message_ids or source not in MODELS:
         return {}, {}
     rows = MODELS[source].objects.filter(pk__in=message_ids)
+    # A row of the perspectives queue has no payload of its own. It refers to a stored event.
     body_column = "event_id" if source == PERSPECTIVES else "pk"
     # With F(), because Django 5.2.0 drops a repeated field name.
     queued = rows.values_list("pk", F(body_column), "dead_letter_id")
     body_ids = {pk: body_id for pk, body_id, letter_id in queued if not letter_id}
     # A message that a recovery has queued may have an edited payload, so the original is read from its letter.
     letter_ids = {pk: letter_id for pk, _body_id, letter_id in queued if letter_id}
-    # A message that has left the queue may have become a dead letter.
+    # A message that has left the queue may have become a dead letter. The letter has the message's id in `source_id`,
+    # or in `original_id` if an edited payload has since been sent under a new id.
     if gone := set(message_ids) - body_ids.keys() - letter_ids.keys():
         letters = DeadLetter.objects.filter(Q(source_id__in=gone) | Q(original_id__in=gone), source_table=source)
         for letter_id, source_id, original_id in letters.values_list("pk", "source_id", "original_id"):

@@ -41,8 +41,8 @@ def get_digests(subject_type: str, subject_id: str) -> list[str]:
 def lock_erasures(*, is_shared: bool) -> None:
     """Take the advisory lock that serializes the start of an erasure with the linking of letters to subjects.
 
-    An erasure takes the lock exclusively. Code that links earlier failures to subjects passes `is_shared=True`. The
-    lock is held until the transaction ends.
+    An erasure takes the lock exclusively. Code that links letters which may have failed before an erasure, such as the
+    scan, passes `is_shared=True`. The lock is held until the transaction ends.
 
     The lock prevents this race: a scan checks for erasures and finds none. Then an erasure starts, and deletes the
     subject's letters. Finally the scan links another letter to the subject, and the erasure has missed that letter.
@@ -65,11 +65,12 @@ def is_verifiable(erasure: Erasure) -> bool:
 
 
 def find_erasures(findings: Sequence[Finding]) -> dict[tuple[UUID, Subject], Erasure]:
-    """Return the subjects in `findings` that were erased after their letter last failed.
+    """Return the subjects that were erased after their letter last failed, as `{(letter id, subject): erasure}`.
 
-    The result maps `(letter id, subject)` to the erasure. An erasure whose key is no longer in the settings matches
-    every subject, because its real subject cannot be recognized.
+    Each of `findings` lists the subjects of one letter. An erasure whose key is no longer in the settings matches every
+    subject, because its real subject cannot be recognized.
     """
+    # Only a letter that failed before the latest erasure (`precedes_erasure`) can match any erasure.
     findings = [finding for finding in findings if finding.subjects and finding.precedes_erasure]
     if not findings:
         return {}
@@ -103,14 +104,16 @@ def find_erased_letters(
     latest = Erasure.objects.order_by("pk").values_list("started_at", flat=True).last()
     if latest is None:
         return {}
+    # Only the letters that failed, or were sent, before the `latest` erasure started can match any erasure.
     sent_before = {pk: time for pk, time in (sent_at or {}).items() if time <= latest}
     is_earlier = Q(dead_lettered_at__lte=latest) | Q(pk__in=sent_before)
     earlier = DeadLetter.objects.filter(is_earlier, pk__in=letter_ids).values_list("pk", flat=True)
-    # Collect each letter's subjects, both from the rules and from its stored links.
     findings = {finding.letter_id: finding for finding in find_subjects(list(earlier), load_rules().rules)}
+    # Treat the letters in `sent_before` as having failed when they were sent.
     for pk in sent_before.keys() & findings.keys():
         findings[pk].failed_at = min(sent_before[pk], findings[pk].failed_at)
         findings[pk].precedes_erasure = True
+    # Add the subjects that are already stored for each letter to those that the rules have found.
     for link in DeadLetterSubject.objects.filter(dead_letter__in=findings):
         findings[link.dead_letter_id].subjects.append(Subject(link.type, link.id))
     # If a letter matches several erasures, prefer one whose key is still known. Those sort last, and so win below.

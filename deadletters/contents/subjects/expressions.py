@@ -26,7 +26,8 @@ from queues.masking.text import MASK, mask_subject
 
 MAX_JOINED_LENGTH = 10_000
 
-_DECIMALS = Context(prec=MAX_PREC, Emax=308)  # to_number() would take minutes to expand 1e9999999.
+# Keeps every digit of a number, but limits its exponent.
+_DECIMALS = Context(prec=MAX_PREC, Emax=308)  # JMESPath's to_number() would take minutes to expand 1e9999999.
 _NAME = r'(?:\w++|"[\w.-]++")'
 # A plain path without functions or filters, such as `body.lines[].sku` or `body.id || body.ref`.
 _PATH = re.compile(rf"{_NAME}(?:(?:\.| *\|\| *){_NAME}|\[[\d*-]*\])*")

@@ -43,11 +43,13 @@ def list_fields(document: Mapping[str, Any]) -> dict[str, Any]:
     The payload's fields come first, then the headers and properties.
     """
     fields: dict[str, Any] = {}
+    # `roots` maps the start of an expression to the value in which to look for fields.
     roots = {"arguments": document["arguments"]}
     args, kwargs = document.get("args"), document.get("kwargs")
-    if not (isinstance(args, list) and isinstance(kwargs, dict)):
+    if not (isinstance(args, list) and isinstance(kwargs, dict)):  # Not a Celery task, so list the whole payload.
         roots["body"] = document["body"]
-    elif document["arguments"].keys() <= kwargs.keys():  # The names of the positional arguments are unknown.
+    elif document["arguments"].keys() <= kwargs.keys():
+        # Only the keyword arguments have known names, so list the positional arguments by index.
         roots |= {f"args[{index}]": value for index, value in enumerate(args[:MAX_FIELDS])}
     roots |= {name: document.get(name) for name in ("headers", "properties")}
     # For a task, leave out the headers that Celery itself adds.
@@ -57,6 +59,7 @@ def list_fields(document: Mapping[str, Any]) -> dict[str, Any]:
         for expression, value in _walk(root, name):
             if len(fields) == MAX_FIELDS:
                 return fields
+            # An expression repeats the document's keys. Skip it if it contains a secret.
             if expression not in fields and mask_text(expression) == expression:
                 fields[expression] = value
     return fields
@@ -92,13 +95,14 @@ def preview_rule(rule: SubjectRule) -> dict[str, Any]:
     - "checked": The number of letters that were tried.
     - "matched": The number of letters in which the rule found a subject.
     - "examples": The most common subjects, each with its count.
-    - "has_lost_key": True if the hash key of some erasure is no longer in the settings. Rules then give no subjects to
-      letters that failed before that erasure.
+    - "has_lost_key": True if the secret key that hashed an erased subject is no longer in the settings. Any subject
+      could then be the erased one, so rules give no subjects to the letters that failed before that erasure.
     """
     letters = DeadLetter.objects.filter(source_table=rule.source) if rule.source else DeadLetter.objects.all()
     newest = letters.order_by("-dead_lettered_at").values_list("pk", "source_table", "message_type")[:RECENT_LETTERS]
     sample = islice((pk for pk, source, message_type in newest if rule.matches(source, message_type)), SAMPLE_SIZE)
     findings = find_subjects(list(sample), [rule], seconds=SAMPLE_SECONDS)
+    # Leave out erased subjects, as the scan would.
     erasures = erased.find_erasures(findings)
     subjects_per_letter = [
         [subject for subject in finding.subjects if (finding.letter_id, subject) not in erasures]

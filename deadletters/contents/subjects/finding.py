@@ -40,6 +40,8 @@ class Finding:
 
     Attributes:
         precedes_erasure: An erasure, of any subject, has started since the letter last failed.
+        occurrence_count: How many failures the letter has recorded.
+        edited_version: The number of the payload's current version, or None if the payload was never edited.
         reset_at: When the letter's contents last changed. The finding is not saved if they have changed again since.
         rules: The rules that match the letter's source and type.
         was_unregistered: A worker did not know the task, so its positional string arguments may be masked.
@@ -76,6 +78,7 @@ def find_subjects(
     deadline = time.monotonic() + seconds
     findings: list[Finding] = []
     small: dict[UUID, Any] = {}
+    # One query reads a row for every letter. The row includes the contents only if the letter is small.
     rows = fetch_all(
         "SELECT * FROM deadletters_read_for_rules(%s::uuid[], %s)",
         [uuid_array(letter_ids), SMALL_LENGTH if rules else 0],
@@ -138,7 +141,7 @@ def _iter_versions(letter: Any, finding: Finding) -> Iterator[Any]:
 
     The rules run on every version, so that editing a payload does not remove any of the letter's subjects.
     """
-    yield letter
+    yield letter  # The current version. The earlier versions follow, starting with the original.
     for number in range(1, finding.edited_version or 1):
         versions = DeadLetterPayload.objects.filter(dead_letter=finding.letter_id, version=number)
         for payload in versions.values_list(select_payload(LETTER_PAYLOAD), flat=True):
@@ -165,6 +168,8 @@ def _run_rules(finding: Finding, letter: Any, max_cost: int) -> None:
             finding.subjects += subjects[: DEFAULT_LIMITS.subjects]
             if len(subjects) > DEFAULT_LIMITS.subjects:
                 finding.problem = "too many subjects"
+            # A decoder has failed, or only a part of the payload was examined. A payload that is wholly hidden for
+            # another reason, such as an unknown format, does not count as a problem.
             if view.payload.has_decoder_error or (view.payload.hidden_reason and not view.payload.is_hidden):
                 finding.problem = "payload not fully read"
         # Record only the class, because the exception's message could quote the letter's contents.

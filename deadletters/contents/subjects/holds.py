@@ -35,17 +35,18 @@ IS_PROTECTED = Q(IS_LEGALLY_HELD) | Q(IS_POSSIBLY_HELD)
 def purge_unless_held(letter_ids: Sequence[UUID], *, unblock_streams: bool = False) -> dict[UUID, str]:
     """Delete letters, except those that must be kept, for example because of a legal hold.
 
-    The caller must lock the letters, check permissions and write the audit entries.
+    The caller must lock the letters, check permissions and write the audit entries. A letter that blocks a stream (a
+    sequence of ordered messages) is deleted only with `unblock_streams`.
 
     Returns:
         The outcome for each letter id: "purged", or the reason for skipping the letter, which is "recovering",
-        "legal_hold", "rules_pending", "blocks_stream" or "gone".
+        "legal_hold", "rules_pending" (possibly held), "blocks_stream" or "gone".
     """
     record_settings()
     rules, version = load_rules()
     if LegalHold.objects.filter(lifted_at=None, subject_type__in=[rule.subject_type for rule in rules]).exists():
-        # Run the rules even on letters that they have processed before. That run may have missed a held subject,
-        # because a decoder failed or because the subject had been erased.
+        # A rule could find a held subject in these letters, so run the rules now, even where they have run before. The
+        # earlier run may have missed that subject, because a decoder failed or because the subject had been erased.
         scan.save_findings(find_subjects(letter_ids, rules, seconds=RULE_SECONDS), version)
     return dict(fetch_all("SELECT * FROM deadletters_purge(%s, %s)", [letter_ids, unblock_streams]))
 
@@ -56,18 +57,19 @@ def purge_erased(letter_ids: Sequence[UUID], sent_at: Mapping[UUID, datetime] | 
     These are the letters that failed before one of their subjects was erased. Such a letter is still kept if it is
     under a legal hold, or if the key that hashed the erased subject is no longer in the settings.
 
-    The caller must have called `erased.lock_erasures`. `sent_at` gives an earlier time, by letter id, to use in place
-    of the failure time. See `erased.find_erased_letters`.
+    The caller must have called `erased.lock_erasures`. `sent_at` says when each message was sent, by letter id. That
+    time is used for the letters whose real failure time is unknown. See `erased.find_erased_letters`.
     """
     matches = erased.find_erased_letters(letter_ids, sent_at)
     erasures = {pk: erasure for pk, erasure in matches.items() if erased.is_verifiable(erasure)}
     if not erasures:
         return
+    # Each failure (occurrence) may have queued a *hook*: a "dead_letter:…" message for the application's handlers. A
+    # hook quotes the failure, so it must be deleted too. Get the hooks' ids while the occurrences still exist.
     occurrences = Occurrence.objects.filter(dead_letter__in=erasures)
     hook_id = Func("dead_letter_id", "number", function="deadletters_hook_id", output_field=UUIDField())
     hooks = list(occurrences.values_list("dead_letter_id", hook_id))
     purged = [pk for pk, outcome in purge_unless_held(list(erasures)).items() if outcome == "purged"]
-    # Each failure may have queued a "dead_letter:…" message for the application's handlers, which quotes the failure.
     InboxMessage.objects.filter(pk__in=[message_id for pk, message_id in hooks if pk in purged]).delete()
     entries = ({"dead_letter_id": pk, "after": {"erasure": erasures[pk].pk}} for pk in purged)
     log.record_many(entries, actor=log.Actor(name="erasure"), action="purge")

@@ -30,19 +30,25 @@ MAX_TYPES = 50
 # Matches "order", "order 1042", "order:1042" and "order #1042".
 _TYPE_AND_ID = re.compile(r"(?P<type>[^\s:#]+)(?:[\s:#]+(?P<id>.*))?", re.DOTALL)
 
+# The subjects that have letters in one status. `n` is the number of those letters, and `{column}` is the sort column.
 _SUBJECTS = """
 SELECT subject_key, type, id, masked_id, rules_version, {column} AS sort_value FROM deadletters_subject_counts
  WHERE recovery_status = %(status)s AND n > 0
    AND (%(type)s = '' OR left(type, %(prefix)s) = left(%(type)s, %(prefix)s) AND type = %(type)s)
 """
-# Compares the masked ID, so that a secret cannot be guessed one character at a time.
+# The subjects whose ID starts with the search term. `find_exact` handles an ID that equals the term.
+#
+# The term is compared with the masked ID, so that a secret cannot be guessed one character at a time. An ID is skipped
+# if it was masked with outdated masking rules (`rules_version`).
 _PREFIX_MATCHES = f"""
 SELECT * FROM ({_SUBJECTS} ORDER BY sort_value DESC LIMIT %(scan_limit)s) scanned
  WHERE rules_version = %(version)s AND starts_with(masked_id, %(term)s) AND masked_id <> %(term)s
 """  # noqa: S608 - built from constants
-# One page after the cursor (`after`, `after_key`). Ties are ordered by a salted hash of the subject key. The user can
-# see the cursor, and could use an unsalted key to confirm a guess at a masked ID. The inner limit avoids hashing the
-# rows of later pages.
+# One page of `{subjects}`, which is one of the two queries above. The cursor (`after`, `after_key`) has the
+# `sort_value` and `sort_key` of the previous page's last row, and is NULL for the first page.
+#
+# `sort_key` breaks ties. It is a salted hash of the subject key, because the user can see the cursor and could use an
+# unsalted key to confirm a guess at a masked ID. FETCH FIRST avoids hashing the rows of later pages.
 _PAGE_SQL = """
 SELECT *, md5(%(salt)s || subject_key)::uuid AS sort_key
   FROM (SELECT subject_key, type, id, sort_value FROM ({subjects}) subjects
@@ -96,7 +102,7 @@ def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
     A subject whose whole ID matches comes first, even if it has only notes or queued messages. Without a type filter,
     the search term may start with a type, as in "order 1042" or "order:1042".
     """
-    # A match would confirm that the user has guessed a masked value.
+    # If the filter contains a value that pages would mask, return nothing. A match would confirm a guess at a secret.
     if filters.names_secret:
         return CursorPage(rows=[])
     exact = find_exact(filters)
@@ -110,6 +116,7 @@ def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
     exact_keys = {row.key for row in exact}
     others = _build_rows([subject for subject in matches if subject.subject_key not in exact_keys])
     return CursorPage(
+        # `SubjectCount` lags, so it can still list a subject whose exact total is now 0.
         rows=[*exact, *(row for row in others if row.total)],
         next=cursor,
         truncated=bool(filters.q) and subjects[SCAN_LIMIT:].exists(),
@@ -190,13 +197,15 @@ def find_exact(filters: SubjectFilter) -> list[SubjectRow]:
     # A new subject type appears only in `SubjectDelta`, until the periodic job has updated `SubjectCount`.
     deltas = SubjectDelta.objects.filter(subject_id__in=[subject_id for _word, subject_id in interpretations])
     known_types.update(deltas.values_list("subject_type", flat=True).distinct()[:MAX_TYPES])
-    # `word` is the type that the user has typed, or "". `name` is a type to try with the ID.
-    # `candidates` maps each possible (type, ID) to whether a queued message is about that subject.
-    candidates: dict[tuple[str, str], bool] = {}
+    # A subject can be looked up only by type and ID together, so pair each ID with every type that it could have.
+    candidates: dict[tuple[str, str], bool] = {}  # {(type, ID): whether a queued message is about that subject}
     for word, subject_id in interpretations:
         queued_types = list_queued_types(subject_id)
+        # `word` is the type in the search term, or "" for any type. `name` is a type to try.
         for name in sorted(known_types.union(queued_types, [word]) - {""}):
+            # If the term has a type, `name` must equal it, ignoring case, and must not contain a secret.
             matches_word = not word or (name.lower() == word.lower() and mask_text(name) == name)
+            # `name` must also pass the type filter, and pages must show this ID unmasked.
             if matches_word and filters.type in ("", name) and mask_subject(name, subject_id) == subject_id:
                 candidates[name, subject_id] = name in queued_types
     sql = """

@@ -35,7 +35,8 @@ _QUEUED_SUBJECTS_SQL = " UNION ".join(
     for source in SOURCES
 )
 
-# One row for each retrying message of the subject `s`, which `_UNFINISHED_SQL` defines.
+# One row for each retrying message of the subject `s`, which `_UNFINISHED_SQL` defines. A message is retrying while its
+# `failing_since` is set.
 _RETRYING_SQL = " UNION ALL ".join(
     f"""
     SELECT FROM {source}

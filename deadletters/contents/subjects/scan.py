@@ -36,11 +36,15 @@ ARRIVAL_COST = 1024 * 1024
 FAILED = "!"
 """Appended to a letter's `subjects_version` if the rules failed on it, so that the scan does not try them again.
 
-"!" sorts before every character of a version, so no other version lies between `version` and `version + FAILED`.
+A letter is unseen if its `subjects_version` is outside the range from `version` to `version + FAILED`. That range
+contains no other version, because "!" sorts before every character of a version.
 """
 
-# True if the stored settings differ from this process's, or if some letter is unseen. Comparing the minimum and the
-# maximum version reads only the two ends of an index.
+# True if the scan has work. The subquery returns a row if there is nothing to do, which needs both of these:
+#
+# - The subject settings have not changed: the hash (`digest`) of this process's settings equals the stored hash.
+# - No letter is unseen: the lowest and the highest `subjects_version` lie between `version` and `version + FAILED`.
+#   This reads only the two ends of an index. Without letters, both are NULL, which `IS NOT TRUE` accepts.
 _IS_NEEDED = """
 NOT EXISTS (
     SELECT FROM deadletters_subject_settings s, deadletters_rules_version(s.digest, s.subject_types) AS version,
@@ -110,6 +114,7 @@ def save_findings(findings: Sequence[Finding], version: str, *, is_arrival: bool
     and `is_arrival` is true, the letter is left for the scan to try again.
     """
     erasures = erased.find_erasures(findings)
+    # `OUTDATED` is never the current version, so it leaves the letter unseen.
     failed_version = OUTDATED if is_arrival else version + FAILED
     letters = {
         str(finding.letter_id): {
@@ -130,7 +135,7 @@ def save_findings(findings: Sequence[Finding], version: str, *, is_arrival: bool
 def _list_kept_types(finding: Finding, *, is_arrival: bool) -> list[str]:
     """Return the subject types for which a letter keeps its earlier subjects, even if the rules no longer find them.
 
-    A rule can miss a subject that it found earlier. Its type is therefore listed in these cases:
+    A rule's type is kept whenever the rule could have missed a subject that is still valid:
 
     - The rules had a problem with the letter.
     - A worker reported that it does not know the task. The positional arguments may be masked from then on.

@@ -18,6 +18,10 @@ Terms:
   the same error in the same function, and their groups are *siblings*.
 - A group's *triage* is its state, owner, ticket, runbook, hold and mute. A hold or mute *covers* a list of sources, or
   every source if the list is None. A group is *closed* if it is resolved or marked as fixed.
+- A *hold* stops the automatic recovery of a group's letters until an operator *releases* the group. A held group has a
+  `held_at` time, and its `operator_disposition` is `HOLD_INDEFINITELY`. A *legal hold* is unrelated: it keeps letters
+  from being purged.
+- A *build* is one deployed version of the failing code. Models and columns call it a `generation`.
 - A group's *sample* is the letter from which its title and description are derived.
 - An *alias* (`GroupAlias`) points from the ID of a group that no longer exists to the group that replaced it.
 - A *delta* is a pending change to a count, which a trigger inserts when letters change. The *roll-up* is the periodic

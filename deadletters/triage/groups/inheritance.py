@@ -35,8 +35,14 @@ def lock_group(key: FingerprintKey) -> FailureGroup | None:
 def inherit(previous: FailureGroup, old_key: FingerprintKey, new: Fingerprint, sample: DeadLetter) -> FailureGroup:
     """Assign the fingerprint `new` to a group that inherits the triage of `previous`, and return that group, locked.
 
-    Triage is inherited only once for each pair of fingerprints. Otherwise, restoring an old letter from an archive
-    could bring back a hold that has since been released.
+    The first of these rules that applies chooses the group:
+
+    1. If a user has merged other groups into `previous`, use `previous`, unless it would get too many fingerprints.
+    2. If `new` already has a group, use that group, unless it is *provisional*. A provisional group is one that the
+       roll-up has created before anything was known about the predecessor of `new`.
+    3. Take over `previous`. If another new fingerprint has already done so, use a copy of `previous`.
+
+    If `new` already has a group and a different one is chosen, the existing group is merged into the chosen one.
 
     Args:
         previous: The locked group of the old fingerprint.
@@ -48,12 +54,12 @@ def inherit(previous: FailureGroup, old_key: FingerprintKey, new: Fingerprint, s
     new_key = (new.value, new.version)
     existing = lock_group(new_key)
     row = GroupFingerprint.objects.filter(pk=new_key).first() or GroupFingerprint(pk=new_key)
-    # The new fingerprint has already inherited from the old one.
+    # `replaces` lists the old fingerprints from which `new` has already inherited. Inherit from each only once, so that
+    # restoring an old letter from an archive cannot bring back a hold that has since been released.
     if existing and old_value in row.replaces:
         return existing
-    # The roll-up may have created a group for the new fingerprint before its predecessor was known. That group is
-    # *provisional*, and can be replaced. It becomes permanent when `refingerprint` checks the fingerprint (which sets
-    # `site`), or when another group is merged into it.
+    # A group stops being provisional once its predecessor has been looked for, which sets `site`, or once another group
+    # has been merged into it, which gives it an alias.
     is_provisional = existing is not None and row.site is None and not existing.aliases.exists()
 
     # Only the aliases of a user's merge have a `snapshot`, the stored copy from which the merge can be undone.
@@ -69,7 +75,7 @@ def inherit(previous: FailureGroup, old_key: FingerprintKey, new: Fingerprint, s
         target = _take_over_or_copy(previous, sample)
 
     row.group, row.site = target, new.site
-    # Unrelated errors can share a fingerprint that SQL computed, so it is not recorded as replaced.
+    # Unrelated errors can share a rough fingerprint that SQL computed (`SQL_VERSION`), so do not record that one.
     if old_version != SQL_VERSION:
         row.replaces.append(old_value)
     row.save()
@@ -84,9 +90,10 @@ def inherit(previous: FailureGroup, old_key: FingerprintKey, new: Fingerprint, s
 
 
 def replace_group(group: FailureGroup, successor: FailureGroup) -> None:
-    """Replace `group` with an alias of `successor`, which gets the group's fingerprints and the letters it holds.
+    """Delete `group`, and leave an alias that points to `successor`.
 
-    `group` is deleted. The caller must already have copied its triage to `successor`.
+    `successor` gets the fingerprints and aliases of `group`, and takes over the holds that `group` has placed on
+    letters. The caller must already have copied the triage of `group` to `successor`.
     """
     regrouping.transfer_letter_holds(DeadLetter.objects.filter(held_by_group=group.pk), successor)
     group.fingerprints.update(group=successor)
@@ -104,6 +111,8 @@ def _take_over_or_copy(previous: FailureGroup, sample: DeadLetter) -> FailureGro
     The returned group is saved with `sample` as its sample letter, and with a title derived from that letter.
     """
     target = previous
+    # `previous` is taken if it has an up-to-date fingerprint: one of the current version, which no migration has
+    # marked for recomputing (`is_revised`).
     if previous.fingerprints.filter(version=VERSION, is_revised=False).exists():
         target = copy(previous)
         target.group_id = uuid4()
@@ -116,7 +125,8 @@ def _take_over_or_copy(previous: FailureGroup, sample: DeadLetter) -> FailureGro
 
 def _absorb(existing: FailureGroup, target: FailureGroup, key: FingerprintKey, *, is_provisional: bool) -> None:
     """Merge `existing`, the group that the new fingerprint `key` had until now, into `target`."""
-    # No user chose the state `NEW`, so it must not reopen a `target` that is resolved or fixed.
+    # A provisional group is `NEW` only by default, which is no reason to reopen a closed `target`. Give it the state of
+    # `target`, so that `_copy_triage` sees no difference. The roll-up decides whether its failures are a regression.
     if is_provisional and existing.state == GroupState.NEW:
         existing.state, existing.state_at = target.state, target.state_at
         existing.fixed_in_generation = target.fixed_in_generation
@@ -140,14 +150,15 @@ def _add_to_snapshots(merges: Iterable[GroupAlias], old_key: FingerprintKey, new
 def _copy_triage(previous: FailureGroup, target: FailureGroup) -> None:
     """Copy the triage, legal holds, notes and sent alerts of `previous` to `target`, and save `target`.
 
-    A closed (resolved or fixed) `target` stays closed if `previous` has the same state and names the same build as its
-    fix. Otherwise `target` is reopened.
+    A closed (resolved or fixed) `target` is reopened, unless both groups have the same state and were fixed in the same
+    build.
     """
     is_same_fix = previous.state == target.state and previous.fixed_in_generation == target.fixed_in_generation
     if target.is_closed and is_same_fix:
         target.state_at = max(target.state_at, previous.state_at)
     elif target.is_closed:
         target.state = GroupState.ONGOING
+    # `upgraded_at` marks a group whose error was known before an upgrade changed the fingerprint rules.
     target.upgraded_at = target.upgraded_at or previous.upgraded_at
     regrouping.inherit_triage(previous, target)
     regrouping.save_regrouped(target)
@@ -169,6 +180,7 @@ def _queue_regression_check(key: FingerprintKey) -> None:
     fields = ("source_table", "recovery_status", "operator_disposition", "generation", "dead_lettered_at")
     for letter in letters.values(*fields)[:1]:
         # The triggers in `counts.sql` also cut the name of the build to 200 characters.
+        # `n` is the change in the number of letters, and `occurrence_count` the change in the number of failures.
         delta: dict[str, object] = {**letter, "generation": letter["generation"][:200], "n": 0}
         delta["seen_at"] = delta.pop("dead_lettered_at")
         delta["minute"] = letter["dead_lettered_at"].replace(second=0, microsecond=0)

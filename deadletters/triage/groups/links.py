@@ -33,8 +33,10 @@ def list_comparisons(row: GroupRow) -> list[dict[str, Any]]:
     "url" that compares the two. A source is left out if it has no compare template, or if either build is unknown.
     """
     group = row.group
+    # `row.source` is set if the page is filtered to one source.
     source_tables = [row.source] if row.source else row.all_sources.by_source
-    # `source_types` is newest first. It is reversed so that the newest type of each source ends up in the dict.
+    # A URL template can depend on the message type, so find each source's newest type. `source_types` is newest first,
+    # and is reversed so that the newest type ends up in the dict.
     latest_types = {group_type.source: group_type.name for group_type in reversed(row.source_types)}
     linked_sources = []
     for source in source_tables:
@@ -47,6 +49,8 @@ def list_comparisons(row: GroupRow) -> list[dict[str, Any]]:
         first = _find_first_build(group, source)
         if not first:
             continue
+        # The previous build is the same service's last build before `first`. `UNVERSIONED` is the placeholder name
+        # for a project that does not name its builds.
         earlier = Generation.objects.filter(
             source=first.source, service=first.service, first_seen_at__lt=first.first_seen_at
         )
@@ -57,21 +61,27 @@ def list_comparisons(row: GroupRow) -> list[dict[str, Any]]:
 
 
 def _find_first_build(group: FailureGroup, source: str) -> Generation | None:
-    """Return the build on which a source first failed with a group's error, or None if that build is unknown."""
+    """Return the build on which a source first failed with a group's error, or None if that build is unknown.
+
+    The hourly failure counts (`GroupHour`) name the builds that failed in the first hour. The oldest of those builds is
+    the result.
+    """
     fingerprints = group.fingerprints.values("fingerprint")
     hours = GroupHour.objects.filter(fingerprint__in=fingerprints, source_table=source, occurrence_count__gt=0)
     first_hour = hours.aggregate(first=Min("hour"))["first"]
     seen = sources.get_seen(source, [group.pk]).get(group.pk)
     if not first_hour or not seen:
         return None
-    if seen.first < first_hour - timedelta(hours=1):  # The hourly counts of the first failures have expired.
+    # If the source's first failure predates its oldest hourly count, the counts that named the build have expired.
+    if seen.first < first_hour - timedelta(hours=1):
         return None
     names = set(hours.filter(hour=first_hour).values_list("generation", flat=True))
     builds = list(sources.get_builds(source).filter(build__in=names).order_by("first_seen_at"))
-    if names != {build.build for build in builds}:  # A build without a record could have been the first.
+    if names != {build.build for build in builds}:  # A build with no `Generation` row could have been the oldest.
         return None
-    # Several services can have a build of this name. Prefer this project's build (its `source` is ""), because its
-    # workers report every deploy and a connector may not. Then prefer a build that handles the group's message type.
+    # `builds[0]` is the oldest, but several services can have a build of that name. Among those, prefer:
+    # 1. The build of this project's own workers (`source` is ""). They report every deploy, and a connector may not.
+    # 2. A build that handles the group's message type.
     same_name_builds = [build for build in builds if build.build == builds[0].build]
     return min(same_name_builds, key=lambda build: (build.source != "", group.message_type not in build.types))
 

@@ -60,6 +60,7 @@ def merge_groups(
         StaleChange: A group has changed since the user saw it.
         ValidationError: With the code "too_few_groups" or "too_many_fingerprints".
     """
+    # The user's permission for the groups' sources is checked below, once the groups are locked.
     actor = log.authorize_ignoring_limits(user, permissions.TRIAGE)
     group_ids = {target_id, *merged_ids}
     if len(group_ids) < 2:
@@ -80,8 +81,8 @@ def merge_groups(
     target = groups.pop(target_id)
     original = copy(target)
     if target.held_at:
-        # A group's hold skips letters that were released after `held_at`. Restart the hold, so that it also applies to
-        # the merged letters that were released before this merge.
+        # A group's hold exempts the letters that an operator has released since `held_at`. Restart the hold, so that a
+        # release from before the merge does not exempt a letter of the merged groups.
         target.held_at = database_now()
     for merged in groups.values():
         snapshot = {
@@ -102,6 +103,7 @@ def merge_groups(
         merged.delete()
     regrouping.save_regrouped(target)
     regrouping.transfer_letter_holds(DeadLetter.objects.filter(held_by_group__in=groups), target)
+    # Apply the target's hold, if any, to the letters that it has gained.
     apply.enqueue_group_update(target_id)
 
     before, after = ChangeSet.compare(original, {name: getattr(target, name) for name in AUDITED_FIELDS}).as_json()
@@ -143,6 +145,7 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
     _authorize_holds_and_mutes(user, [combined])
     if row_version not in (None, combined.row_version):
         raise StaleChange
+    # An automatic merge stores no snapshot. It then has no fingerprints to restore, and is refused below.
     snapshot = alias.snapshot or {"fingerprints": []}
     all_keys = list(combined.fingerprints.values_list("fingerprint", "version"))
     restored_keys = [key for key in all_keys if list(key) in snapshot["fingerprints"]]
@@ -169,17 +172,20 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
         group.state = GroupState.HELD if group.held_at else GroupState.ONGOING
         group.state_at = timezone.now()
     elif group.state == GroupState.RESOLVED and group.last_seen_at > group.state_at:
+        # The error has recurred since the group was resolved.
         group.state, group.state_at = GroupState.REGRESSED, group.last_seen_at
     group.muted_until = combined.muted_until
-    group.held_with = []
-    group.upgraded_at = group.upgraded_at or combined.upgraded_at  # The snapshot may predate new fingerprint rules.
+    group.held_with = []  # Any hold is now the group's own, and does not end with a sibling's (see `shared_holds`).
+    # An upgrade of the fingerprint rules sets `upgraded_at` on all groups. The snapshot may predate that upgrade.
+    group.upgraded_at = group.upgraded_at or combined.upgraded_at
     group.held_sources, group.muted_sources = combined.held_sources, combined.muted_sources
     regrouping.save_regrouped(group)
     regrouping.save_regrouped(combined)
-    rollup.replace_samples([group.pk])
+    rollup.replace_samples([group.pk])  # The sample letter may have been deleted since the snapshot.
     group.refresh_from_db()
     rollup.describe_group(group)  # The masking rules may have changed since the snapshot.
 
+    # The restored group takes over the holds that the combined group has placed on the restored group's letters.
     in_group = Q()
     for fingerprint, version in restored_keys:
         in_group |= Q(error_fingerprint=fingerprint, error_fingerprint_version=version)

@@ -12,6 +12,7 @@ from deadletters.triage.groups import rollup
 LOCK_TIMEOUT = "10s"
 
 # Counts the letters, subtracts the recorded counts (including pending deltas), and inserts any difference as a delta.
+# The view `deadletters_group_counters` has the recorded counts, and `n` is a number of letters.
 _CORRECT_GROUPS = """
 INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition,
                                       is_scheduled, n, seen_at)
@@ -49,8 +50,9 @@ SELECT subject_key, recovery_status, min(type), min(id), sum(n), max(seen_at)
           FROM deadletters_subjects s JOIN wh_dead_letters l USING (dead_letter_id)) c
  GROUP BY 1, 2 HAVING sum(n) <> 0
 """
-# A queue's recorded depth is sent + returned - succeeded - dead_lettered - removed. If the table has more rows than
-# that, the difference is recorded as sent. If it has fewer, the difference is recorded as removed.
+# According to its counters, a queue has sent + returned - succeeded - dead_lettered - removed messages. "Returned"
+# messages are those that a recovery has put back. If the queue's table has more rows than that, the difference is
+# recorded as sent. If it has fewer, the difference is recorded as removed.
 _CORRECT_QUEUES = """
 INSERT INTO queues_counter_deltas (source, sent, removed)
 SELECT source, greatest(sum(n), 0), greatest(-sum(n), 0)
@@ -74,7 +76,7 @@ def recount() -> int:
 
 
 def correct_counts() -> int:
-    """Record corrections for all wrong counts, and return their number. The next roll-up applies the corrections."""
+    """Record corrections for all wrong counts, and return their number. Most take effect at the next roll-up."""
     corrected = 0
     with transaction.atomic(), connection.cursor() as cursor:
         cursor.execute("SELECT set_config('lock_timeout', %s, true)", [LOCK_TIMEOUT])

@@ -5,11 +5,12 @@ steps. Each step has a time limit, and the next call continues the work.
 
 1. `regroup_revised` moves the letters of *revised* fingerprints. A migration marks a fingerprint as revised when a
    change of the rules may give its letters other values.
-2. `refingerprint` replaces *outdated* fingerprints. These are the rough ones that SQL computes for a letter that is
-   inserted without going through the Python rules.
+2. `refingerprint` replaces *outdated* fingerprints. A letter that is inserted with plain SQL gets only a rough
+   fingerprint, usually of the version `SQL_VERSION`. This step computes the final one, of the version `VERSION`.
 3. `parse_errors` stores the error class and code, by which policies select letters.
 4. `check_new_fingerprints` looks for older groups of the same error, and passes their triage on to each new group. It
-   finds them by the fingerprint's *site*, a hash that leaves out the failing line.
+   finds them by the fingerprint's *site*, a hash that leaves out the failing line. This step also stores the site, so a
+   fingerprint without a site is *unchecked*.
 
 `inheritance` chooses the group that a new fingerprint gets. While a letter may still inherit a group's hold, no policy
 recovers it (see `awaits_group` in `restrictions.sql`).
@@ -55,9 +56,9 @@ REFINGERPRINT_SECONDS = 15
 CHECK_SECONDS = 5
 PARSE_SECONDS = 3
 UPGRADE_PERIOD = timedelta(days=30)
-"""For this long after the fingerprint rules change, a new group inherits from an older group with the same site.
+"""How long after a change of the fingerprint rules a new group can inherit the triage of a group from before it.
 
-Their failing lines need not match, because newer clients report some lines differently.
+The two groups need only the same site, not the same failing line: an upgraded client reports some lines differently.
 """
 
 _UNCHECKED_SQL = """
@@ -69,9 +70,11 @@ SELECT f.fingerprint FROM deadletters_group_fingerprints f
 `num_nulls(f.site) = 1` means `f.site IS NULL`. With a plain IS NULL, the planner could choose the index on `site`, and
 scan all unchecked fingerprints.
 """
-# Selects the letters that need their parsed error before a policy can be chosen and their recovery can be scheduled.
-# A letter that was inserted without a `next_recovery_at` must stay unscheduled, so NULL normally excludes a letter.
-# A letter with warnings is selected anyway, because its `next_recovery_at` may have been cleared while it waited.
+# Selects the letters to schedule once their error has been parsed. `awaits_error` means that a letter's policy is not
+# known yet, because some policy selects by error class or code.
+#
+# A letter that was inserted without a `next_recovery_at` must stay unscheduled, so it is left out. But a letter that
+# may have a recovery warning is included, because its `next_recovery_at` may have been cleared while it waited.
 _AWAITING_ERROR_SQL = """
 SELECT l.dead_letter_id FROM wh_dead_letters l, deadletters_evaluate_policy(deadletters_get_facts(l)) p
  WHERE l.dead_letter_id = ANY (%s::uuid[]) AND p.awaits_error
@@ -90,13 +93,17 @@ def update_groups() -> None:
         refingerprint()
         parse_errors()
     finally:
+        # Create no groups for rough fingerprints, which are about to be replaced.
         rollup.roll_up(min_version=SQL_VERSION + 1)
+    # The check can insert deltas (see `inheritance._queue_regression_check`), so roll up again.
     if check_new_fingerprints() and GroupDelta.objects.exists():
         rollup.roll_up(min_version=SQL_VERSION + 1)
 
 
 def has_ungrouped_letters() -> bool:
     """Return True if `update_groups` has yet to put some open letters into their groups."""
+    # A letter is ungrouped if it still has its rough fingerprint, or if the roll-up has yet to apply the delta that
+    # counts it as open (`PENDING`).
     unchecked = DeadLetter.objects.filter(error_fingerprint_version=SQL_VERSION, fingerprint_checked_at=None)
     return GroupDelta.objects.filter(recovery_status=RecoveryStatus.PENDING, n__gt=0).exists() or unchecked.exists()
 
@@ -114,8 +121,8 @@ def refingerprint(limit: int = 50_000) -> int:
         return 0
     updated = 0
     skipped: set[UUID] = set()
-    # The first new fingerprint takes over the old group. Each group's sample letter therefore goes first, so that the
-    # group's URL stays with the error that its page has shown.
+    # The letters of one old fingerprint can get several new fingerprints, and the first of these takes over the old
+    # group. So move each group's sample letter first. The group's URL then stays with the error that its page shows.
     samples = outdated.filter(pk__in=FailureGroup.objects.values("sample_letter_id"))
     for pending in (samples, outdated):
         while updated + len(skipped) < limit and (letters := list(pending.exclude(pk__in=skipped)[:BATCH_SIZE])):
@@ -141,7 +148,7 @@ def parse_errors(letter_ids: Sequence[UUID] | None = None) -> None:
     Letters that already have an error class are skipped.
 
     Args:
-        letter_ids: The letters to parse. None means all letters except closed ones, to which no policy applies.
+        letter_ids: The letters to parse. None means all open and held letters.
     """
     deadline = time.monotonic() + PARSE_SECONDS
     condition = HAS_UNPARSED_ERROR if letter_ids is None else Q(pk__in=letter_ids, error_class=None)
@@ -191,21 +198,23 @@ def check_new_fingerprints() -> int:
     """
     deadline = time.monotonic() + CHECK_SECONDS
     letter_ids = list(select_unchecked()[:CHECK_BATCH_SIZE])
+    # The time at which an upgrade changed the fingerprint rules. It is stored on the groups that existed then.
     upgraded_at = Subquery(FailureGroup.objects.filter(upgraded_at__isnull=False).values("upgraded_at")[:1])
     backlog = DeadLetter.objects.filter(HAS_OUTDATED_FINGERPRINT, dead_lettered_at__lt=upgraded_at)
-    # Postpone the check while older letters wait for their new fingerprints. Moving those letters may reveal the group
-    # from which a new fingerprint should inherit.
+    # Postpone the check while letters from before that upgrade, or letters of revised fingerprints, have yet to be
+    # moved. Moving them may reveal the group from which a new fingerprint should inherit.
     if not letter_ids or backlog.exists() or select_revised().exists():
         return 0
     newest_ids = []
-    # Policies wait for this check. If there is a backlog, check each source's newest letters first, so that one busy
-    # source does not delay the others.
+    # Automatic recovery waits for this check. If the batch is full, check each source's newest letters first, so that
+    # one busy source does not delay the others.
     if len(letter_ids) == CHECK_BATCH_SIZE:
         newest_ids = list(select_unchecked().filter(fingerprint__in=find_newest_work(_UNCHECKED_SQL, BATCH_SIZE)))
     letters = _select_errors().filter(pk__in=[*newest_ids, *letter_ids], error_fingerprint_version=VERSION)
     in_order = sorted(letters, key=lambda letter: (letter.pk not in newest_ids, letter.dead_lettered_at))
     for letter, fingerprint in _compute_fingerprints(in_order, deadline):
-        # Keep the stored value. The computed value differs from it if the masking rules have changed.
+        # The fingerprint is computed only to get its site. Keep the letter's stored hash, because the computed hash
+        # differs from it if the masking rules have changed.
         _check_fingerprint(letter, replace(fingerprint, value=letter.error_fingerprint))
     return len(letter_ids)
 
@@ -218,8 +227,8 @@ def select_revised() -> QuerySet[GroupFingerprint]:
 def regroup_revised() -> None:
     """Recompute the fingerprints that a change of the rules may affect, and move the letters that get a new value.
 
-    A migration marks such fingerprints with `is_revised`. The mark is cleared once a whole batch of the fingerprint's
-    letters keeps the old value. Until a letter is moved, the triage of its old group applies.
+    A migration marks such fingerprints with `is_revised`. The mark is cleared as soon as a batch of the fingerprint's
+    letters has no letter to move. Until a letter is moved, the triage of its old group applies.
 
     The function stops after about `REFINGERPRINT_SECONDS`, and leaves locked letters for the next call.
     """
@@ -251,6 +260,7 @@ def _regroup_letters(row: GroupFingerprint, deadline: float) -> None:
 
 def _select_errors() -> QuerySet[Any]:
     """Return all letters, loading only the fields that are needed to compute a fingerprint and move the letter."""
+    # `custom_key` is an optional value with which a handler chooses the group of its failure.
     return DeadLetter.objects.annotate(custom_key=KT(f"failure_detail__detail__{CUSTOM_KEY}")).only(
         "error_text", "error_fingerprint", "error_fingerprint_version", "message_type", "cause", "failure_reason",
         "occurrence_count", "source_table", "dead_lettered_at",
@@ -276,12 +286,16 @@ def _compute_fingerprints(letters: Sequence[Any], deadline: float) -> Iterator[t
 
 @transaction.atomic
 def _move_letters(letters: Sequence[DeadLetter], old_key: FingerprintKey, new: Fingerprint) -> list[UUID]:
-    """Move letters from one outdated fingerprint to a new one, and return the IDs of those that were moved."""
+    """Move letters from the fingerprint `old_key` to `new`, and return the IDs of those that were moved.
+
+    If `old_key` has a group, the group of `new` inherits its triage. Locked letters are skipped.
+    """
     regrouping.lock_grouping()
     old_group = inheritance.lock_group(old_key)
     target = inheritance.inherit(old_group, old_key, new, letters[0]) if old_group else None
 
-    # Skip a letter that has been dead-lettered again since it was read: it has a different error text.
+    # Skip a letter whose `occurrence_count` has changed since it was read. That letter has been dead-lettered again, so
+    # `new` may not match its error text.
     counts_when_read = {letter.pk: letter.occurrence_count for letter in letters}
     old_value, old_version = old_key
     old_letters = DeadLetter.objects.filter(error_fingerprint=old_value, error_fingerprint_version=old_version)
@@ -290,6 +304,7 @@ def _move_letters(letters: Sequence[DeadLetter], old_key: FingerprintKey, new: F
     moved = DeadLetter.objects.filter(pk__in=letter_ids)
     new_fields = {"error_fingerprint": new.value, "error_fingerprint_version": new.version}
     moved.update(**new_fields, fingerprint_checked_at=Now())
+    # An `Occurrence` records one failure of a letter. `new` was computed from the latest, so update only that one.
     latest_occurrences = Occurrence.objects.filter(
         dead_letter__in=letter_ids, number=F("dead_letter__occurrence_count")
     )
@@ -299,12 +314,13 @@ def _move_letters(letters: Sequence[DeadLetter], old_key: FingerprintKey, new: F
         _copy_source_history(letters, old_key, new)
         if target.held_at and target != old_group:
             regrouping.transfer_letter_holds(moved.filter(held_by_group=old_group.pk), target)
-        # This is `exists()` with an ordering, without which PostgreSQL may scan the table instead of the index.
+        # Retire the old fingerprint if it has no letters left. This is `exists()` with an ordering, without which
+        # PostgreSQL may scan the table instead of the index.
         if not old_letters.order_by("-dead_lettered_at").values("pk")[:1]:
             _retire_fingerprint(old_group, old_key, successor=target)
 
-    # The letters now have their group, so apply the policies that waited for it. In a held group, do this for all
-    # letters. Otherwise skip those without a `next_recovery_at`: a letter that was inserted unscheduled must stay so.
+    # The letters now have their group, so apply the policies to them. If the group is held, include every letter, so
+    # that the hold reaches it. If not, skip the letters without a `next_recovery_at`, which must stay unscheduled.
     if not GroupFingerprint.objects.filter(pk=(new.value, new.version), group__held_at__isnull=False).exists():
         moved = moved.exclude(next_recovery_at=None)
     apply_policies(list(moved.values_list("pk", flat=True)), reschedule=False)
@@ -314,8 +330,8 @@ def _move_letters(letters: Sequence[DeadLetter], old_key: FingerprintKey, new: F
 def _copy_source_history(letters: Sequence[DeadLetter], old_key: FingerprintKey, new: Fingerprint) -> None:
     """Keep an error from being reported as new to a source merely because its fingerprint has changed.
 
-    `FingerprintSource.created_at` says when a source first had a fingerprint. For each source of `letters`, this time
-    is copied from the fingerprint `old_key` to the fingerprint `new`, if it is earlier.
+    `FingerprintSource.created_at` says when a source first had a fingerprint. For each source of `letters`, the
+    fingerprint `new` gets the earlier of two times: its own, and that of the fingerprint `old_key`.
     """
     old_value, old_version = old_key
     failed_at = {letter.source_table: letter.dead_lettered_at for letter in letters}
@@ -327,18 +343,18 @@ def _copy_source_history(letters: Sequence[DeadLetter], old_key: FingerprintKey,
 
 
 def _retire_fingerprint(group: FailureGroup, key: FingerprintKey, *, successor: FailureGroup) -> None:
-    """Clean up `group` after the last letter has left its old fingerprint `key`.
+    """Clean up `group` after the last letter with its fingerprint `key` has been given another fingerprint.
 
     If `key` was the group's only fingerprint, the group is replaced by an alias of the group `successor`. But a held
     group is kept if `successor` is not held, so that the hold does not end.
 
-    A rough fingerprint that SQL computed (`SQL_VERSION`) is removed from the group, because unrelated errors can share
-    it and would enter the group. Other fingerprints are kept, because earlier failures, runs, archives and links refer
-    to them.
+    `key` itself is normally kept, because past failures, runs, archives and links refer to it. But a rough fingerprint
+    that SQL computed (`SQL_VERSION`) is deleted, because unrelated errors can share it and would enter the group.
     """
     fingerprint, version = key
     if version == SQL_VERSION:
-        if holds.protects_occurrences(fingerprint):  # A legal hold finds earlier failures by this fingerprint.
+        # Change nothing while a legal hold needs this fingerprint to find the past failures that it protects.
+        if holds.protects_occurrences(fingerprint):
             return
         group.fingerprints.filter(pk=key).delete()
     others = group.fingerprints.exclude(pk=key)
@@ -370,13 +386,14 @@ def _check_fingerprint(letter: DeadLetter, new: Fingerprint) -> None:
         was_held = group.is_held
         group = inheritance.inherit(old_group, old_key, new, letter)
         _copy_source_history([letter], old_key, new)
-        # The hold was only inherited, so it ends when the older group is released.
+        # An inherited hold must end together with the original hold. `held_with` names the groups that have the
+        # original: `old_group`, or the groups from which `old_group` itself got the hold.
         if old_group.is_held and group != old_group and not was_held:
             group.held_with = old_group.held_with or [old_group.pk]
             group.save(update_fields=["held_with"])
     unchecked.update(site=new.site)
-    # Also lock the groups that are not held. If a user holds one of them concurrently, either this loop sees the hold,
-    # or the user's transaction sees the new group.
+    # Share the hold of each held sibling. Lock all siblings, because a user may be placing a hold on one right now.
+    # With the lock, either this loop sees that hold, or the user's transaction sees the new group.
     at_site = GroupFingerprint.objects.filter(site=new.site).exclude(group=group).values("group")
     for sibling in FailureGroup.objects.filter(pk__in=at_site).order_by("pk").select_for_update(no_key=True):
         if sibling.is_held:
@@ -386,8 +403,8 @@ def _check_fingerprint(letter: DeadLetter, new: Fingerprint) -> None:
 def _find_predecessor(new: Fingerprint) -> FingerprintKey | None:
     """Return the fingerprint from which `new` should inherit after a change of the fingerprint rules, or None.
 
-    The result has the same site as `new`, and its group was upgraded to the new rules within `UPGRADE_PERIOD`. If
-    several groups qualify, the group that failed most recently is chosen.
+    The result has the same site as `new`. Its group existed when the rules changed (`upgraded_at`), and that change was
+    less than `UPGRADE_PERIOD` ago. If several groups qualify, the group that failed most recently is chosen.
     """
     at_site = GroupFingerprint.objects.filter(site=new.site, group__upgraded_at__gt=Now() - UPGRADE_PERIOD)
     return at_site.order_by("-group__last_seen_at").values_list("fingerprint", "version").first()

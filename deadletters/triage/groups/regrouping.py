@@ -52,12 +52,14 @@ def inherit_triage(previous: FailureGroup, target: FailureGroup) -> None:
         already_muted = target.muted_sources if has_mute(target, now) else []
         target.muted_sources = combine_sources(previous.muted_sources, already_muted)
     if previous.held_at:
-        target.held_with = []  # Only releasing `target` itself ends the combined hold.
+        # `held_with` lists the groups whose release also releases `target`. The combined hold must not end that way.
+        target.held_with = []
         already_held = target.held_sources if target.held_at else []
         target.held_sources = combine_sources(previous.held_sources, already_held)
     target.muted_until = max(filter(None, [target.muted_until, previous.muted_until]), default=None)
     if previous.held_at and not target.held_at:
-        # The hold starts now, so that earlier releases of the target's letters do not override it.
+        # A group's hold skips a letter that an operator has released since `held_at`. So start the hold now, instead of
+        # copying the time from `previous`.
         target.operator_disposition, target.held_at = Disposition.HOLD_INDEFINITELY, database_now()
         target.state, target.state_at = GroupState.HELD, timezone.now()
     target.save()
@@ -93,6 +95,7 @@ def save_regrouped(group: FailureGroup) -> None:
     condition = Q(fingerprint__in=[])  # Matches nothing, for a group without fingerprints.
     for fingerprint, version in group.fingerprints.values_list("fingerprint", "version"):
         condition |= Q(fingerprint=fingerprint, version=version)
+    # `n` is a number of letters. `PENDING` is the status "open", and `UNRESOLVED` lists the unfinished statuses.
     counts = GroupCount.objects.filter(condition).aggregate(
         total=Sum("n", default=0),
         open=Sum("n", filter=Q(recovery_status=RecoveryStatus.PENDING), default=0),

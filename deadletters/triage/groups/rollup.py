@@ -58,8 +58,8 @@ def roll_up(limit: int = 1_000_000, *, min_version: int = SQL_VERSION) -> int:
     Args:
         limit: Stop after about this many deltas. The last batch may exceed the limit.
         min_version: Create groups only for fingerprints of this version or later. The default includes all versions.
-            A higher value leaves out the rough fingerprints that SQL computes (`SQL_VERSION`). These need no group if
-            `refingerprint` is about to replace them. Their letters are still counted.
+            Pass `SQL_VERSION + 1` to skip the rough fingerprints that SQL computes, when `refingerprint` is about to
+            replace them. Their letters are still counted.
     """
     statements = [
         ("SELECT deadletters_roll_up_groups(%s, %s)", [DELTA_BATCH_SIZE, min_version]),
@@ -111,6 +111,7 @@ def describe_new_groups() -> int:
 def describe_group(group: FailureGroup) -> None:
     """Derive a group's title and other display texts from the masked error of its sample letter, and save them."""
     descriptions.describe(group)
+    # `rules_version` records which masking rules were applied to the texts.
     group.save(update_fields=[*descriptions.FIELDS, "rules_version"])
 
 
@@ -133,7 +134,7 @@ def cleanup() -> None:
     with_deleted_sample = FailureGroup.objects.filter(~Exists(sample), sample_letter_id__isnull=False)
     outdated_ids = with_deleted_sample.values_list("pk", flat=True)
     # A merge stores a copy of each merged group, including its sample text, so that the merge can be undone.
-    # `replace_samples` also cleans these copies when it is given the group into which they were merged.
+    # `replace_samples` also removes deleted letters' text from these copies, if it is given the merge's target group.
     merge_targets = GroupAlias.objects.values_list("group", flat=True).distinct()
     replace_samples([*outdated_ids[:DELTA_BATCH_SIZE], *merge_targets])
     for model in (GroupHour, HourlyTotal):

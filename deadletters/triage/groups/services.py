@@ -2,6 +2,8 @@
 
 A user's permissions can be limited to some sources, while a group can have letters from several. A hold or mute
 therefore stores the sources that it covers, in `held_sources` or `muted_sources`. None stands for every source.
+
+To hold a group, set its `operator_disposition` to `HOLD_INDEFINITELY`. To release it, set that field to `NONE`.
 """
 
 from collections.abc import Iterable, Mapping
@@ -37,7 +39,7 @@ def change_group(
 ) -> ChangeSet:
     """Update a group's triage fields, and return the changes. Nothing is written if no value differs.
 
-    `changes` may set the state. Otherwise the state follows from the change: holding a group makes it "held", and
+    If `changes` does not set the state, the state follows from the change. Holding a group makes it "held", and
     releasing it makes it "ongoing". Any other change makes a "new" group "ongoing".
 
     A hold reaches the first batch of letters immediately and the rest in the background.
@@ -52,8 +54,8 @@ def change_group(
         changes: New values for fields of `GroupTriageForm`.
         reason: A comment for the audit log.
         row_version: The version that the user saw, or None to skip the check.
-        open_count: The number of open letters that the user saw, or None to skip the check. Resolving a group that
-            now has more raises `StaleChange`. `row_version` cannot detect this, because new failures do not change it.
+        open_count: The number of open letters that the user saw, or None to skip the check. Resolving a group that now
+            has more raises `StaleChange`. `row_version` cannot detect this, because new failures do not change it.
 
     Raises:
         PermissionDenied: The user lacks a permission.
@@ -83,7 +85,8 @@ def change_group(
     values = _build_update(changed, sources)
 
     FailureGroup.objects.filter(pk=group_id).update(**values)
-    if "held_at" in values:
+    if "held_at" in values:  # The hold was placed, extended or released.
+        # Update the group's letters. `cancellation` reports the recoveries that this cancels, for the audit entry.
         changed = replace(changed, cancellation=apply.enqueue_group_update(group_id))
         shared_holds.update_followers(FailureGroup.objects.get(pk=group_id), actor)
     before, after = changed.as_json()
@@ -123,12 +126,15 @@ def _build_update(changed: ChangeSet, sources: list[str] | None) -> dict[str, An
     if "state" in changed.after:
         values["state_at"] = Now()
     disposition = changed.after.get("operator_disposition")
-    if disposition is not None:
+    if disposition is not None:  # The group is being held or released.
         values["held_at"] = Now() if disposition == Disposition.HOLD_INDEFINITELY else None
         values["held_sources"] = sources
+        # `held_with` lists the groups whose release also releases this one. A user's own decision ends that link.
         values["held_with"] = []
     elif "held_sources" in changed.after:  # An existing hold is extended to more sources.
-        values["held_at"] = Now()  # Earlier releases of the added letters must not override the hold.
+        # A group's hold exempts the letters that an operator has released since `held_at`. Restart the hold, so that an
+        # earlier release does not exempt a letter of the added sources.
+        values["held_at"] = Now()
         values["held_with"] = []
     return values
 
@@ -155,6 +161,7 @@ def _authorize_release(user: Any, group: FailureGroup, changed: ChangeSet) -> No
 
 def list_released_sources(group: FailureGroup) -> set[str]:
     """Return the sources whose letters a policy may send once the group is released."""
+    # Releasing a group also releases its followers, the sibling groups that are held only because of its hold.
     group_ids = [group.pk, *shared_holds.select_followers(group).values_list("pk", flat=True)]
     sources = {source for letters in counts.count_by_group(group_ids).values() for source in letters.by_source}
     return sources if group.held_sources is None else sources.intersection(group.held_sources)
@@ -163,6 +170,7 @@ def list_released_sources(group: FailureGroup) -> set[str]:
 def authorize_groups(user: Any, permission: str, group_ids: Iterable[UUID]) -> None:
     """Require a permission for every source that has letters in these groups. Raises `PermissionDenied`."""
     if not get_allowed_sources(user, permission).is_all:
+        # The user must have the permission for some source, even if `group_ids` is empty.
         log.authorize_ignoring_limits(user, permission)
         for letters in counts.count_by_group(list(group_ids)).values():
             log.authorize(user, permission, sources=letters.sources)

@@ -1,8 +1,8 @@
 """Keep an error held when a deploy edits its failing line, which gives the error a new fingerprint and a new group.
 
 The old and the new fingerprint have the same `site`, a hash that leaves out the failing line. Groups with the same site
-are *siblings*. A sibling that is held only because another group is held is a *follower* of that group, and lists the
-group in its `held_with`. Releasing the group releases its followers.
+are *siblings*. A sibling that is held only because another group is held is a *follower* of that other group,
+its *holder*. A follower lists its holders in `held_with`, and is released when the last of them is released.
 
 A sibling does not always come from an edit. Another line of the same function may raise the same error, and at its
 first failure the two cases cannot be told apart. So there are two rules:
@@ -46,8 +46,8 @@ def hold_with(group: FailureGroup, holder: FailureGroup, actor: log.Actor) -> No
 
     The hold covers the same sources as the hold of `holder`.
 
-    An operator may already have held `group` directly. That hold is then extended to the sources of `holder`'s hold,
-    and it stays in place when `holder` is released.
+    If an operator has already held `group` directly, that hold is extended to the sources of `holder`'s hold. It stays
+    in place when `holder` is released.
     """
     already_held = group.held_sources if group.is_held else []
     sources = combine_sources(holder.held_sources, already_held)
@@ -76,6 +76,7 @@ def update_followers(group: FailureGroup, actor: log.Actor) -> None:
         if group.is_held:
             hold_with(follower, group, actor)
             continue
+        # `group` was released. Keep only those holders of the follower that are still held.
         holders = lookup.get_groups_by_id(follower.held_with)
         follower.held_with = [pk for pk, holder in holders.items() if holder.is_held]
         if not follower.held_with:
@@ -85,6 +86,7 @@ def update_followers(group: FailureGroup, actor: log.Actor) -> None:
             _set_disposition(follower, Disposition.NONE, actor)
         follower.save()
     if group.is_held:
+        # Find new followers among the existing siblings, by the second rule in the module docstring.
         later = select_siblings(group).filter(first_seen_at__gt=group.first_seen_at)
         for sibling in later.filter(first_seen_at__gt=Now() - DEPLOYMENT_PERIOD).select_for_update():
             # If both groups have failed on the same build, they are two different lines, not an edit.

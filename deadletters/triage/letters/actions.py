@@ -126,6 +126,7 @@ class Action:
 
     @property
     def unblocks_stream(self) -> bool:
+        """True if the action gives the letter up, so that the later messages of its stream no longer wait for it."""
         return self.values.get("recovery_status") == GIVEN_UP
 
     def applies_to(self, letter: DeadLetter) -> bool:
@@ -134,6 +135,7 @@ class Action:
             return True
         if self.get_obstacle(letter):
             return False
+        # An action without fixed values, such as Assign or Recover, is assumed to have an effect.
         if not self.values:
             return True
         return bool(get_differences(letter, self.get_values()))
@@ -145,11 +147,14 @@ class Action:
         """
         if status is None:
             return self.has_button and not self.needs_reason
+        # An action is not offered for the status that it sets. For example, held letters get no Hold button.
         return self.has_button and status in self.statuses and status != self.values.get("recovery_status")
 
 
 _TABLE = (
-    # `get_statuses` returns the statuses in which the lifecycle rules allow an event.
+    # `get_statuses` returns the statuses in which the lifecycle rules allow any of the given events. `Event.CANCEL`
+    # adds the recovering status, in which the action cancels a recovery that has not been sent yet.
+    # In `values`, `"hold_reason": None` ends a hold that the system, rather than an operator, has placed.
     Action(name="recover", label=_("Recover"), permission=permissions.RECOVER, statuses=get_statuses(Event.SEND)),
     Action(
         name="retry_now",
@@ -281,7 +286,7 @@ def get_differences(letter: DeadLetter, values: Mapping[str, Any]) -> dict[str, 
         values = {**values, "held_by_group": None}
     is_reopening = letter.recovery_status == GIVEN_UP and values.get("recovery_status") == OPEN
     if is_reopening and letter.hold_reason:
-        # The system was holding the letter when it was given up, and reopening does not end that hold.
+        # `hold_reason` shows that the system was holding the letter when it was given up. Reopening restores that hold.
         values = {**values, "recovery_status": HELD}
 
     differences = {name: value for name, value in values.items() if value != getattr(letter, name)}

@@ -75,6 +75,7 @@ def describe(group: FailureGroup, *, in_request: bool = False) -> None:
     letters = DeadLetter.objects.filter(pk__in=[group.sample_letter_id])
     error_column = ERROR_START if in_request else _WHOLE_ERROR
     sample = letters.values_list(error_column, "cause", "failure_reason").first()
+    # If the sample letter has been deleted, use the error line that the group has stored.
     _describe_error(group, sample or (group.sample_line, "", FailureReason.UNKNOWN), in_request=in_request)
 
 

@@ -14,8 +14,9 @@ from deadletters.models import DeadLetter, RecoveryStatus
 from queues.core.sources import OUTBOX, PERSPECTIVES
 from queues.db import execute, uuid_array
 
-# Sets `reopened_at`. It also raises the letter's `cycle`, the number of its current delivery, to the cycle of its
-# latest recovery token. Every existing recovery then counts as past, including any that is not yet recorded as sent.
+# Sets `reopened_at` on the recovered letters and the duplicates. It also raises the letter's `cycle` (the number of its
+# current delivery) to the highest cycle of its recovery tokens. Every existing recovery then counts as past, even one
+# that is not yet recorded as sent, so a late result no longer changes the letter's status.
 _MARK_SQL = f"""
 UPDATE wh_dead_letters l
    SET reopened_at = clock_timestamp(),
@@ -27,6 +28,7 @@ UPDATE wh_dead_letters l
 
 # Adds a header, with the task's ID, that tells the worker not to start the rest of the task's workflow again. Every
 # recovered Celery task gets the header, because only a worker can tell whether a message body has a workflow.
+# The coalesce() tries the three places that can have the task's ID.
 _SKIP_WORKFLOW_SQL = f"""
 UPDATE wh_dead_letters l
    SET metadata = deadletters_merge_workflow_sent(l.metadata, jsonb_build_object('headers', jsonb_build_object(
@@ -47,7 +49,7 @@ def explain_obstacle(letter: DeadLetter) -> str:
         return _("from a perspective, which has applied the event (rebuild the perspective instead)")
     if letter.source_table == OUTBOX:
         return _("from the outbox, and every consumer would repeat or discard the message (publish a new one instead)")
-    if letter.origin is None:
+    if letter.origin is None:  # The letter was not imported, so it comes from the inbox.
         return _(
             "from a handler or task that has committed its work (send a new message or enqueue a new task instead)"
         )

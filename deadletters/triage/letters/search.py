@@ -50,7 +50,7 @@ BATCH_SIZE = 500
 MAX_INDEXED_LENGTH = 1_000
 """The number of searchable characters in each error line, message type, subject ID and field of a group."""
 TAKEOVER_DELAY = timedelta(minutes=5)
-"""After a rollback, workers with the older masking rules rebuild once the newer rules have been unused this long."""
+"""How long newer masking rules must be unused before workers with older rules may rebuild, as after a rollback."""
 
 _MODELS: Sequence[Any] = (LetterSearchEntry, FailureGroup, SubjectCount)
 _ENTRY_FIELDS = (
@@ -126,14 +126,16 @@ def has_stale_rows(*models: Any) -> bool:
 def is_waiting(*models: Any) -> Q:
     """Return an SQL condition that is true if any row of `models` (by default, all three) is waiting to be masked.
 
-    A row is waiting if its `rules_version` is not the current version, so it is enough to check the lowest and the
-    highest value. PostgreSQL reads those from the two ends of an index, even if its table statistics are misleading.
+    A row is waiting if it is stale, or if it is a group without `search_text`.
     """
+    # A table has a stale row if its lowest or its highest `rules_version` differs from the current version. PostgreSQL
+    # reads those two values from the ends of an index, even if its table statistics are misleading.
     version = Value(get_view_version())
     condition = Q()
     for model in models or _MODELS:
         for order in ("rules_version", "-rules_version"):
             first_version = Subquery(model.objects.order_by(order).values("rules_version")[:1])
+            # True if `first_version` differs from `version`. `Coalesce` makes this false for an empty table.
             condition |= ~Q(Exact(Coalesce(first_version, version, output_field=TextField()), version))
         if model is FailureGroup:  # A changed group is marked by clearing its `search_text`.
             condition |= Q(Exists(FailureGroup.objects.filter(search_text=None)))
@@ -141,7 +143,7 @@ def is_waiting(*models: Any) -> Q:
 
 
 def update_index(seconds: float = 60) -> int:
-    """Bring the search index up to date for about `seconds` at most, and return the number of rows updated.
+    """Mask stale rows until none is left or about `seconds` have passed, and return the number of rows updated.
 
     New and changed letters, groups and subjects are masked first. Rows that were masked with other rules follow. Locked
     rows are left for a later call.
@@ -188,9 +190,10 @@ def clear_index() -> None:
         remaining = all_keys = model.objects.order_by(key).values_list(key, flat=True)
         # Update in small batches, so that writers of letters and of group counts do not wait long for the row locks.
         while keys := list(remaining[:BATCH_SIZE]):
+            # `OUTDATED` matches no real version. Pending rows stay pending, so that they are still masked first.
             model.objects.filter(**{f"{key}__in": keys}).exclude(rules_version=PENDING).update(rules_version=OUTDATED)
             if model is LetterSearchEntry:
-                # Also run the rules that find a letter's subjects again.
+                # Also have the letters' subjects extracted again, by marking the subject rules' version as outdated.
                 model.objects.filter(pk__in=keys).exclude(subjects_version="").update(subjects_version=OUTDATED)
             remaining = all_keys.filter(**{f"{key}__gt": keys[-1]})
 
@@ -207,8 +210,8 @@ def build_entries(
     Args:
         letter_ids: The letters to mask.
         deadline: The `time.monotonic()` at which to stop. The first entry is built even if this time has passed.
-        groups: Failure groups, by the ID of the letter whose error describes them. Each group's title and other
-            descriptions are set in memory while that letter is masked.
+        groups: Failure groups that need a title, by the ID of their sample letter. Each group's title and other
+            descriptions are derived from that letter's error. They are set on the object, but not saved.
         smallest_first: Process small letters before large ones.
     """
     for letter_id, letter in read_letters(letter_ids, smallest_first=smallest_first):
@@ -233,11 +236,14 @@ def _find_batch(model: Any, *, may_rebuild: bool) -> list[Any]:
     # The ordering makes the planner use the index, even while its statistics say that most rows are stale.
     rows = model.objects.order_by("-rules_version").values_list(_get_key_field(model), flat=True)
     if model is FailureGroup:
+        # A new or changed group has no `search_text`.
         pending = rows.filter(search_text=None).order_by()
     else:
+        # `PENDING` is "", the lowest possible value, so `<=` matches only pending rows.
         pending = rows.filter(rules_version__lte=PENDING)
     keys = list(pending[:BATCH_SIZE])
     if may_rebuild:
+        # Versions are hashes, so their order means nothing. These two queries stand for `!=`, which no index serves.
         keys += rows.filter(rules_version__gt=get_view_version())[: BATCH_SIZE - len(keys)]
         keys += rows.filter(rules_version__lt=get_view_version())[: BATCH_SIZE - len(keys)]
     return list(dict.fromkeys(keys))
@@ -250,8 +256,8 @@ def _get_key_field(model: Any) -> str:
 def _register_version() -> bool:
     """Record that this process's masking rules are in use, and return True if the process may rebuild the index.
 
-    During a deploy, workers with old and new rules would undo each other's work. The newest rules therefore win: the
-    result is False if newer rules than this process's have been used within `TAKEOVER_DELAY`.
+    During a deploy, workers with old and new rules would undo each other's work, so the newest rules win. The result is
+    False if other rules were first registered later than these, and have been used within `TAKEOVER_DELAY`.
     """
     versions = IndexVersion.objects
     current = IndexVersion(rules_version=get_view_version())
@@ -288,7 +294,8 @@ def _index_letters(letter_ids: Sequence[UUID], deadline: float, *, smallest_firs
     untitled = FailureGroup.objects.filter(title="", sample_letter_id__in=letter_ids)
     groups = {group.sample_letter_id: group for group in untitled}
     built = {entry.pk: entry for entry in build_entries(letter_ids, deadline, groups, smallest_first=smallest_first)}
-    # `errors` is None if masking has failed.
+    # For each letter that could be masked, store whether its task may have positional arguments with unknown names.
+    # An entry's `errors` is None if masking has failed.
     readable = DeadLetter.objects.filter(pk__in=[entry.pk for entry in built.values() if entry.errors is not None])
     for letter_id, has_unnamed in readable.values_list("pk", _HAS_UNNAMED_ARGUMENTS):
         built[letter_id].has_unnamed_arguments = has_unnamed
@@ -303,7 +310,8 @@ def _index_letters(letter_ids: Sequence[UUID], deadline: float, *, smallest_firs
             update_fields=_ENTRY_FIELDS,
         )
         _save_descriptions([groups[letter_id] for letter_id, _reset_at in unchanged if letter_id in groups])
-    if not built:  # The entries have outlived their letters, after a TRUNCATE or a DELETE with disabled triggers.
+    if not built:
+        # None of the letters exists. Delete the entries that a TRUNCATE, or a DELETE with disabled triggers, has left.
         orphans = LetterSearchEntry.objects.filter(pk__in=letter_ids)
         existing_ids = DeadLetter.objects.filter(pk__in=letter_ids).values("pk")
         deleted_count, _by_model = orphans.exclude(pk__in=existing_ids).delete()
@@ -346,12 +354,14 @@ def _build_entry(letter: DeadLetter, group: FailureGroup | None) -> LetterSearch
         dead_letter_id=letter.pk,
         rules_version=get_view_version(),
         error_line=view.error and error_line[:MAX_LINE_LENGTH],
+        # If a payload decoder has failed, the secrets are unknown, so assume that there are some.
         has_secrets=view.secrets.has_decoder_error or not view.secrets.is_empty,
         errors=index_errors(letter, view.secrets),
         text="\n".join([text, *map(encode_identifier, find_identifiers(view.metadata))]),
         payload="" if payload.is_hidden else fold("\n".join(texts)),
         hidden_reason=make_storable(payload.hidden_reason),
         attributes=sorted(attributes),
+        # `attributes` has one marker from `ROOTS` if the payload was examined, and another if the headers were.
         is_incomplete=not ROOTS.issubset(attributes),
     )
 
@@ -376,8 +386,8 @@ def _build_hidden_entry(letter_id: UUID, error: Exception) -> LetterSearchEntry:
 def _index_groups(group_ids: Sequence[UUID], deadline: float) -> int:
     """Refresh the descriptions and search text of groups until `deadline`, and return the number of rows updated."""
     indexed = index_samples(group_ids, deadline)
-    # A group's page shows the error from the entry of its sample letter. Index each sample together with its group, so
-    # that the page need not wait until all letters are rebuilt.
+    # That covers the groups without a title. For the other stale groups, index the sample letter here. A group's page
+    # shows the error from that letter's entry, and would otherwise have to wait for the rebuild to reach the letter.
     stale_groups = get_stale(FailureGroup).filter(pk__in=group_ids)
     sample_ids = dict(stale_groups.values_list("pk", "sample_letter_id"))
     stale_ids = set(get_stale(LetterSearchEntry).filter(pk__in=sample_ids.values()).values_list("pk", flat=True))

@@ -73,10 +73,10 @@ def describe_failure(letter: DeadLetter) -> str:
         "Build": letter.generation,
     }
     lines = [f"{label}: {display_name(value)}" for label, value in facts.items() if value]
-    if error.strip() == facts["Error"]:
+    if error.strip() == facts["Error"]:  # The error is a single line, so there is no traceback to add.
         return "\n".join(lines)
     for exception in split_traceback(error, conf().in_app_paths):
-        if not exception.is_repeated:
+        if not exception.is_repeated:  # An exception that only repeats the error's message gets no heading.
             lines.append("\nCaused by:" if exception.relation else "")
         lines += [
             part.text for part in exception.parts if part.kind in (PartKind.MESSAGE, PartKind.IN_APP, PartKind.TEXT)

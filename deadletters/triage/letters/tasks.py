@@ -1,8 +1,8 @@
 """Present a letter's message as a function call, such as `shop.charge(order_id=42)`. This module defines no tasks.
 
 `describe_task` reads the call from the masked message, together with the task's place in a Celery workflow (a chain,
-group or chord). If the task's parameters have changed since, the stored arguments can be matched to them by name or by
-position. `describe_choices` shows both calls.
+group or chord). A deploy may have changed the task's parameters since the message was sent. The stored arguments can
+then be matched to the new parameters by name or by position. `describe_choices` shows the call for each choice.
 
 Celery has two message formats (https://docs.celeryq.dev/en/stable/internals/protocol.html):
 
@@ -115,7 +115,8 @@ def describe_task(message_type: str, contents: MaskedLetter) -> Task | None:
         payload = {"args": [], **payload, "task": message_type}
     arguments = read_arguments(payload, contents.parameters)
     fields = {}
-    if is_task(contents.headers):
+    # Collect Celery's fields, and find out whether the message is a task at all.
+    if is_task(contents.headers):  # Protocol 2: the fields are in the headers, and some are in the body.
         body_fields: dict[Any, Any] = {}
         if isinstance(payload, list) and len(payload) == 3 and isinstance(payload[2], dict):
             body_fields = payload[2]  # The workflow: chain, chord, callbacks and errbacks.
@@ -123,8 +124,10 @@ def describe_task(message_type: str, contents: MaskedLetter) -> Task | None:
             body_fields = payload
         fields = {**body_fields, **contents.headers}
     elif isinstance(payload, dict) and arguments is not None:
+        # The body is a call: either a protocol 1 message with Celery's fields, or a django.tasks task without them.
         fields = payload if is_task(payload) else {}
-    elif not contents.parameters:  # Stored parameter names would show that the message is a task.
+    elif not contents.parameters:
+        # Neither the headers nor the body describe a task, and no parameter names were stored with the message.
         return None
 
     return Task(
@@ -132,6 +135,7 @@ def describe_task(message_type: str, contents: MaskedLetter) -> Task | None:
         arguments=_format_arguments(arguments),
         has_more=arguments is None or len(arguments) > MAX_ARGUMENTS,
         fields=fields,
+        # The header holds the ID of a task whose successors have been started. It counts only if that is this task.
         is_workflow_sent=contents.headers.get(WORKFLOW_SENT_HEADER, "") == fields.get("id"),
         queue=str(contents.headers.get("task-queue", "")),
     )
@@ -162,11 +166,11 @@ def describe_choices(
     Args:
         message_type: The name of the letter's own task.
         contents: The letter's masked message, which includes the old parameter names.
-        new_parameters: The current names, as reported by a worker. An example is "order_id; shop.login(user, code)",
-            where the letter's own task comes first. `deadletters.common.calls` defines this format.
+        new_parameters: The current parameter names, as reported by a worker. In "order_id; shop.login(user, code)",
+            the letter's own task takes `order_id`, and `shop.login` is a later task. See `deadletters.common.calls`.
         fits_by_name: The worker would accept the arguments by name. This is copied to each `CallChoice`.
     """
-    # Map each task's name to its parameters. Those of the letter's own task come before the first ";".
+    # Map each task's name to its parameters. The parameters of the letter's own task come before the first ";".
     old = get_linked_parameters(contents.parameters) | {message_type: contents.parameters.partition(";")[0]}
     new = get_linked_parameters(new_parameters) | {message_type: new_parameters.partition(";")[0]}
     calls = [(message_type, contents.payload.value), *_iter_steps(contents.payload.value)]
@@ -187,6 +191,7 @@ def _iter_steps(value: Any) -> Iterator[tuple[str, Any]]:
             first_args = row if isinstance(row, list) else [row]
             yield name, [first_args, {}]
             return
+        # An ordinary signature. The search continues below, because more signatures can be nested in it.
         case {"task": str(name), "args": list(args), "kwargs": dict(kwargs), "options": dict()}:
             # Celery prepends the previous task's result to the arguments, unless the signature is immutable.
             all_args = args if value.get("immutable") else ["<previous result>", *args]

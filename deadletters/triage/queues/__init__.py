@@ -15,5 +15,5 @@ Terms:
 - A *stopped* message waits until an operator runs it. Its due time is `STOPPED_UNTIL`, in the far future.
 - A *recovery* is a queued message that sends a dead letter again. Its `dead_letter_id` is set.
 - A *hook* is a function that is called for each new dead letter of a message type (`on_dead_letter`).
-- A destination is *unreachable* while its circuit breaker is not closed.
+- A *destination* is where the outbox sends a message. It is *unreachable* while its circuit breaker is not closed.
 """

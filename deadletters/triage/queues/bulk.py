@@ -1,9 +1,10 @@
 """Apply the actions "Run now" and "Dead-letter" to many queued messages.
 
 `prepare` selects the messages and returns a preview for the user to confirm. Each call of `apply` then processes one
-batch. Between requests, the `Selection` travels in a signed token, and nothing is stored on the server. It identifies
-messages by their *positions* (their sequence numbers in the queue), which compress better than IDs. A message that is
-sent later has another position, and so is left out.
+batch. Between requests, the `Selection` travels in a signed token, and nothing is stored on the server.
+
+A selection lists its messages by *position* (sequence number in the queue), because positions compress better than IDs.
+Messages that are sent after `prepare` are not in that list, and so are left out.
 
 Batches go from the last position to the first. In the opposite order, removing the first message of a stream could let
 its later messages run before the next batch has removed them.
@@ -63,8 +64,8 @@ TOKEN_LIFETIME = timedelta(days=1)
 MAX_COMMIT_DELAY = timedelta(minutes=10)
 """How far before the time of a selection to look for the letters that its messages have become.
 
-First a message fails, and its letter gets a timestamp. Then `prepare` selects the message, because the failure has not
-been committed yet. The letter is therefore older than the selection.
+A letter gets its timestamp before the worker commits the failure. Until that commit, `prepare` still sees the message
+and can select it. The letter of a selected message can therefore be older than the selection.
 """
 _SALT = "deadletters.selection"
 
@@ -82,12 +83,12 @@ class Selection:
         stopped_ids: The messages that were already stopped when they were selected. The user saw their number in the
             confirmation, so "Run now" may start them.
         changed: How many messages the action has changed.
-        held: How many messages failed and became letters before the action reached them. The action held these letters.
+        held: How many letters "Dead-letter" has held, because their messages failed before the action reached them.
         running: How many messages were skipped because a worker had claimed them.
         stopped: How many messages were skipped because an operator stopped them after the selection.
         gone: How many messages were skipped because they had left the queue.
-        busy_streams: The streams of the current queue in which a message was skipped as running. Later batches skip
-            the earlier messages of these streams too.
+        busy_streams: The streams of the current queue in which "Dead-letter" has skipped a running message. Later
+            batches leave these streams alone, and count their messages as `running` too.
     """
 
     source: str
@@ -209,6 +210,7 @@ def prepare(*, source: str, action: str, scope: MessageFilter | Collection[UUID]
         unexamined=unexamined,
         paused=sum(row.lane not in unpaused for row in rows),
         stopped=len(stopped_ids),
+        # `failing_since` is set for a retrying message, which is also due later but does not count as delayed.
         delayed=sum(now < row.scheduled_for < STOPPED_UNTIL and row.failing_since is None for row in rows),
     )
 
@@ -252,7 +254,7 @@ def apply(selection: Selection, *, user: Any, reason: str = "") -> Selection:
     selected_at = datetime.fromisoformat(selection.selected_at)
     rows, batch_size = _load_batch(queue, positions[:BATCH_ROWS], selected_at)
     actor = _authorize(user, action, source, {row.lane for row in rows})
-    if not selection.done:
+    if not selection.done:  # The first batch writes the audit entry for the whole action.
         request = {"action": action, "source": source, "messages": selection.total, "scope": selection.description}
         log.record(actor=actor, action="bulk_messages", after=request, reason=reason)
 
@@ -282,6 +284,7 @@ def _lock_messages(selection: Selection, rows: Sequence[Row]) -> tuple[set[UUID]
     """
     source = selection.source
     busy_streams = set(selection.busy_streams)
+    # Lock the letters of the recoveries first. The lock order is letters, streams, messages.
     Store().lock([row.dead_letter_id for row in rows if row.dead_letter_id])
     locked = controls.lock_unclaimed(source, [row.pk for row in rows if str(row.stream_id) not in busy_streams])
     others = get_queued(source).filter(pk__in=[row.pk for row in rows if row.pk not in locked])
@@ -300,8 +303,8 @@ def _dead_letter(
 ) -> Selection:
     """Dead-letter one batch of messages, and return the selection with its new counts.
 
-    `positions` are all positions of the batch, and `rows` are the messages that are still queued there. If a message
-    has meanwhile become a letter by failing, that letter is held.
+    `positions` lists every message of the batch, and `rows` has those that are still queued. If one of the others has
+    failed and become a letter, that letter is held.
     """
     selected_at = datetime.fromisoformat(selection.selected_at)
     # Letters must be locked before streams, so start with the letters of the messages that have left the queue.
@@ -310,7 +313,7 @@ def _dead_letter(
     # More messages may have failed since `rows` was loaded. Lock their letters too.
     still_queued = locked.union(row.pk for row in running)
     letter_ids += _lock_new_letters(queue, [row.position for row in rows if row.pk not in still_queued], selected_at)
-    if letter_ids:
+    if letter_ids:  # `apply` checked the permission only for the lanes of `rows`, not for holding these letters.
         authorize(user, PERMISSIONS[DEAD_LETTER], sources=[queue.source])
 
     services.move_locked(queue.source, locked, actor, reason)
@@ -332,6 +335,7 @@ def _run_now(selection: Selection, rows: Sequence[Row], actor: Actor, reason: st
     stopped = _find_new_stops(selection, locked)
     due = [row for row in rows if row.pk in locked and row.pk not in stopped]
     controls.run_many_now(source, [row.pk for row in due])
+    # A recovery may also wait for its task's ETA (scheduled time). End that wait too.
     ignore_etas([row.dead_letter_id for row in due if row.dead_letter_id])
     entries = [{**services.describe_message(source, row), "after": {"source": source}} for row in due]
     log.record_many(entries, actor=actor, action="run_now", reason=reason)
@@ -356,8 +360,8 @@ def _load_batch(queue: Queue, positions: Sequence[int], selected_at: datetime) -
     messages = messages.alias(place=F("position") + 0).filter(place__in=positions)
     if queue.perspective:
         messages = messages.filter(perspective_name=queue.perspective)
-    # A recovery is queued at the position of the original message. Skip the recovery if an operator asked for it after
-    # the selection.
+    # A selected message may have become a letter and been recovered, which queues it at the same position again. Skip
+    # such a recovery if an operator asked for it after the selection.
     decided = DeadLetter.objects.filter(_is_decided_since(selected_at), pk=OuterRef("dead_letter_id"))
     messages = messages.filter(Q(dead_letter_id=None) | ~Exists(decided))
     rows = list(
@@ -373,16 +377,19 @@ def _load_batch(queue: Queue, positions: Sequence[int], selected_at: datetime) -
 
 def _is_decided_since(selected_at: datetime) -> Q:
     """Match the letters that an operator has released, reopened or sent again since the selection."""
+    # `current_item_id` links a letter to the bulk recovery (the *run*) that is sending it. An operator has sent the
+    # letter if its run is manual, or if it has no run.
     automatic_items = RecoveryItem.objects.filter(pk=OuterRef("current_item_id")).exclude(run__kind=RunKind.MANUAL)
     is_sent_by_operator = Q(~Exists(automatic_items), recovery_status=RECOVERING, last_recovery_at__gt=selected_at)
+    # `decided_at` covers the other decisions, such as releasing or reopening the letter.
     return is_sent_by_operator | Q(decided_at__gt=selected_at)
 
 
 def _lock_new_letters(queue: Queue, positions: Collection[int], selected_at: datetime) -> list[UUID]:
-    """Lock the letters of selected messages that have failed since the selection, and return the IDs of those to hold.
+    """Lock the letters that the messages at `positions` have become, and return the IDs of the letters to hold.
 
-    `positions` identifies the messages. A letter is left out of the result if an operator has made a later decision
-    about it: releasing, reopening or recovering it. A letter that is marked "Retry now" is left out too.
+    A letter is not to be held if an operator has released, reopened or recovered it since the selection. Nor is a
+    letter that an operator has marked with "Retry now".
     """
     if not positions:
         return []
@@ -390,6 +397,7 @@ def _lock_new_letters(queue: Queue, positions: Collection[int], selected_at: dat
         source_table=queue.source,
         perspective_name=queue.perspective,
         dead_lettered_at__gte=selected_at - MAX_COMMIT_DELAY,
+        # `source_row` is the letter's copy of the message's row in the queue table.
         source_row__position__in=list(positions),
     )
     letter_ids = list(letters.locked().values_list("pk", flat=True))
@@ -400,12 +408,12 @@ def _lock_new_letters(queue: Queue, positions: Collection[int], selected_at: dat
 def _find_new_stops(selection: Selection, locked: Collection[UUID]) -> set[UUID]:
     """Return the IDs of the `locked` messages that an operator has stopped since the selection.
 
-    A message may have been stopped before the selection, and then started and stopped again. The audit log reveals such
-    a second stop, so these messages are included.
+    A message that was already stopped at the selection counts only if it has since been started and stopped again.
     """
     messages = get_queued(selection.source).filter(pk__in=locked, scheduled_for__gte=STOPPED_UNTIL)
     stopped = set(messages.values_list("pk", flat=True))
     already_stopped = stopped.intersection(map(UUID, selection.stopped_ids))
+    # Starting and stopping such a message again leaves its row looking unchanged, so consult the audit log.
     new_stops = OperatorAction.objects.filter(
         action="stop", message_id__in=already_stopped, at__gt=selection.selected_at
     )

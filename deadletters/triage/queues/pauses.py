@@ -54,10 +54,13 @@ class ResumeResult(NamedTuple):
 
 
 def get_affected_sources(source: str, destination: str | None) -> list[str] | None:
-    """Return the sources for which a user needs a permission to act on queued messages, or None for every source.
+    """Return the sources that a user's permission must cover to act on queued messages, or None for every source.
 
-    Usually this is just `source`, but the outbox has exceptions. The recovery of a connector's letter needs the
-    permission for that connector's source. Alerts, and the outbox as a whole, need the permission for every source.
+    A permission can be limited to some sources of letters, which are the queue tables and the connectors. Usually it
+    must cover just `source`, but the outbox has two exceptions:
+
+    - The recovery of a connector's letter needs the permission for that connector's source.
+    - Alerts, and the outbox as a whole, need the permission for every source.
 
     Args:
         source: The queue's table.
@@ -66,9 +69,10 @@ def get_affected_sources(source: str, destination: str | None) -> list[str] | No
     """
     if source != Source.OUTBOX or destination is None:
         return [source]
+    # A recovery's destination is "connector:NAME" or "connector:remote:NAME", where NAME is the letter's source.
     if destination.startswith(CONNECTOR_PREFIX):
         return [destination.removeprefix(REMOTE_PREFIX).removeprefix(CONNECTOR_PREFIX)]
-    if not destination or destination.startswith(tuple(RESERVED_PREFIXES)):
+    if not destination or destination.startswith(tuple(RESERVED_PREFIXES)):  # The whole outbox, or an alert.
         return None
     return [source]
 
@@ -112,7 +116,7 @@ def pause(
             source_pause = SourcePause.objects.create(
                 **scope, until=until, paused_by=actor.name, reason=clean_reason(reason)
             )
-    except IntegrityError as exc:
+    except IntegrityError as exc:  # A unique constraint allows one pause for each scope and user.
         raise AlreadyPaused from exc
     source_pause.refresh_from_db()
     log.record(actor=actor, action="pause", after=describe(source_pause), reason=source_pause.reason)

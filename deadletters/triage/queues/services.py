@@ -55,7 +55,7 @@ def run_now(*, source: str, message_id: UUID, user: Any, reason: str = "") -> Ru
     result = controls.run_now(source, message_id)
     if result is None:
         raise ObjectDoesNotExist(str(message_id))
-    if result is not RunNowResult.IN_FLIGHT:
+    if result is not RunNowResult.IN_FLIGHT:  # IN_FLIGHT means that a worker has already claimed the message.
         ignore_etas(letter_ids)  # If the message is a recovery that waits for its task's ETA, end that wait too.
         _audit(actor, "run_now", source, before, result, reason)
         wakeups.wake(source)
@@ -79,12 +79,12 @@ def stop(*, source: str, message_id: UUID, user: Any, reason: str = "") -> StopR
     if result is None:
         raise ObjectDoesNotExist(str(message_id))
     if result is StopResult.REVOKED and is_redelivery(source, getattr(before, "destination", None)):
-        # The worker may already have published this recovery. Revoking its lease would make the recovery look unsent,
-        # so raise an error, which rolls back the stop.
+        # The stop has revoked a worker's lease on a connector's recovery. That worker may already have published the
+        # recovery, which would now look unsent. Raise an error, which rolls back the stop.
         raise ValidationError(_("Not stopped: a worker has claimed this recovery, and may have published it."))
-    if result is not StopResult.ALREADY:
+    if result is not StopResult.ALREADY:  # ALREADY means that the message was stopped before this call.
         _audit(actor, "stop", source, before, result, reason)
-        wakeups.wake(source)  # Revoking a stream lease also released its other messages.
+        wakeups.wake(source)  # If the stop revoked a stream's lease, the stream's other messages are free again.
     return result
 
 
@@ -119,7 +119,7 @@ def move_locked(source: str, message_ids: Collection[UUID], actor: Actor, reason
         return {}
     columns = ("cycle", "lease_token", "suspect", "started_at", "failure_reason", "attempts", "scheduled_for")
     rows = list(select_facts(source, MODELS[source].objects.filter(pk__in=message_ids), *columns))
-    # A connector's recovery that a worker has claimed may already have been published, so its outcome is unknown.
+    # Record the outcome of these claimed recoveries as unconfirmed, because it is unknown whether they were published.
     unconfirmed = [
         RecoveryAttempt(
             dead_letter_id=row.dead_letter_id, source=source, cycle=row.cycle, outcome=OutcomeKind.UNCONFIRMED
@@ -141,16 +141,21 @@ def move_locked(source: str, message_ids: Collection[UUID], actor: Actor, reason
     ]
     log.record_many(entries, actor=actor, action="dead_letter", reason=reason)
     wakeups.wake(source)
-    hooks.wake()
+    hooks.wake()  # The new letters may have queued calls of dead-letter hooks.
     return letter_ids
 
 
 def _has_started(row: Row) -> bool:
+    """Return True if the start of an attempt is recorded, or if the last attempt ended with an expired lease."""
     return row.started_at is not None or row.failure_reason == FailureReason.LEASE_EXPIRED
 
 
 def _may_have_run(source: str, row: Row) -> bool:
-    """Return True if the message's handler has started and is not known to be atomic, so its effects may remain."""
+    """Return True if the message's handler has started, and its effects may remain.
+
+    An atomic handler leaves no effects, because its transaction is rolled back. A handler that this process does not
+    have is assumed not to be atomic. Outbox messages have no handler, so the result for them is False.
+    """
     if not _has_started(row) or source == Source.OUTBOX:
         return False
     handler = get_handler(source, row.lane)
@@ -169,13 +174,15 @@ def _was_claimed(source: str, row: Row) -> bool:
 def hold_letters(letter_ids: Iterable[UUID], actor: Actor, reason: str) -> int:
     """Hold letters on an operator's behalf, and return the number of letters that were changed.
 
-    Letters that are finished, or already have a hold of their own, are skipped. A letter that is held only through its
-    group gets its own hold. The caller must check the permission and lock the letters.
+    Letters that cannot be held, or already have a hold of their own, are skipped. A letter that is held only through
+    its group gets its own hold. The caller must check the permission and lock the letters.
     """
     hold = ACTIONS["hold"]
     # Adding 0 keeps the planner from using an index on the disposition instead of the primary key.
     letters = DeadLetter.objects.filter(pk__in=letter_ids).alias(disposition=F("operator_disposition") + 0)
+    # Keep the letters that have no operator's hold, or whose hold comes from their group.
     letters = letters.filter(~Q(disposition=Disposition.HOLD_INDEFINITELY) | Q(held_by_group__isnull=False))
+    # `get_obstacle` returns the reason why a letter cannot be held, for example because it is finished.
     unheld = [letter for letter in letters.only(*TRIAGE_COLUMNS) if not hold.get_obstacle(letter)]
     if unheld:
         save_values(unheld, hold.get_values(), actor, reason)
@@ -189,6 +196,7 @@ def unblock_stream(*, queue: str, stream_id: UUID, held_by: UUID, user: Any, rea
     Raises:
         PermissionDenied: The user lacks the triage permission.
     """
+    # Check the permission for the letter's source, or for the queue's source if the letter has been deleted.
     source = DeadLetter.objects.filter(pk=held_by).values_list("source_table", flat=True).first()
     actor = authorize(user, permissions.TRIAGE, sources=[source or Queue.named(queue).source])
     blocked = Stream.objects.filter(queue=queue, stream_id=stream_id, held_by=held_by)

@@ -65,6 +65,7 @@ def retire_subscription(*, key: str = "", type: str = "", user: Any, reason: str
         letter_ids: list[UUID] = []
         if perspective:
             letter_ids = _give_up_letters(perspective, missing, actor)
+            # The perspective must forget that these events failed, so that it can apply them if its code returns.
             event_ids = [row.event_id for row in fetch_all(_EVENT_IDS_SQL, [letter_ids]) if row.event_id]
             subscriptions.retire(perspective, event_type=type, closed_event_ids=event_ids)
         else:
@@ -142,7 +143,8 @@ def _select_letters(missing: MissingSubscription) -> DeadLetterQuerySet:
 def _give_up_letters(perspective: Perspective, missing: MissingSubscription, actor: Actor) -> list[UUID]:
     """Give up the unfinished letters of a perspective or event type that is being retired, and return their IDs."""
     letter_ids = list(_select_unfinished_letters(missing).locked().values_list("pk", flat=True))
-    # Take the letters' queued recoveries out of the queue first, because no drainer has the code to finish them.
+    # First take the letters' recoveries out of the queue, because no worker has the code to finish them.
+    # `move_manually` does this by dead-lettering each recovery again.
     recoveries = perspective.queued_events.filter(dead_letter_id__in=_select_letters(missing).values("pk"))
     for work_id, failure_reason in recoveries.order_by("stream_id").values_list("pk", "failure_reason"):
         move_manually(PERSPECTIVES, [ManualMove(work_id, failure_reason, blocks_stream=False)], error=_LETTER_REASON)

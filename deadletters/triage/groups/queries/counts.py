@@ -4,6 +4,8 @@ A count has two parts: the stored total, and the pending changes (*deltas*) that
 to it. Each function reads both in one statement, so a concurrent roll-up cannot cause a letter to be missed or counted
 twice. The views `deadletters_group_counters` and `deadletters_group_totals` include both parts.
 
+In the SQL, `n` is a number of letters and `occurrence_count` is a number of failures. A letter can fail several times.
+
 Counts of zero are omitted. A `source` argument is a value of `DeadLetter.source_table`, or None for all sources.
 """
 
@@ -54,7 +56,8 @@ class FailureCount(NamedTuple):
 
 def count_by_group(group_ids: Sequence[UUID]) -> Mapping[UUID, LetterCounts]:
     """Return the letter counts of each group."""
-    # The ANY(ARRAY(...)) condition is redundant, but unlike the join it is pushed down to the index.
+    # The ANY(ARRAY(...)) condition repeats the join. PostgreSQL can use an index of the view's tables for that
+    # condition, but not for the join.
     rows = fetch_all(
         """
         WITH fingerprints AS (SELECT * FROM deadletters_group_fingerprints WHERE group_id = ANY (%s))
@@ -83,6 +86,8 @@ def get_hourly_counts(
     group_ids: Sequence[UUID], since: datetime, source: str | None = None
 ) -> Mapping[UUID, Sequence[FailureCount]]:
     """Return the failures of each group by hour and build, from `since` on, oldest first."""
+    # The UNION adds the pending deltas to the stored counts. ANY(ARRAY(...)) allows an index scan, as in
+    # `count_by_group`.
     rows = fetch_all(
         """
         WITH fingerprints AS (SELECT * FROM deadletters_group_fingerprints WHERE group_id = ANY (%s))
@@ -119,9 +124,10 @@ def get_history(
     if group_id:
         hours, minutes = "deadletters_group_hours", "deadletters_group_minutes"
         fingerprints = "FROM deadletters_group_fingerprints WHERE group_id = %(group_id)s"
-        # The first condition is redundant, but unlike the second it is pushed down to the index.
+        # The second condition implies the first, but PostgreSQL can use an index only for the first.
         in_group = f"""fingerprint = ANY (ARRAY(SELECT fingerprint {fingerprints}))
                        AND (fingerprint, version) IN (SELECT fingerprint, version {fingerprints})"""
+    # The UNION has three parts: the stored counts by hour, the stored counts by minute, and the pending deltas.
     sql = f"""
         SELECT date_part('epoch', at) AS seconds, generation, sum(occurrence_count)::bigint AS failures
           FROM (SELECT hour AS at, generation, source_table, occurrence_count FROM {hours}

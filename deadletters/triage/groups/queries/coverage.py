@@ -1,4 +1,7 @@
-"""Find out which automatic policies recover a group's tasks, and whether any task has no such policy."""
+"""Find out which automatic policies recover a group's tasks, and whether any task has no such policy.
+
+A *task* here is the message type of a letter.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

@@ -34,4 +34,5 @@ def find_example(query: QueryDict, allowed: AllowedSources) -> DeadLetter | None
         return None
     if name != mask_text(name).strip():  # The form would reveal a masked name.
         return None
+    # `get_filter_value` returns "" if the source's name is unusable, for example because it contains a secret.
     return letter if get_filter_value(letter.source_table) else None

@@ -44,14 +44,16 @@ class GroupRow:
         note: The masked beginning of the newest note.
         types: The message types of the letters, most recently seen first. If there are no letters, the type of the
             group's sample letter. Not masked.
-        source_types: The letters' types again, each with its source and the times at which it was seen.
+        source_types: A `GroupType` for each type, source and fingerprint, with its first and last failure. `types` has
+            only the distinct names.
         by_status: Letter counts by recovery status.
         source: The only source that is counted, or None for all.
-        all_sources: The letter counts of the whole group.
+        all_sources: The letter counts of the whole group, even if `source` is set.
         first_seen_at, last_seen_at: The times of the first and last failure. None if `source` has had no letter in
             this group.
         hours: Failures in each of the last `TREND_HOURS` hours, oldest first.
         is_unread: The group appeared or regressed after the user's previous visit.
+        is_muted: The group is muted for `source` or, without `source`, for every source that has letters in it.
         failed_again: Open letters that failed again after a recovery, up to `FAILED_AGAIN_CAP`.
         active_run_id: The group's newest started or scheduled recovery run.
         share: The most urgent part of the group's unfinished letters, such as those that need attention. None until

@@ -24,9 +24,13 @@ from queues.db import as_dict, fetch_all
 MAX_TYPES = 200
 """The maximum number of (type, source) pairs that are read for each fingerprint."""
 
-# `_LIST_TYPES` is a skip scan, which makes two index lookups for each (type, source) pair instead of reading all
-# letters. `scan` jumps to the oldest letter of the next pair: the next source of the same type, or else the next type.
-# `newest` then looks up the newest letter of each pair.
+# `_LIST_TYPES` is a skip scan: it jumps from one (type, source) pair to the next, instead of reading all letters.
+# For each fingerprint `f`:
+# - `scan` finds the oldest letter of each pair. It starts at the first type key that is at least `prefix`. Each step
+#   jumps to the next source of the same type, or else to the next type.
+# - `scan` stops at the first type that does not start with `prefix`. The final WHERE drops that extra row.
+# - `newest` finds the newest letter of each pair. To make the planner use the index, it compares the source with `<=`
+#   instead of `=`. The result is the same, because it sorts by source in descending order and takes one row.
 _KEY = f'left(l.message_type, {TYPE_PREFIX}) COLLATE "C"'
 _LETTERS = "wh_dead_letters l WHERE l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version"
 _NEXT = f"SELECT {_KEY} AS key, l.source_table, l.dead_lettered_at, l.first_dead_lettered_at FROM {_LETTERS}"  # noqa: S608

@@ -47,8 +47,9 @@ SELECT fingerprint, version, occurrence_count AS n FROM (
     SELECT fingerprint, version, source_table, occurrence_count FROM deadletters_group_deltas WHERE minute >= %(since)s
 ) failures
 """
-# For each sort order, the values of `stored` and `additions` in `_RANK_BY_COUNT`: the count that is stored on the
-# group, and a query for the amounts to add to that count.
+# For each sort by count, a pair that fills the placeholders of `_RANK_BY_COUNT`:
+# - `stored`: the count that is stored on the group.
+# - `additions`: a query for the amounts to add to that count.
 _COUNT_SORTS = {
     "open": (
         "g.open_letters",
@@ -56,11 +57,13 @@ _COUNT_SORTS = {
              WHERE recovery_status = {RecoveryStatus.PENDING}""",  # noqa: S608 - built from constants
     ),
     "total": ("g.letters", "SELECT fingerprint, version, n FROM deadletters_group_deltas"),
+    # A group stores no count of recent failures, so the whole count comes from the additions.
     "rate": ("0::bigint", _RECENT_FAILURES),
 }
 
 # Returns a page of (group ID, exact count), highest first. Groups without additions are selected separately, before the
-# UNION, so that an index on the stored count can return them in order.
+# UNION, so that an index on the stored count can return them in order. `after_count` and `after_id` are the cursor:
+# the last row of the previous page, or NULL for the first page.
 _RANK_BY_COUNT = """
 WITH additions AS MATERIALIZED (
     SELECT f.group_id, sum(a.n)::bigint AS n
@@ -80,19 +83,22 @@ SELECT g.group_id, {stored} + a.n FROM matching g JOIN additions a USING (group_
  ORDER BY n DESC, group_id DESC LIMIT %(limit)s
 """
 
-# `_SOURCE_AMOUNTS` has, for each sort by count, a query for one source's amounts by fingerprint. `_SUM_BY_GROUP` adds
-# up those amounts by group, and becomes the `join` of `_RANK_IN_SOURCE`.
+# For each sort by count, `_SOURCE_AMOUNTS` has a query that counts one source's letters or failures by fingerprint.
 _SOURCE_LETTERS = "SELECT fingerprint, version, n FROM deadletters_group_totals WHERE source_table = %(source)s"
 _SOURCE_AMOUNTS = {
     "open": f"{_SOURCE_LETTERS} AND recovery_status = {RecoveryStatus.PENDING}",
     "total": _SOURCE_LETTERS,
     "rate": f"{_RECENT_FAILURES} WHERE source_table = %(source)s",
 }
+# Adds up the rows of one of the `_SOURCE_AMOUNTS` by group, as `n`.
 _SUM_BY_GROUP = """
 LEFT JOIN (SELECT f.group_id, sum(a.n)::bigint AS n
              FROM ({amounts}) a JOIN deadletters_group_fingerprints f USING (fingerprint, version)
             GROUP BY 1) amounts USING (group_id)
 """
+# Returns a page of one source's groups, as (group ID, sort value, number of groups on all pages).
+# - To sort by time, `rank` is a time column of `SOURCE_GROUPS`, and `join` is empty.
+# - To sort by count, `join` is `_SUM_BY_GROUP`, and `rank` is its `n`.
 _RANK_IN_SOURCE = f"""
 SELECT * FROM (SELECT group_id, {{rank}} AS rank, count(*) OVER () AS total FROM ({SOURCE_GROUPS}) s {{join}}) ranked
  WHERE %(after_id)s::uuid IS NULL OR (rank, group_id) < (%(after_rank)s, %(after_id)s)
@@ -105,11 +111,12 @@ def get_page(filters: GroupFilter, *, now: datetime, previous_visit: datetime | 
     if filters.names_secret:  # A match would confirm a guess at a masked value.
         return CursorPage(rows=[], total=0)
     groups = _filter_groups(filters, now)
-    # If no index supports the filter or the sort order, search only the `SCAN_LIMIT` most recently seen groups.
     truncated = False
     source = filters.source_table
     # True if there is any filter besides the source.
     has_group_terms = not replace(filters, source="").is_empty
+    # Such a filter limits the search to the `SCAN_LIMIT` most recently seen groups. So does a sort order that has no
+    # index, except within one source, where `rank_in_source` computes every sort order itself.
     if has_group_terms or (filters.sort not in _INDEXED_SORTS and not source):
         truncated = FailureGroup.objects.all()[SCAN_LIMIT:].exists()
     if truncated:
@@ -152,6 +159,7 @@ def _rank_across_sources(
     """
     limit = filters.size + 1
     if column := _TIME_SORTS.get(filters.sort):
+        # Continue after the cursor: keep the groups with an earlier time, or with the same time and a lower ID.
         if isinstance(filters.after, Cursor):
             groups = groups.filter(**{f"{column}__lte": filters.after.at})
             groups = groups.exclude(**{column: filters.after.at}, pk__gte=filters.after.id)
@@ -257,9 +265,11 @@ def _filter_groups(filters: GroupFilter, now: datetime) -> QuerySet[FailureGroup
         groups = groups.filter(group_types.has_type(filters.type, filters.source_table))
     if term := search.fold(filters.q):
         by_fingerprint = GroupFingerprint.objects.filter(fingerprint=term).values("group_id")
+        # `search_text` is a masked copy of the group's texts. It counts only if the current masking rules produced it.
         matches = Q(search_text__contains=term, rules_version=get_view_version()) | Q(pk__in=by_fingerprint)
         # `search_text` has only the type of the group's sample letter. If the term is the exact name of a message type,
-        # also match the groups in which any other letter has that type.
+        # also match the groups in which any other letter has that type. Skip this for a term that would be masked,
+        # because a match would confirm a guess at a secret.
         of_type = DeadLetter.objects.alias(prefix=Left("message_type", TYPE_PREFIX)).filter(prefix=filters.q)
         if mask_text(filters.q) == filters.q and of_type.exists():
             matches |= group_types.has_type(filters.q, filters.source_table)

@@ -32,7 +32,7 @@ COUNT_CAP = 500
 """The number of newest letters that are counted for each type, without a source filter."""
 MAX_TYPES = 2_000
 MAX_RANKED_TYPES = 100
-"""The number of most recently seen types that can be sorted by count, without a source filter."""
+"""Without a source filter, a sort by count considers only this many types, the most recently seen ones."""
 MAX_TYPE_LENGTH = 5_000
 """How many characters of a message type are read.
 
@@ -76,7 +76,7 @@ class TypeRow:
 class TypePage(CursorPage[TypeRow]):
     """A page of message types, with the limits that made the result incomplete.
 
-    A limit that was not reached is None.
+    Each of the three limits is None if it was not reached.
 
     Attributes:
         scan_limit: Only this many of the source's newest letters were counted. Inherited from `CursorPage`.

@@ -34,8 +34,8 @@ class TaskRate:
         since: The start of the counted period, which lasts until now.
         calls: The number of finished calls, whether they succeeded or failed.
         failures: The number of calls that failed with any error, including the errors of other groups.
-        incident_calls: The number of calls since the hour in which the group first appeared.
-        incident_failures: The number of failures since that same hour.
+        incident_calls: The part of `calls` from the hour in which the group first appeared until now.
+        incident_failures: The part of `failures` from that same hour until now.
         logged_errors: The number of calls that logged an error, but returned normally.
         later_successes: At least this many calls have succeeded since the group's last failure.
         is_partial: True if the counts may be too low, for example because some workers do not report their calls.
@@ -88,8 +88,8 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
         start: The start of the period. If a task's counts begin later, its rate covers a shorter period.
         now: The end of the period.
     """
-    # Find when each (source, task) last failed. `recent_tasks` are the most recent of these pairs.
-    # Calls are counted by message type, except those of perspectives, which are counted by the perspective's name.
+    # Step 1: find when each (source, task) last failed in this group, and choose the most recent pairs.
+    # In `TaskCount`, a task is a message type, except for perspectives, where it is the perspective's name.
     # `row` has only message types, so the names of perspectives come from the letters.
     letter_failures = [
         (letter.dead_lettered_at, letter.source_table, letter.perspective_name or letter.message_type)
@@ -105,33 +105,38 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
     recent_tasks = sorted(last_seen, key=lambda key: last_seen[key], reverse=True)[:MAX_TASKS]
     if not recent_tasks:
         return GroupRates([], 0)
-    # Find the group's last failure. `row.last_seen_at` lacks letters that are too new to have updated the group, and
-    # `last_seen` lacks deleted letters, so use the later of the two.
+    # Find the group's last failure. `row.last_seen_at` misses the letters that are too new to have updated the group,
+    # and `last_seen` misses deleted letters, so use the latest time in either.
     last_failed_at = max(filter(None, [row.last_seen_at, *last_seen.values()]))
 
+    # Step 2: add up the `TaskCount` rows of each chosen task. `hours` lists the period's hours, newest first.
     current_hour = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
     retained_hours = task_counts.RETENTION // timedelta(hours=1)
     hours = [current_hour - timedelta(hours=age) for age in range(retained_hours)]
     # With a list of hours instead of a range, the index finds each row of a task directly.
     hours = [hour for hour in hours if hour >= start]
-    # A source's counts are partial if one of its workers reports no counts. They are also partial if the source has
-    # reached the limit on the number of different tasks that are counted in one hour.
+    # A source's counts are partial if one of its workers reports no counts. Such a worker has no `counts_sequence`.
     sources_without_counts = SourceWorker.objects.filter(counts_sequence=None, last_seen_at__gte=start).values("source")
     counts = TaskCount.objects.filter(hour__in=hours, source__in={source for source, _task in recent_tasks})
     counts = counts.exclude(source=OUTBOX)  # The outbox is counted by destination, not by message type.
+    # A source can store at most `task_counts.MAX_TASKS` rows per hour, of which `RESERVED_TASKS` are kept for tasks
+    # that log errors. If it has used up the other rows, some tasks may be uncounted, so its counts are partial too.
     by_hour = counts.values("source", "hour").annotate(names=Count("*"))
     capped_sources = by_hour.filter(names__gte=task_counts.MAX_TASKS - task_counts.RESERVED_TASKS).values("source")
     # Count the successes that certainly came after the group's last failure:
     # - A `TaskCount` row that began after that failure contributes all of its successes.
-    # - A row whose own last failure was reported at or after that time contributes the successes after that report.
+    # - Any other row knows only how many successes followed its own last failure (`succeeded_since_failure`). These
+    #   count if the row's failure was reported no earlier than the group's last failure.
     later_successes = Case(
         When(began_at__gt=last_failed_at, then="succeeded"),
         When(failure_reported_at__gte=last_failed_at, then="succeeded_since_failure"),
     )
     calls = F("succeeded") + F("failed") + F("logged_error")
     first_failed_at = row.first_seen_at or start
-    # A heartbeat's counts are stored under the hour in which the worker began to collect them. The group's first
-    # failure may therefore be in the row of the previous hour, which `is_carried_over` matches.
+    # `in_incident` selects the rows since the group's first failure. For a first failure at 10:00:20, these are:
+    # - The row for 10:00, and all later rows.
+    # - The row for 09:00, if a failure was reported to it at or after 10:00:20 (`is_carried_over`). This can happen
+    #   because a heartbeat's counts are stored under the hour in which the worker began to collect them.
     hour_before = first_failed_at - timedelta(hours=1)
     is_carried_over = Q(hour__gt=hour_before - REPORT_DELAY, failure_reported_at__gte=first_failed_at)
     in_incident = Q(hour__gt=hour_before) | is_carried_over
@@ -152,6 +157,7 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
     )
     rates = {(total["source"], total["task"]): TaskRate(**total) for total in totals}
 
+    # Step 3: check each rate against the group's letters, and leave it out or mark it as partial.
     shown = []
     reported_until = now - REPORT_DELAY
     for key in recent_tasks:
@@ -166,8 +172,8 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
         known_failures = sum(
             rate.since <= at < reported_until and (source, task) == key for at, source, task in letter_failures
         )
-        # If the group has only one task, the group's hourly failures are that task's. They reach further back than
-        # `letters`.
+        # `row.hours` has the group's failures per hour, oldest first, and reaches further back than `letters`. If the
+        # group has only one task, they all belong to that task. Count them, except those too new to have been reported.
         if len(last_seen) == 1:
             trend = zip(hours, reversed(row.hours), strict=False)
             unreported = sum(at >= reported_until for at, _source, _task in letter_failures)

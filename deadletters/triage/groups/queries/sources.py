@@ -29,6 +29,9 @@ SELECT f.group_id, min(s.first_seen_at) AS first_seen_at, max(s.last_seen_at) AS
 """Selects each group that has had a letter from `source`, with the times of that source's failures.
 
 `group_ids` lists the groups, or is NULL for all. The deltas add the failures that have not been rolled up yet.
+
+`first_seen_at` is when the first failure happened, and `created_at` is when the roll-up counted it, which can be much
+later for an imported letter. `regressed_at` is when the source first failed after the group had regressed.
 """
 
 # Selects the groups that first appeared, or regressed, in a source after `since`. A `regressed_at` from before the
@@ -87,4 +90,5 @@ def get_runs(source: str | None) -> QuerySet[RecoveryRun]:
     """Return the recovery runs that can include letters from `source`. If `source` is None, return all runs."""
     if source is None:
         return RecoveryRun.objects.all()
+    # A run whose `sources` is None is not limited to particular sources.
     return RecoveryRun.objects.filter(Q(sources=None) | Q(sources__contains=[source]))

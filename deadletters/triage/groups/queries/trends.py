@@ -106,6 +106,7 @@ def _has_distinct_peaks(history: Sequence[counts.FailureCount], axis: Axis) -> b
     usual_height = median(bars)
     high_flags = [bar > 2 * usual_height for bar in bars]
     peaks = [is_high for is_high, _adjacent_bars in groupby(high_flags)].count(True)
+    # A median above zero is a steady level of failures, so one peak is enough.
     required_peaks = 1 if usual_height else 2
     return peaks >= required_peaks
 
@@ -125,6 +126,7 @@ def get_overall_trend(span_name: str, *, now: datetime, source: str | None = Non
     """Return the chart of all groups' failures. If `span_name` is not in `SPANS`, a span is chosen automatically."""
     span, history = _read_history(span_name, now, None, source)
     # If all letters come from other services, leave out this project's deploys, which cannot have caused the failures.
+    # They stay if there are no letters at all. `SourceCount` has the number of letters of each source.
     has_own_letters = Exists(SourceCount.objects.filter(_FOLLOWS_PROJECT)) | ~Exists(SourceCount.objects.all())
     builds = sources.get_builds(source).filter(~Q(source="") | has_own_letters)
     return Trend(_build_chart(history, span.axis(now), builds, OVERALL_HEIGHT), span)
@@ -144,9 +146,10 @@ def _read_history(
 def _build_chart(
     failure_counts: Sequence[counts.FailureCount], axis: Axis, builds: QuerySet[Generation], height: int
 ) -> BarChart:
+    """Return a chart of `failure_counts`, with markers for the newest deploys. A `Generation` is one build."""
     buckets = [(at, generation or gettext("No build"), failures) for at, generation, failures in failure_counts]
     # A connector, such as the one for Celery, may report the same build as this project. Leave out the connector's
-    # copy, so that one deploy gets one marker.
+    # copy, so that one deploy gets one marker. Also leave out `UNVERSIONED`, the placeholder for an unnamed build.
     in_project = Exists(builds.filter(source="", build=OuterRef("build")))
     named_builds = builds.exclude(build=UNVERSIONED).exclude(in_project, source__in=list(conf().connectors))
     deploys = named_builds.filter(deployed_at__gte=axis.start).order_by("-deployed_at", "-first_seen_at")[:MAX_MARKS]

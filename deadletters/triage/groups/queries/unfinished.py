@@ -47,6 +47,7 @@ def count_shares(group_ids: Sequence[UUID], *, source: str | None, now: datetime
 
     The letters that need attention come first, then those that are being recovered, and then the suspended ones.
     """
+    # 'needs_person' is the stored value of `DecisionKind.NEEDS_ATTENTION`. False sorts first, so those rows lead.
     sql = "SELECT * FROM deadletters_count_unfinished(%s::uuid[], %s, %s, %s) ORDER BY kind <> 'needs_person', kind"
     shares: dict[UUID, list[Share]] = {group_id: [] for group_id in group_ids}
     for row in fetch_all(sql, [uuid_array(group_ids), source or "", now, is_recovery_enabled()]):
@@ -56,6 +57,7 @@ def count_shares(group_ids: Sequence[UUID], *, source: str | None, now: datetime
 
 def is_overdue(group_id: UUID, *, source: str | None, now: datetime) -> bool:
     """Return True if the automatic recovery of a group's letters is taking so long that the group needs attention."""
+    # A row with the source '' applies to every source. If `source` is None, every row of the group counts.
     sql = """
         SELECT count(*) FROM deadletters_list_overdue_groups(%s)
          WHERE group_id = %s AND source IN ('', coalesce(%s, source))

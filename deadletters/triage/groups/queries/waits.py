@@ -102,6 +102,7 @@ def count_waits(
         "max_type_length": MAX_TYPE_LENGTH,
     }
     letters = {row.dead_letter_id: row for row in fetch_all(_SAMPLE_SQL, params)}
+    # `decide` says for each letter why it waits. The variable `wait` below is one such `LetterDecision`.
     decisions = list(decide(list(letters), now=now or timezone.now()).values())
     sentences = describe_waits(decisions)
 
@@ -122,6 +123,7 @@ def count_waits(
                 source=letter.source,
                 message_type=letter.message_type,
                 letters=len(waits),
+                # `is_partial` means that the letter's bucket may have more letters than were sampled.
                 is_lower_bound=any(letters[wait.letter_id].is_partial for wait in waits),
                 until=_get_earliest_end(waits),
                 letter_id=newest.letter_id,

@@ -48,16 +48,20 @@ def count_attempts(letter: DeadLetter, occurrences: Sequence[Occurrence], *, ret
         retries: The `retries` counter in the task's Celery message, or 0.
     """
     parts = [count_failed_attempts(letter, occurrence) for occurrence in occurrences]
-    # If no Celery worker has reported the failure, the counts come from the broker, which does not see Celery's
-    # retries. Add the retries when the broker's count is too low to include them.
+    # Add Celery's retries if the counts lack them. Without `worker_name`, the counts come from the broker, which does
+    # not see retries. A total above `retries` may already include them, so nothing is added in that case.
     if not letter.worker_name and retries and retries >= sum(part.total for part in parts):
         parts.append(Attempts(retries, is_lower_bound=True))
+    # The occurrences have only the failed runs. If a recovery has succeeded, add its attempts too.
     is_recovered = letter.recovery_status == RecoveryStatus.RECOVERED
     if is_recovered and any(occurrence.outcome == RecoveryOutcome.RECOVERED for occurrence in occurrences):
         parts.append(_count_last_recovery(letter))
     is_lower_bound = (
+        # Some of the letter's failures are missing from `occurrences`.
         len(occurrences) < letter.occurrence_count
+        # The letter was reopened after its work seemed to be done, and that successful run is not counted.
         or letter.reopened_at is not None
+        # A recovery was sent, but it is unknown whether the task ran.
         or any(occurrence.recovery_sent_at and occurrence.outcome in _WITHOUT_RESULT for occurrence in occurrences)
         or any(part.is_lower_bound for part in parts)
     )
@@ -68,7 +72,7 @@ def count_failed_attempts(letter: DeadLetter, occurrence: Occurrence) -> Attempt
     """Return the number of attempts that led to one failure of a letter. The count restarts with each recovery."""
     attempts = occurrence.attempts
     reason = occurrence.source_reason
-    if letter.origin is None:
+    if letter.origin is None:  # The built-in queues count exactly.
         return Attempts(attempts)
     if reason in _NOT_BY_TASK or not attempts:
         return Attempts(0, is_lower_bound=True)
@@ -82,8 +86,10 @@ def _count_last_recovery(letter: DeadLetter) -> Attempts:
     if letter.origin is not None:
         # A Celery worker reports whether it retried a recovery, but not how often. Other consumers report neither.
         # The count of 1 is therefore exact only when a Celery worker has reported that it did not retry.
+        # `detail.get_letter` sets `has_retried`, which is None if no recovery has been confirmed.
         may_have_retried = not letter.worker_name or getattr(letter, "has_retried", None) is not False
         return Attempts(1, is_lower_bound=may_have_retried)
+    # For a built-in queue, the delivery log says which attempt of the latest delivery (`cycle`) has succeeded.
     successes = DeliveryLogEntry.objects.filter(
         message_id=letter.source_id, cycle=letter.cycle, outcome=OutcomeKind.SUCCESS
     )

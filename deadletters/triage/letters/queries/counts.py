@@ -55,6 +55,7 @@ def count_letters(
     if stored_count := read_counters(filters):
         return stored_count
     querysets = querysets or listing.get_querysets(filters, now)
+    # Searches of text or payloads have their own cap. Search text that is a UUID (`exact_id`) is not such a search.
     is_search = (filters.q and not filters.exact_id) or filters.reads_payloads
     cap = listing.SEARCH_COUNT_CAP if is_search else listing.COUNT_CAP
     if listing.requires_scan(filters) and not exactly:
@@ -89,6 +90,8 @@ def _count_by_scan(querysets: Sequence[QuerySet[DeadLetter]], cap: int) -> Lette
 def has_counters(filters: LetterFilter) -> bool:
     """Return True if the counter tables can answer a filter, so that no letters have to be read."""
     is_covered = set(filters.terms) <= {"status", "source", "disposition"}
+    # `is_other_source` selects several sources, but `read_counters` looks up one. A filter that `names_secret` must
+    # match nothing, because a count would confirm a guess at a masked value.
     return is_covered and not filters.is_other_source and not filters.names_secret
 
 

@@ -103,6 +103,7 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     letter.masked_view = MaskedLetter(copy(letter))  # The copy keeps the original error.
     letter.error_text = letter.masked_view.secrets.hide(letter.error_text)
     letter.logged_warning = letter.masked_view.secrets.hide(letter.logged_warning or "")
+    # `refusal` says why the last recovery could not be sent or run. It is a property that reads `refused_token`.
     if letter.refusal:
         letter.refused_token.refusal_text = letter.masked_view.secrets.hide(letter.refusal)
     return cast(DeadLetter, letter)
@@ -111,7 +112,8 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
 def get_letter_without_payload(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     """Load a letter without its large content columns, and hide its secrets in `error_text`. Never save the result.
 
-    Unlike `get_letter`, this adds no attributes, and does not hide secrets in `letter.refusal`.
+    Unlike `get_letter`, this adds no attributes, and does not hide secrets in `letter.refusal`, the reason why the
+    last recovery could not be sent or run.
     """
     letters = DeadLetter.objects.defer(*CONTENT_COLUMNS)
     letter = (letters.select_for_update() if lock else letters).get(pk=dead_letter_id)
@@ -130,6 +132,7 @@ def get_notices(letter: DeadLetter) -> dict[str, Any]:
     """
     if letter.recovery_status == RecoveryStatus.RECOVERING:
         return {"notices": destinations.get_notices(letter), "new_route": None}
+    # Notices apply only to an imported letter with a sendable message (`is_routable`) that can be recovered now.
     if not (letter.is_routable and ACTIONS["recover"].applies_to(letter)):
         return {"notices": [], "new_route": None}
     new_route = task_queues.find_new_route(letter) if letter.is_celery_task else None
@@ -142,6 +145,7 @@ def get_call_choices(letter: DeadLetter) -> list[CallChoice]:
     An operator chooses between the two after a worker has refused the task because its parameters have changed. Without
     such a refusal, the list is empty. The letter must come from `get_letter`.
     """
+    # `refused_token` is the token of the last recovery if that was refused. It has the task's current parameter names.
     new_parameters = letter.refused_token.refusal_parameters if letter.refused_token else None
     if new_parameters is None:
         return []
@@ -176,11 +180,12 @@ def get_delivery(letter: DeadLetter) -> tuple[datetime | None, UUID | None, int 
 
 
 def list_other_letters(letter: DeadLetter, limit: int = 5) -> list[DeadLetter]:
-    """Return the newest other letters that were caused by a recovery of this letter.
+    """Return the newest letters that were created for other messages carrying one of this letter's recovery tokens.
 
-    A recovered message carries a token that identifies its recovery. A different message may carry the same token and
-    fail. That message becomes a separate letter, whose ID is stored in `RecoveryToken.other_letter_id`.
+    A token identifies one recovery, and travels with the recovered message. If a different message fails with the same
+    token, it becomes a separate letter, whose ID is stored in `RecoveryToken.other_letter_id`.
     """
+    # This needs a recovery that went to another system, which only imported letters and outbox letters can have.
     if not (letter.recoveries_total and (letter.origin or letter.source_table == OUTBOX)):
         return []
     others = DeadLetter.objects.filter(pk__in=letter.tokens.values("other_letter_id"))
@@ -191,10 +196,10 @@ def get_stream_name(letter: DeadLetter) -> str | None:
     """Return the unmasked name that the sender gave to a letter's stream, or None if there is none.
 
     The letter must be annotated with `stream_name` from its metadata, as in `get_letter`. A stream's ID is a hash of
-    its name, so a name that does not hash to the letter's stream ID is ignored.
+    its name, so a name is ignored unless it hashes to `own_stream_id`, the stream to which the message was sent.
     """
     name = getattr(letter, "stream_name", None)
-    if not name or as_uuid(name):
+    if not name or as_uuid(name):  # A UUID is an ID, not a name.
         return None
     return name if stream_uuid(name) == letter.own_stream_id else None
 

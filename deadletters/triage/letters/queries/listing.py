@@ -1,7 +1,12 @@
 """Turn a `LetterFilter` into querysets, counts and pages of letters.
 
-`get_page` serves the letter list, and `select_for_action` selects the letters for a bulk action. The table can be very
-large, so the terms of a filter are applied in three ways:
+`get_page` serves the letter list, and `select_for_action` selects the letters for a bulk action. A filter consists of
+*terms*, such as `status:open`. Two kinds of term search the contents of letters:
+
+- The *text search* is the term `q`. If `q` is a UUID, `filters.exact_id` has its value.
+- The *payload search* is the terms `payload`, `attribute` and `searchable`. They make `filters.reads_payloads` true.
+
+The table can be very large, so the terms are applied in three ways:
 
 1. Terms that a database index supports apply to all letters (`_apply_indexed_filters`). The letters that they select
    are the *candidates*.
@@ -59,6 +64,7 @@ SEQUENTIAL_SCAN_LIMIT = 1_000
 SORT_KEY = ("dead_lettered_at", "dead_letter_id")
 ORDER = ("-dead_lettered_at", "-dead_letter_id")
 COUNT_CAP = 10_000
+"""Counting stops above this number, and pages then show "10,000+"."""
 SEARCH_COUNT_CAP = 1_000
 """Replaces `COUNT_CAP` for a search, which has to read both the letter and its search entry for each match."""
 
@@ -80,7 +86,7 @@ WINDOW_GROWTH = 10
 MAX_UNINDEXED = 1_000
 """The maximum number of unindexed letters that `select_for_action` masks and searches by itself."""
 
-_MAX_UUID = UUID(int=2**128 - 1)
+_MAX_UUID = UUID(int=2**128 - 1)  # A cursor with this ID is newer than every letter that has the same time.
 
 
 class Omission(TextChoices):
@@ -146,7 +152,7 @@ def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
     """
     candidates = _apply_indexed_filters(filters, now)
     querysets: Sequence[QuerySet[DeadLetter]]
-    stopped_at = None
+    stopped_at = None  # Where the next page resumes a payload search that has timed out.
     if filters.reads_payloads:
         querysets = [_apply_scan_filters(letters, filters) for letters in candidates]
         found_ids, stopped_at, timed_out = _search_payloads(candidates, filters, filters.size + 1)
@@ -178,6 +184,7 @@ def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
 
 def find_omissions(filters: LetterFilter, now: datetime) -> list[Omission]:
     """Return the reasons why a filter's search may miss letters: some are not indexed yet, or are unsearchable."""
+    # With a cap of 0, each count stops at the first letter.
     return _list_omissions(_count_unindexed(filters, now, 0), _count_unsearchable(filters, now, 0))
 
 
@@ -187,6 +194,8 @@ def _count_unindexed(filters: LetterFilter, now: datetime, cap: int) -> int:
 
 
 def _count_unsearchable(filters: LetterFilter, now: datetime, cap: int) -> int:
+    """Count the letters that a payload search may have missed, because their payloads are hidden or too large."""
+    # With a `searchable` term, the user has already chosen what happens to such letters.
     if not filters.reads_payloads or filters.searchable:
         return 0
     querysets = select_matching(replace(filters, searchable="no"), now=now, include_recovered=True)
@@ -248,8 +257,8 @@ def select_newest(
     """Select the newest letters that match both `filters` and `condition`.
 
     Returns:
-        A tuple (disjoint querysets, whether older letters were left out). Each queryset examines at most `limit`
-        letters. If `limit` is None, all letters are examined.
+        A tuple (disjoint querysets, whether `limit` has cut off older letters). Each queryset has at most `limit`
+        letters. It can have fewer, because terms without an index are applied after the cut. None means no limit.
     """
     candidates = [letters.filter(condition) for letters in _apply_indexed_filters(filters, now)]
     end = _find_cursor(candidates, offset=limit) if limit else None
@@ -272,6 +281,7 @@ def select_for_action(
     text = _get_search_text(filters)
     if not (filters.reads_payloads or text):
         return select_matching(filters, now=now, include_recovered=include_recovered)
+    # Build the missing search entries in memory, unless there are too many.
     unindexed = _get_unindexed(filters, now, include_recovered=include_recovered)
     unindexed_ids = [pk for letters in unindexed for pk in letters.values_list("pk", flat=True)[: MAX_UNINDEXED + 1]]
     entries = []
@@ -292,6 +302,7 @@ def select_for_action(
             querysets += [letters.filter(pk__in=matched_ids) for letters in candidates]
         return querysets
 
+    # Refuse if a hidden or oversized payload might match, unless the user has given a `searchable` term.
     if filters.reads_payloads and not filters.searchable and _exists(select(replace(filters, searchable="no"))):
         message = _("Some payloads are hidden or too large to search. Add the filter searchable:yes to leave them out.")
         raise ValidationError(message, code="not_searchable")
@@ -349,10 +360,10 @@ def get_summaries(dead_letter_ids: Iterable[UUID]) -> Mapping[UUID, DeadLetter]:
 
 
 def requires_scan(filters: LetterFilter) -> bool:
-    """Return True if the filter has a condition that no index supports."""
+    """Return True if the filter has to be checked letter by letter, because no index supports one of its terms."""
     if filters.reads_payloads:
         return True
-    if filters.exact_id is not None:
+    if filters.exact_id is not None:  # An index finds the UUID, so the other terms need no scan limit.
         return False
     return bool(_get_scan_condition(filters) or (filters.q and not text_search.can_use_index(filters.q)))
 
@@ -381,8 +392,8 @@ def _match_streams(stream_ids: Sequence[UUID]) -> Q:
     """Return a condition for the letters that belong to any of the streams, or for all letters if none is given.
 
     A sequential perspective processes the events of all streams in one order, so its letters have the placeholder
-    `ALL_STREAMS` as their `stream_id`. Their real stream has no index. Only the newest `SEQUENTIAL_SCAN_LIMIT` of these
-    letters are therefore checked.
+    `ALL_STREAMS` as their `stream_id`. Their real stream (`OWN_STREAM_ID`) has no index. Only the newest
+    `SEQUENTIAL_SCAN_LIMIT` of these letters are therefore checked.
     """
     if not stream_ids:
         return Q()
@@ -398,6 +409,7 @@ def _match_logged_warning(run_id: UUID | None) -> Q:
     """
     if not run_id:
         return Q()
+    # A run has one item for each of its letters. An item's token stores the warning that the consumer logged.
     items = RecoveryItem.objects.filter(run_id=run_id)
     tokens = RecoveryToken.objects.filter(item_id__in=items.values("pk"), logged_warning__isnull=False)
     later = RecoveryToken.objects.filter(
@@ -411,8 +423,8 @@ def _apply_indexed_filters(
 ) -> Sequence[QuerySet[DeadLetter]]:
     """Return the letters that match those terms of a filter that a database index supports, as disjoint querysets."""
     if filters.names_secret:
-        # Match nothing, because a match would confirm a guess at a secret. Avoid `none()`, because it has no SQL and
-        # so cannot be used as a subquery.
+        # The filter searches for a value that pages mask. Match nothing, because a match would confirm a guess at a
+        # secret. Avoid `none()`, because it has no SQL and so cannot be used as a subquery.
         return [DeadLetter.objects.filter(pk__isnull=True)]
     since, until = filters.times(now)
     lookups = {
@@ -423,6 +435,7 @@ def _apply_indexed_filters(
         "failure_reason": filters.reason_number,  # This index also narrows a filter on `source_reason`.
         "source_reason": SOURCE_REASONS.get(filters.reason),
         "error_fingerprint": filters.fingerprint or None,
+        # `EARLIEST_TIME` excludes no letter, but lets PostgreSQL use the partial index `wh_dead_letters_newest`.
         "dead_lettered_at__gte": since or EARLIEST_TIME,
         "dead_lettered_at__lt": until,
     }
@@ -431,10 +444,11 @@ def _apply_indexed_filters(
     )
     letters = letters.filter(**{lookup: value for lookup, value in lookups.items() if value is not None})
     if not (filters.status or include_recovered):
+        # `REDELIVERED` is the status that pages show as Unconfirmed.
         letters = letters.exclude(recovery_status__in=[RecoveryStatus.RECOVERED, RecoveryStatus.REDELIVERED])
-    if filters.is_other_source:
+    if filters.is_other_source:  # `source:other` selects every source that is not built in.
         letters = letters.exclude(source_table__in=list(SOURCES.values()))
-    if filters.again:
+    if filters.again:  # The letter has failed again after a recovery.
         letters = letters.filter(occurrence_count__gt=1)
     if filters.type:
         letters = letters.alias(type_prefix=Left("message_type", TYPE_PREFIX)).filter(
@@ -444,7 +458,7 @@ def _apply_indexed_filters(
         # type: the planner would treat the two conditions as independent, and underestimate the number of rows.
         if len(filters.type) >= TYPE_PREFIX:
             letters = letters.filter(message_type=filters.type)
-    if filters.owner and not filters.is_unassigned:
+    if filters.owner and not filters.is_unassigned:  # `_get_scan_condition` handles unassigned letters.
         letters = letters.alias(owner_prefix=Left("owner", OWNER_PREFIX)).filter(owner_prefix=filters.owner)
     if filters.subject_pair:
         subject_type, subject_id = filters.subject_pair
@@ -506,7 +520,7 @@ def _apply_scan_filters(letters: QuerySet[DeadLetter], filters: LetterFilter) ->
 def _without_search(filters: LetterFilter, text: str) -> LetterFilter:
     """Return the filter without its payload search and its text search.
 
-    `text` is the result of `_get_search_text`. If it is empty, `filters.q` is kept, because it is an ID or is empty.
+    `filters.q` is kept if it is an ID lookup. `text`, the result of `_get_search_text`, is empty in that case.
     """
     return replace(filters, payload="", attribute="", searchable="", q="" if text else filters.q)
 
@@ -561,8 +575,8 @@ def _search_payloads(
             with statement_timeout(deadline - time.monotonic()):
                 end = _find_cursor(remaining, offset=size - 1)
             window = [letters.filter(_up_to(end)) for letters in remaining]
-            # `is_among` hides the LIMIT from the planner, which would otherwise expect an early match and look up the
-            # payloads one by one.
+            # `merge_newest` adds a LIMIT. The planner would then expect an early match, and look up the payloads one by
+            # one. `is_among` prevents that, by moving the search into a subquery that is planned separately.
             matches = [
                 DeadLetter.objects.filter(text_search.is_among(_apply_scan_filters(letters, filters).values("pk")))
                 for letters in window
@@ -574,7 +588,7 @@ def _search_payloads(
             if not is_timeout(error):
                 raise
             break
-        if end is None or len(found_ids) == limit:
+        if end is None or len(found_ids) == limit:  # `end` is None if this window had all the remaining letters.
             return found_ids, None, False
         start = end
         size *= WINDOW_GROWTH
@@ -608,7 +622,7 @@ def _find_cursor(querysets: Iterable[QuerySet[Any, Any]], offset: int) -> Cursor
 
 def _get_scan_condition(filters: LetterFilter) -> Q:
     """Return the condition for a filter's simple terms that have no database index. It is empty if there are none."""
-    if filters.names_secret:
+    if filters.names_secret:  # `_apply_indexed_filters` already matches nothing.
         return Q()
     lookups = {
         "cause": filters.cause,
@@ -629,6 +643,7 @@ def _get_scan_condition(filters: LetterFilter) -> Q:
 
 def match_perspective(name: str) -> Q:
     """Return a condition for the letters or queued events of a perspective, given its current or a former name."""
+    # Rows store the perspective's `key`. `Perspective.names` lists the names that the perspective has had.
     keys = Perspective.objects.filter(names__contains=[name]).values("key")
     return Q(perspective_name=name) | Q(perspective_name__in=keys)
 

@@ -31,18 +31,20 @@ def filter_letters(letters: QuerySet[DeadLetter], filters: LetterFilter) -> Quer
 
     Letters that have no current search entry never match. Payloads have no database index, so the query reads each one.
 
-    `searchable:no` returns the undecided letters instead: no match was found, but part of their message is hidden or
-    too large to search.
+    With `searchable:no`, the result is instead the letters that the search may have missed: no match was found in them,
+    but the part of their message that the filters need is hidden or too large to search.
     """
     matches = Q()
     if filters.payload:
         for text in _get_spellings(filters.payload):
             matches |= Q(GreaterThan(StrIndex("payload", Value(text)), 0))  # Unlike LIKE, this does not backtrack.
+    # `is_complete` selects the entries that contain everything that the filters need. A `payload` filter needs the
+    # whole payload, with no part hidden. So does `searchable` when it is the only filter.
     needs_whole_payload = filters.payload or not filters.attribute
-    # `is_complete` is true for an entry that contains everything that the filters need to read.
     is_complete = Q(hidden_reason="") if needs_whole_payload else Q()
     if filters.attribute:
-        # An entry lists "payload" or "header" among its attributes if that part of the message was fully examined.
+        # `get_root` returns "payload" or "header". An entry lists that word among its attributes if that part of the
+        # message was fully examined. Only then can a field be known to be missing.
         was_examined = Q(attributes__contains=[get_root(filters.attribute)])
         has_attribute = Q(attributes__contains=[filters.attribute.removeprefix(MISSING)])
         if filters.attribute.startswith(MISSING):
@@ -53,6 +55,7 @@ def filter_letters(letters: QuerySet[DeadLetter], filters: LetterFilter) -> Quer
 
     entries = get_current_entries()
     if filters.searchable == "no":
+        # Unlike `is_complete`, the column `is_incomplete` ignores the filters. It marks entries that lack any part.
         entries = entries.filter(~is_complete, ~matches, is_incomplete=True)
     else:
         # `matches` is empty if the only filter is `searchable:yes`.
@@ -62,6 +65,7 @@ def filter_letters(letters: QuerySet[DeadLetter], filters: LetterFilter) -> Quer
 
 def match_entry(entry: LetterSearchEntry, filters: LetterFilter) -> bool:
     """Return True if an unsaved search entry matches the filters. This is `filter_letters` in Python instead of SQL."""
+    # Without a `payload` filter, the text is "", which every entry contains.
     matches = any(text in (entry.payload or "") for text in _get_spellings(filters.payload))
     needs_whole_payload = filters.payload or not filters.attribute
     is_complete = not (needs_whole_payload and entry.hidden_reason)

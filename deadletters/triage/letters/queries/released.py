@@ -30,15 +30,22 @@ MAX_LISTED = 10
 # Returns one row for each message that will be released in the `chosen` streams. The parameter `letters` has the IDs of
 # the letters whose blocks will be removed. If the parameter `all` is true, every block will be removed.
 #
-# For each blocked stream (`held_by` is set), the query has three steps:
-# 1. `removed` is the position of the first block that will be removed. Another SQL client may have set `held_by`
-#    without adding a block. The position is then a very low bigint, which precedes every message.
-# 2. `remaining` is the last position that the remaining blocks allow to run:
-#    - Without any remaining block, it is the highest bigint.
-#    - Normally, it is just before the first blocking letter. Letters that a recovery has requeued are passed over.
-#    - If all blocking letters have been requeued, it is the position of the last requeued message.
-#    This copies `queues_last_runnable` in stream_blocks.sql, which has an example and also reads only 100 blocks.
-# 3. `message` has the queued messages between these two positions, except the recoveries of the `letters`.
+# For example, a stream has blocks at positions 5 and 9, and queued messages at 6, 7 and 10. Removing the block at 5
+# releases the messages at 6 and 7. The message at 10 still waits for the block at 9.
+#
+# For each blocked stream, the query has three steps:
+#
+# 1. `removed` is the position of the first block that will be removed (5 in the example).
+#    The CASE handles a stream that has no block row, because another SQL client has set only its `held_by`, the ID of
+#    the earliest blocking letter. The very low position then precedes every message.
+#
+# 2. `remaining` is the last position that the remaining blocks allow to run (8 in the example). It is one of these:
+#    - Normally, the position just before the first block whose letter has no recovery in the queue (`requeued`).
+#    - If every blocking letter has a recovery in the queue, the position of the last of these recoveries.
+#    - If no block remains, the highest bigint.
+#    This copies `queues_last_runnable` in stream_blocks.sql, which also reads only 100 blocks.
+#
+# 3. `message` has the queued messages between `removed` and `remaining`, except the recoveries of the `letters`.
 _SQL = """
 SELECT s.queue, s.stream_id, message.name
   FROM unnest(%(queues)s::text[], %(streams)s::uuid[]) AS chosen(queue, stream_id)
@@ -145,6 +152,7 @@ def find_released_messages(
     Returns:
         The summary, or None if no message is waiting for the letters.
     """
+    # Keep only the letters whose stream is blocked, which its `held_by` shows.
     # A queue's name is its table name, followed by ":<perspective name>" for a perspective.
     parts = OuterRef("source_table"), OuterRef("perspective_name")
     queue = Func(Value(":"), *parts, function="concat_ws", output_field=TextField())
@@ -156,7 +164,7 @@ def find_released_messages(
     streams = {stream} if stream else {_get_stream(letter) for letter in letters}
 
     rows: list[Any] = []
-    for source in SOURCES:
+    for source in SOURCES:  # One query for each queue table.
         keys = sorted(key for key in streams if Queue.named(key.queue).source == source)
         if keys:
             params = {
@@ -172,6 +180,7 @@ def find_released_messages(
         return None
 
     rows = rows[:COUNT_CAP]
+    # `display_name` masks a name, so several names may become one.
     types = Counter[str]()
     for name, count in sorted(Counter(row.name for row in rows).items()):
         types[display_name(name)] += count

@@ -59,8 +59,8 @@ def load_error_lines(letters: Collection[DeadLetter]) -> None:
     instead. A letter gets a placeholder text if it is too large for that, or if time runs out.
     """
     letter_ids = [letter.pk for letter in letters]
-    # Skip the entries whose payload could not be decoded, which have `has_secrets` but no `errors`. The secrets of such
-    # a payload are unknown, so the stored line may still quote them.
+    # Skip the stored line if the letter's payload could not be decoded. The secrets of such a payload are unknown, so
+    # the line may still quote them. Its entry has `has_secrets`, but no masked error texts (`errors`).
     entries = get_current_entries().exclude(has_secrets=True, errors={}, error_line__gt="")
     lines = dict(entries.filter(pk__in=letter_ids).values_list("pk", "error_line"))
     stale_ids = [pk for pk in letter_ids if pk not in lines]
@@ -68,6 +68,7 @@ def load_error_lines(letters: Collection[DeadLetter]) -> None:
     for pk, stale in read_letters(stale_ids, smallest_first=True, skip_large=True):
         if time.monotonic() >= deadline:
             break
+        # `read_letters` yields an exception in place of a letter that it could not load.
         if isinstance(stale, DeadLetter) and len(stale.error_text or "") <= MAX_ERROR_LENGTH:
             lines[pk] = get_error_line(mask_letter(stale).error)
     for letter in letters:

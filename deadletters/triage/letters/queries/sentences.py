@@ -5,6 +5,15 @@ whether automation or an operator ends the wait. Each `Decision` has a `general_
 with a more specific sentence where it can, for example by naming the policy or quoting a warning. Such a quoted text is
 called a *fact*.
 
+Three decisions concern the letter's recovery policy:
+
+- `SCHEDULED`: The policy will send the letter. `sends_left` of its `max_recoveries` remain.
+- `EXHAUSTED`: The policy has run out of recoveries, or out of time.
+- `MANUAL`: No policy is going to send the letter.
+
+In each case, deploying another build of the code may retry the letter. `deploy_retry` is `ON` if it will. It is
+`NO_BUILD` if the build has no name, `TOO_OLD` if the letter is too old, and `OFF` in the remaining cases.
+
 Pages, notifications and the API all show these sentences, either for one letter or after a text such as "3 letters of
 shop.send_mail." A sentence must therefore not say "this letter". It must not contain a time either.
 """
@@ -74,11 +83,11 @@ _LIMIT_NOTES = {
 }
 
 # Returns the fact to quote for each pair of a letter and its decision:
-# - has_warnings, in_flight: the most restrictive warning.
+# - has_warnings, in_flight: the most restrictive warning. The array lists the `WarningClass` values, strictest first.
 # - inspect: the reason why the last recovery was skipped.
-# - linked_task: the name of a task in the letter's workflow that no policy recovers, ignoring the wildcard '*'.
+# - linked_task: a task that the letter's task starts, and that no policy recovers. '*' is an unknown task, so skip it.
 # - stream_blocked: the message type of the earlier letter in the stream.
-# - refused: the reason why the last recovery was refused.
+# - refused (the ELSE branch): the reason why the last recovery was refused.
 _FACTS_SQL = """
 SELECT w.letter_id, w.decision, CASE
        WHEN w.decision IN ('has_warnings', 'in_flight') THEN (
@@ -124,10 +133,11 @@ def _load_facts(waits: Sequence[LetterDecision]) -> dict[UUID, str]:
 
 def _describe(wait: LetterDecision, fact: str) -> str:
     """Return the full explanation for one letter: its main sentence, after a remark on any mute or hold."""
-    # A wait normally has the kind of its decision. Muting a letter changes the wait's kind to `SUSPENDED`.
+    # Muting makes a wait `SUSPENDED`, while `wait.decision.kind` remains the kind that the decision normally has.
     if wait.kind is DecisionKind.SUSPENDED and wait.decision.kind is not DecisionKind.SUSPENDED:
         unmuted_sentence = _describe(wait._replace(kind=wait.decision.kind), fact)
         return gettext("Muted, so nobody is asked to act on this yet: %(wait)s") % {"wait": unmuted_sentence}
+    # These two decisions cover several reasons for which the system holds a letter, so name the reason first.
     if wait.decision in (Decision.INSPECT, Decision.REFUSED) and wait.hold_reason in _HOLD_NOTES:
         return f"{_HOLD_NOTES[wait.hold_reason]} {_describe_decision(wait, fact)}"
     return _describe_decision(wait, fact)
@@ -138,6 +148,7 @@ def _describe_decision(wait: LetterDecision, fact: str) -> str:
     template = QUOTING_SENTENCES.get((wait.decision, wait.kind))
     if fact and template:
         return str(template % {"fact": fact})
+    # A paused run needs attention if it has paused itself, but not if an operator has paused it.
     if wait.decision is Decision.RUN_PAUSED and wait.needs_attention:
         return gettext(
             "The run has paused itself because another failure might not come back as a letter, so check the "
@@ -146,10 +157,13 @@ def _describe_decision(wait: LetterDecision, fact: str) -> str:
     # The policy allows automatic recoveries, but has not scheduled any for this letter.
     if wait.decision is Decision.MANUAL and wait.max_recoveries:
         return gettext("No recovery is scheduled, so recover manually, or hold and release to start the policy.")
+    # No policy sends the letter. A policy with a limit of 0 recoveries is described in the same way.
     if wait.decision is Decision.MANUAL or (wait.decision is Decision.EXHAUSTED and wait.max_recoveries == 0):
         if wait.deploy_retry is DeployRetry.TOO_OLD:
             return _describe_age_limit() + " " + gettext("Fix the cause and recover, or give up.")
         return str(_MANUAL_SENTENCES.get(wait.deploy_retry, Decision.MANUAL.general_sentence))
+    # For `SCHEDULED` and `EXHAUSTED`, describe the policy's limit, and add whether a deploy would retry the letter.
+    # Any other decision gets its general sentence.
     sentence = _describe_policy(wait) or str(wait.decision.general_sentence)
     if wait.decision not in (Decision.SCHEDULED, Decision.EXHAUSTED) or wait.deploy_retry is DeployRetry.OFF:
         return sentence
@@ -181,7 +195,8 @@ def _describe_policy(wait: LetterDecision) -> str:
             limit,
         )
     elif wait.decision is not Decision.EXHAUSTED or (wait.sends_left and not wait.is_near_max_wait):
-        # An exhausted letter that has both recoveries and time left was held by an earlier policy, not by this one.
+        # The current policy is not the reason for waiting. Either the decision is unrelated, or an earlier policy has
+        # exhausted the letter: the current one still has recoveries (`sends_left`) and time (not `is_near_max_wait`).
         return ""
     elif wait.sends_left:  # The policy has run out of time, rather than out of recoveries.
         sentence = gettext(

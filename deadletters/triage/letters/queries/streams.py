@@ -48,7 +48,7 @@ class StreamContext:
     Attributes:
         blocked_by: The id of the letter that blocks the stream, if any.
         position: The letter's queue position, or its event version for a perspective. None if it was not recorded.
-        entries: Nearby entries in stream order.
+        entries: The stream's letters, and the messages or events next to this letter, in stream order.
         waiting: The number of queued messages after the letter, up to COUNT_CAP + 1.
         applied_later: The number of later messages known to have been handled already.
     """
@@ -131,15 +131,21 @@ def _get_message_context(
 def _get_event_context(
     letter: DeadLetter, versions: dict[DeadLetter, int], queue_position: int | None, blocked_by: UUID | None
 ) -> StreamContext:
-    """Return the context of a perspective's letter. `versions` has the event versions of the stream's letters."""
+    """Return the context of a perspective's letter.
+
+    `versions` has the event versions of the stream's letters. `queue_position` is the position that the letter's event
+    had in the queue, and is used to count the events that wait behind it.
+    """
     version = versions.get(letter)
     if version is None:
         return StreamContext(blocked_by=blocked_by)
     in_stream = Q(stream_id=letter.own_stream_id)
     in_perspective = Q(perspective_name=letter.perspective_name)
     cursors = PerspectiveCursor.objects.filter(in_stream, in_perspective)
+    # The cursor has the version of the stream's last event that the perspective has applied.
     applied_version = cursors.values_list("version", flat=True).first() or 0
     queued = PerspectiveEvent.objects.filter(in_perspective, Q(stream_id=letter.stream_id), processed_at=None)
+    # Load the neighbouring events, except those that have a letter. Those get their entries from `versions`.
     events = (
         StoredEvent.objects.filter(in_stream, version__range=(version - NEIGHBOURS, version + NEIGHBOURS))
         .exclude(version__in=versions.values())

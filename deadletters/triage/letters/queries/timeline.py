@@ -3,6 +3,9 @@
 Each `for_*` function reads the relevant rows, converts them to `Event` objects and returns them newest first.
 Attempts come from the delivery log, and operator actions from the audit log. A letter's failures and recoveries come
 from its occurrences: an `Occurrence` records one failure, and the latest recovery that followed it.
+
+In these rows, `generation` is the build of the code that ran the message. `cycle` is 1 for the original delivery, and
+each recovery increments it.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -113,7 +116,8 @@ def for_letter(letter: DeadLetter, before: datetime | None = None, *, with_error
     notes = letter.notes.all()
     actions = OperatorAction.objects.filter(Q(dead_letter_id=letter.pk) | Q(message_id__in=message_ids))
     if before is not None:
-        # An attempt's event is dated by the end of the attempt, which can be slightly before it was logged.
+        # An attempt's event is dated by the end of the attempt, which can be up to `MAX_LOG_DELAY` before `logged_at`.
+        # So also read the attempts that ended before `before`, but were logged after it.
         ended_at = ExpressionWrapper(F("started_at") + F("duration_ms") * timedelta(milliseconds=1), DateTimeField())
         attempts = attempts.alias(ended_at=ended_at).filter(
             Q(logged_at__lt=before) | Q(ended_at__lt=before), logged_at__lt=before + MAX_LOG_DELAY
@@ -129,16 +133,18 @@ def for_letter(letter: DeadLetter, before: datetime | None = None, *, with_error
         occurrence.error_text = secrets.hide(occurrence.error_text or "")
         events += _build_occurrence_events(letter, occurrence, occurrence.run_id)
     if letter.reopened_at:
-        # Occurrences may no longer show the recoveries from before the reopening. Add those recoveries, replacing any
-        # event that has the same kind and time.
+        # The letter was closed and then reopened. An occurrence keeps only its latest recovery, so the recoveries from
+        # before the reopening may be missing. Add them, replacing any event that has the same kind and time.
         earlier = {(event.kind, event.at): event for event in _build_earlier_recoveries(letter, secrets)}
         events = [event for event in events if (event.kind, event.at) not in earlier]
         events += earlier.values()
     for note in notes.order_by("-written_at", "-id")[:MAX_EVENTS]:
         events.append(Event(at=note.written_at, kind="note", title=_("Note"), text=note.text, by=note.author))
+    # The audit entries of notes are left out, because the notes themselves were just added.
     events += _build_action_events(actions.exclude(action="note").order_by("-at", "-id")[:MAX_EVENTS])
 
     events = _sort_events(event for event in events if before is None or event.at < before)
+    # The page ends at the time of its last event, and includes every other event that has that time.
     older_than = events[PAGE_SIZE - 1].at if len(events) > PAGE_SIZE else None
     page = _collapse_attempts(event for event in events if older_than is None or event.at >= older_than)
     page = list(_hide_repeated_errors(page, letter.error_text or ""))
@@ -238,7 +244,6 @@ def _build_attempt_event(entry: DeliveryLogEntry, secrets: Secrets) -> Event:
         outcome = _("%(outcome)s after %(duration)s ms") % {"outcome": outcome, "duration": f"{entry.duration_ms:,}"}
         if entry.started_at is not None:
             ended_at = min(ended_at, entry.started_at + timedelta(milliseconds=entry.duration_ms))
-    # `cycle` is 1 for the original delivery, and each recovery increments it.
     attempt = _("attempt %(attempt)s after recovery %(recovery)s") if entry.cycle > 1 else _("attempt %(attempt)s")
     parts = [outcome, attempt % {"attempt": entry.attempt, "recovery": entry.cycle - 1}]
     if entry.generation:
@@ -265,6 +270,7 @@ def _build_occurrence_events(letter: DeadLetter, occurrence: Occurrence, run_id:
     outcome = occurrence.outcome
     if outcome == RecoveryOutcome.RECOVERED and occurrence.recovery_ended_at:
         yield Event(at=occurrence.recovery_ended_at, kind="recovered", title=_get_recovered_title(letter))
+    # `REDELIVERED` means unconfirmed: another system has accepted the message, but has reported no result.
     if outcome == RecoveryOutcome.REDELIVERED and occurrence.recovery_ended_at:
         yield Event(at=occurrence.recovery_ended_at, kind="sent", title=str(RecoveryOutcome.REDELIVERED.label))
     if occurrence.recovery_sent_at:
@@ -274,6 +280,7 @@ def _build_occurrence_events(letter: DeadLetter, occurrence: Occurrence, run_id:
 def _build_sent_event(occurrence: Occurrence, sent_at: datetime, run_id: UUID | None) -> Event:
     title, outcome = _("Recovery sent"), occurrence.outcome
     if outcome and outcome not in (RecoveryOutcome.RECOVERED, RecoveryOutcome.REDELIVERED):
+        # Only those two outcomes get an event of their own, so name any other outcome in the title.
         title += f", {get_label(outcome)}"
     skip_reason = occurrence.skip_reason if outcome == RecoveryOutcome.SKIPPED else None
     by = occurrence.recovery_actor or ""
@@ -286,6 +293,7 @@ def _build_earlier_recoveries(letter: DeadLetter, secrets: Secrets) -> Iterator[
     Each recovery gives a "sent" and a "recovered" event. They are read from the letter's `RecoveryToken` rows, because
     an occurrence keeps only its latest recovery.
     """
+    # A token does not name the user. Take the user from the run that sent it or, without a run, from the audit log.
     items = RecoveryItem.objects.filter(pk=OuterRef("item_id"))
     requests = OperatorAction.objects.filter(
         dead_letter_id=letter.pk, action="recover", at__range=(OuterRef("issued_at"), OuterRef("confirmed_at"))

@@ -30,7 +30,7 @@ def get_text(dead_letter_id: UUID, version: int | None = None) -> str:
     Raises:
         ObjectDoesNotExist: There is no such letter or version.
     """
-    # `envelope_raw` is set only if jsonb cannot represent the payload's exact bytes.
+    # `LETTER_PAYLOAD` is the payload as jsonb. `envelope_raw` is set only if jsonb cannot represent its exact bytes.
     raw, text = _select(dead_letter_id, version).values_list("envelope_raw", Cast(LETTER_PAYLOAD, TextField())).get()
     return (text or "") if raw is None else bytes(raw).decode("utf-8", "replace")
 

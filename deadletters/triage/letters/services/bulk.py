@@ -129,6 +129,7 @@ def bulk_triage(
     rule.check_reason(reason)
     changes = changes or {}
     note = clean_note(changes.get("text", "")) if action == "note" else ""
+    # The new column values are those that the user has entered, such as an owner, and those that the action fixes.
     values = LetterTriageForm({name: changes.get(name) for name in rule.fields}, reason=reason).get_values()
     values |= rule.get_values()
     if len(letter_ids) > MAX_LETTERS:
@@ -149,6 +150,7 @@ def bulk_triage(
             selected = DeadLetter.objects.filter(pk__in=batch)
             forbidden_count = 0 if sources.is_all else selected.exclude(sources.as_filter()).count()
             letters = list(selected.filter(sources.as_filter()).locked().only(*TRIAGE_COLUMNS, *rule.obstacle_columns))
+            # An obstacle is the reason why the action is not possible for a letter, such as its status.
             allowed = [letter for letter in letters if not rule.get_obstacle(letter)]
             refused = find_refused_retries(allowed, values)
             allowed = [letter for letter in allowed if letter.pk not in refused]
@@ -156,7 +158,7 @@ def bulk_triage(
             batch_cancellations = (change.cancellation for change in changed.values())
             cancellation |= reduce(or_, batch_cancellations, Cancellation())
             is_last_batch = start + BATCH_ROWS >= len(letter_ids)
-            if cancellation and is_last_batch:
+            if cancellation and is_last_batch:  # One audit entry sums up the cancellations of all batches.
                 log.record(actor=actor, action="cancel_recoveries", after=cancellation.as_json(), reason=reason)
         changed_ids.extend(changed)
         # Count the skipped letters by reason. Adding counters drops the reasons whose count is zero.
@@ -193,6 +195,7 @@ def triage_unresolved(
     *, user: Any, action: str, source: str | None = None, changes: Mapping[str, Any] | None = None, reason: str = ""
 ) -> int:
     """Apply an action to all unresolved letters, or to those of one `source`, and return the number changed."""
+    # Whichever action is applied, the unresolved statuses are those that allow Hold: open, held and recovering.
     letters = DeadLetter.objects.filter(recovery_status__in=get_action("hold", BULK_ACTIONS).statuses)
     if source:
         letters = letters.filter(source_table=source)

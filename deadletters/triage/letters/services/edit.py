@@ -85,13 +85,14 @@ def get_draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_PAYLOAD_B
         dead_letter_id: The letter to edit.
         user: The acting user.
         max_bytes: The size of the largest payload that is loaded.
-        needs_text: If True, a larger payload raises an error. If False, it gives a draft with an empty text.
+        needs_text: What to do if the payload exceeds `max_bytes`. True raises an error, and False returns a draft with
+            an empty text.
 
     Raises:
         PermissionDenied: The user may not edit payloads.
         DeadLetter.DoesNotExist: There is no such letter.
-        ValidationError: The payload is larger than `max_bytes`, or it is an imported payload that is not JSON and has
-            to be decoded for display.
+        ValidationError: The payload is larger than `max_bytes`, and `needs_text` is True. Also raised for an imported
+            payload that is not JSON, and that pages show only in decoded form.
     """
     authorize_letter(user, EDIT.permission, dead_letter_id)
     # Read the version first, so that a concurrent edit makes this draft stale instead of being overwritten.
@@ -100,7 +101,7 @@ def get_draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_PAYLOAD_B
     is_too_large = False
     try:
         text, secrets, is_json = _load_masked(dead_letter_id, None, max_bytes, parameters)
-    except ValidationError:
+    except ValidationError:  # The payload is larger than `max_bytes`.
         if needs_text:
             raise
         text = ""
@@ -138,7 +139,7 @@ def preview(
         original, _secrets, _is_json = _load_masked(dead_letter_id, 1, max_bytes, draft.parameters)
     except DeadLetterPayload.DoesNotExist:  # The letter has never been edited, so the draft is the original.
         from_original = _diff_versions(draft.text, edited)
-    except ValidationError as error:
+    except ValidationError as error:  # The original is too large, so show that message in place of the diff.
         from_original = [DiffLine(kind="gap", text=error_message(error))]
     else:
         from_original = _diff_versions(original, edited)
@@ -222,9 +223,11 @@ def _check_editable(letter: DeadLetter) -> None:
 def check_task_edit(letter: DeadLetter, before: str, after: str) -> None:
     """Raise `ValidationError` if an edit of a Celery task or Dramatiq message changes anything but its arguments.
 
-    `before` and `after` are the payload's texts. Call this twice: first with the masked texts, then with the real ones.
-    With only the real texts, a user could replace a masked secret with a guess. The check would pass only for the right
-    guess, and so reveal the secret.
+    `before` and `after` are the payload's text before and after the edit. Call this twice: first with the masked texts,
+    then with the real ones.
+
+    Checking only the real texts could reveal a secret that is outside the arguments. A user could replace its mask with
+    a guess, and only the right guess would pass. The check of the masked texts rejects every guess.
     """
     if letter.origin is None:
         return
@@ -285,11 +288,13 @@ def _validate_edit(dead_letter_id: UUID, draft: Draft, text: str, row_version: i
         raise field_error("payload", _("is unchanged"), code="unchanged")
     masked = draft.text
     if draft.is_too_large:
-        # There is no old text, so compare the new text with its own masked form. That rejects any secret outside the
-        # task's arguments. `save_version` makes the comparison with the original.
+        # There is no masked old text to compare with, but guesses at a secret must still be rejected (see
+        # `check_task_edit`). So compare the new text with its own masked form, which rejects any secret outside the
+        # task's arguments. `save_version` later compares the real texts.
         masked = editable_json.dump_indented(editable_json.mask_new_secrets(value, draft.parameters))
     check_task_edit(letter, masked, text)
     try:
+        # `keep_bytes` also stores the exact text, which preserves the order of keys. jsonb would reorder them.
         return value, encode_bytes(unmasked.encode(), limits=limits, keep_bytes=bool(draft.secrets))
     except InvalidMessage as error:
         raise field_error(
@@ -317,7 +322,7 @@ def save_version(
     _check_editable(letter)
     if letter.row_version != row_version:
         raise StaleChange
-    latest = letter.edited_version or 1
+    latest = letter.edited_version or 1  # `edited_version` is None until the first edit.
     if latest >= MAX_VERSIONS:
         raise field_error("payload", _("has reached the maximum number of versions"), code="too_many_versions")
     if restore is not None and not 1 <= restore <= latest:

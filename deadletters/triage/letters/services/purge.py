@@ -109,6 +109,7 @@ def purge_letters(
     if row_version is not None and any(letter.row_version != row_version for letter in letters):
         raise StaleChange
 
+    # Give each letter an outcome: "purged", or the reason for skipping it (see `SKIP_REASONS`).
     outcomes: dict[UUID, str] = {}
     for letter in letters:
         if blocking_status := ACTIONS["purge"].get_blocking_status(letter):
@@ -116,6 +117,7 @@ def purge_letters(
     sources = get_allowed_sources(user, ACTIONS["purge"].permission)
     outcomes |= {letter.pk: "not_permitted" for letter in letters if letter.source_table not in sources}
     allowed = [letter_id for letter_id in ids if letter_id not in outcomes]
+    # This deletes the letters. "Held" refers to a legal hold, which forbids deletion, and not to the status Held.
     outcomes |= purge_unless_held(allowed, unblock_streams=unblock_streams)
     purged = [letter for letter in letters if outcomes[letter.pk] == "purged"]
 
@@ -135,7 +137,7 @@ def purge_letters(
         for letter in purged
     )
     record_many(entries, actor=actor, action="purge", reason=reason)
-    if unblock_streams:
+    if unblock_streams:  # Wake the workers of the built-in queues, whose waiting messages can run now.
         for source in {letter.source_table for letter in purged} & set(SOURCES):
             wakeups.wake(source)
     skipped = {
@@ -159,6 +161,7 @@ def select_for_purge(filters: LetterFilter) -> PurgeSelection:
     now = database_now()
     filters = filters.frozen_at(now)
     _since, until = filters.times(now)
+    # The time at which the letter was closed, or NULL if it is not closed. `Greatest` ignores NULL.
     resolved_at = Case(
         When(recovery_status=RecoveryStatus.RECOVERED, then="recovered_at"),
         When(recovery_status=RecoveryStatus.PERMANENTLY_FAILED, then="given_up_at"),

@@ -2,6 +2,12 @@
 
 These services check and audit the request. `lifecycle.transitions.recover` queues the message. To recover many letters,
 see `deadletters.recovery`.
+
+A letter can have *warnings*, which say why recovering it is risky. For example, its work may already have been done.
+
+A deploy can change a Celery task's parameters, so that a letter's stored arguments no longer fit. The worker then
+refuses the recovery (`SIGNATURE_CHANGED`). The operator can recover the letter again with a *call choice*, `by_name` or
+`by_position`, which tells the worker how to match the arguments to the new parameters.
 """
 
 from collections.abc import Sequence
@@ -36,8 +42,8 @@ class RecoverResponse:
 
     Attributes:
         result: `RecoverResult.SENT`, or the reason why the letter was not sent.
-        by: For a letter that was not sent, the user who started its latest earlier recovery, or "".
-        at: The time at which that earlier recovery was sent, or None.
+        by: The user who last recovered the letter, or "". Set only if this request did not send the letter.
+        at: The time at which that last recovery was sent, or None.
         warnings: The masked warnings that the user must acknowledge before the letter can be sent.
     """
 
@@ -76,11 +82,11 @@ def recover(
         destination: Another queue to send an imported letter to. See `choose_destination`.
         ignore_eta: Send the task now, even if it is scheduled for later (its ETA). This also applies to an earlier
             recovery that is still waiting for that time.
-        acknowledge_warnings: The user has read the letter's warnings. This is required if it has any warning that is
-            more serious than a notice.
-        by_name: A worker has refused the Celery task because its parameters have changed. Match the arguments to the
-            new parameters by name.
-        by_position: After such a refusal, match the arguments by position instead. The worker then ignores the names.
+        acknowledge_warnings: The user has read the letter's warnings. Without this, a letter is not sent if any of
+            its warnings is more serious than a notice.
+        by_name: Match the stored arguments to the task's parameters by name. Use this after a worker has refused a
+            Celery task because its parameters have changed.
+        by_position: Like `by_name`, but match the arguments by position and ignore their names.
 
     Raises:
         PermissionDenied: The user may not recover letters.
@@ -91,12 +97,12 @@ def recover(
     action = ACTIONS["recover"]
     actor = authorize_letter(user, action.permission, dead_letter_id)
     letter = lock_letter(dead_letter_id, row_version)
-    blocking_status = action.get_blocking_status(letter)
+    blocking_status = action.get_blocking_status(letter)  # Set if the letter's status does not allow a recovery.
     if not blocking_status:
         _check_call_choice(letter, by_name=by_name, by_position=by_position)
     if destination and not blocking_status:
         choose_destination(dead_letter_id=letter.pk, user=user, destination=destination, reason=reason)
-        letter = lock_letter(letter.pk, None)
+        letter = lock_letter(letter.pk, None)  # Reload the letter with its new destination.
     else:
         letter = _refresh_destination(letter, row_version)
 
@@ -111,7 +117,8 @@ def recover(
         audit_details["warnings"] = len(warnings)
     if (by_name or by_position) and result is RecoverResult.SENT:
         audit_details |= _save_call_choice(letter, by_name=by_name)
-    # `ignore_eta` also applies to an earlier recovery that still waits for the task's scheduled time (its ETA).
+    # `ignore_eta` applies to the recovery that was just queued. For a letter that was already recovering, it applies to
+    # that earlier recovery, unless the user has asked for another destination.
     is_queued = result is RecoverResult.SENT or (result is RecoverResult.RECOVERING and not destination)
     if ignore_eta and is_queued and transitions.ignore_etas([letter.pk]):
         result = RecoverResult.SENT
@@ -136,10 +143,10 @@ def _check_call_choice(letter: DeadLetter, *, by_name: bool, by_position: bool) 
 
 
 def _refresh_destination(letter: DeadLetter, row_version: int | None) -> DeadLetter:
-    """Bring the destination of an imported letter up to date, and return the current letter."""
+    """Recompute an imported letter's destination if its connector's settings have changed, and return the letter."""
     if letter.origin and destinations.refresh(DeadLetter.objects.filter(pk=letter.pk)):
-        # The refresh has changed `row_version`. If the user saw another destination, raise `StaleChange`. If the letter
-        # had no destination before, skip that check.
+        # A new destination gives the letter a new `row_version`. `lock_letter` then raises `StaleChange`, because the
+        # user saw the old destination. Skip that check if the letter had no destination before.
         expected_version = row_version if letter.destination else None
         return lock_letter(letter.pk, expected_version)
     return letter
@@ -147,9 +154,11 @@ def _refresh_destination(letter: DeadLetter, row_version: int | None) -> DeadLet
 
 def _send(letter: DeadLetter, actor: Actor, *, acknowledge_warnings: bool) -> tuple[RecoverResult, list[str]]:
     """Try to recover a letter whose status allows it. Return the result and the letter's masked warnings."""
+    # Do not ask the user to acknowledge the warnings of a letter that cannot be sent anyway.
     warnings = [] if letter.unrecoverable_reason else get_masked_warnings(letter)
     if warnings and not acknowledge_warnings and letter.needs_acknowledgement():
         return RecoverResult.HAS_WARNINGS, warnings
+    # Reject the letter while a bulk recovery (a *run*) is sending another letter with the same task and arguments.
     if transitions.is_call_in_run(letter.pk):
         return RecoverResult.SAME_CALL_RUNNING, warnings
     result = transitions.recover(letter.pk, actor.name)
@@ -186,7 +195,7 @@ def _explain_rejection(letter: DeadLetter, result: RecoverResult, warnings: Sequ
 
 def _wake_drainer(letter: DeadLetter) -> None:
     """Wake a worker for the queue in which the letter's recovery waits."""
-    if letter.source_table == Source.BROKER:
+    if letter.source_table == Source.BROKER:  # The message was rejected on its way from a broker to the inbox.
         wakeups.wake(Source.INBOX)
     elif letter.source_table in Source.values:
         wakeups.wake(letter.source_table)
@@ -212,7 +221,7 @@ def choose_destination(
     # The rules are those of Edit. The label is replaced because it appears in the error message.
     replace(ACTIONS["edit"], label=_("Choose destination")).check_status(letter)
     if destination:
-        if not letter.is_routable:
+        if not letter.is_routable:  # The letter is not imported, or could not be sent to any queue.
             raise field_error("destination", _("cannot be chosen for this letter"))
         destinations.check_choice([letter.source_table], destination)
     before = {"destination": letter.destination}

@@ -50,14 +50,14 @@ from queues.store.controls import database_now
 ACTOR = log.Actor(name="retention")
 BATCH_SIZE = 500
 BATCH_BYTES = 16 * 1024 * 1024
-"""A batch ends once its payloads exceed this size, because its archive is built in memory."""
+"""A batch ends once its payloads reach this size, because its archive is built in memory."""
 
 ARCHIVED_MODELS = (DeadLetter, DeadLetterPayload, DeadLetterSubject, Occurrence, RecoveryToken, Note)
 ARCHIVE_VERSION = 2
 """The version of the format. A new column needs no new version if it is nullable or has a default."""
 
-# Reads the format version of one line of an archive. Archives from before Deadletters 0.3.0 also have format version 2,
-# but cannot be restored. `is_supported` is false for them: their letters lack `error_class`, or have `origin.warnings`.
+# Reads the format version of one line of an archive. `is_supported` is false for a letter from before Deadletters
+# 0.3.0, which cannot be restored even if it has version 2. Such a letter lacks `error_class` or has `origin.warnings`.
 _READ_VERSION_SQL = """
 SELECT coalesce((line ->> 'version')::integer, 1) AS version,
        letter ? 'error_class' AND letter #> '{origin, warnings}' IS NULL AS is_supported
@@ -72,6 +72,12 @@ _IS_GROUP_HELD = RawSQL(
 )
 # True for a letter whose hold comes from the action “Reopen and hold”. That hold is meant to last only until the next
 # recovery. Unlike other holds, it therefore does not protect the letter from deletion.
+#
+# All three conditions must be true:
+# - No operator has released the letter or used plain Reopen (`decided_at`) since `reopened_at`. That would have ended
+#   the hold from the reopening, so the current hold would be an ordinary one.
+# - The letter has been reopened (`reopened_at`).
+# - The letter has not inherited its hold from a group.
 _IS_HELD_BY_REOPENING = Q(
     Q(decided_at=None) | Q(decided_at__lt=F("reopened_at")), reopened_at__isnull=False, held_by_group=None
 )
@@ -81,7 +87,8 @@ def get_expired_letters() -> Mapping[str, QuerySet[DeadLetter]]:
     """Return the letters whose retention period has ended, as a queryset for each status in `RETENTION_DAYS`.
 
     The period starts when a letter is closed, or when it is restored from an archive. It is measured on the database
-    clock. Letters under an operator's hold or a legal hold do not expire.
+    clock. Letters under a legal hold or an operator's hold do not expire.
+    The exception is a hold from the action “Reopen and hold”.
     """
     now = database_now()
     expired = {}
@@ -93,12 +100,13 @@ def get_expired_letters() -> Mapping[str, QuerySet[DeadLetter]]:
                 closed_at=Greatest("dead_lettered_at", "recovered_at", "redelivered_at", "given_up_at")
             )
             .filter(recovery_status=STATUSES[status], dead_lettered_at__lt=cutoff, closed_at__lt=cutoff)
+            # A letter can expire if it has no operator's hold, or only the hold from a reopening.
             .filter(~Q(operator_disposition=Disposition.HOLD_INDEFINITELY) | _IS_HELD_BY_REOPENING)
             .exclude(Exists(restored))
             .exclude(IS_LEGALLY_HELD)
         )
         if STATUSES[status] == RecoveryStatus.PERMANENTLY_FAILED:
-            # A policy may have given up a letter just before its group was held.
+            # A policy may have given up a letter just before its group was held. Keep it while the group is held.
             expired[status] = expired[status].exclude(_IS_GROUP_HELD)
     return expired
 
@@ -191,6 +199,7 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
             _check_version(line)
             outcome, letter_id = _restore_letter(line)
             if letter_id:
+                # Apply the current subject rules to the restored letter.
                 scan.save_findings(find_subjects([letter_id], rules), rules_version)
                 log.record(actor=actor, action="unarchive", dead_letter_id=letter_id, reason=reason)
             counts[outcome] += 1

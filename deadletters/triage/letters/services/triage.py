@@ -5,6 +5,16 @@ new column values and handles their consequences, such as cancelling a recovery 
 
 Most actions set two columns: the letter's status (`recovery_status`), and its *disposition* (`operator_disposition`),
 which is the operator's decision and overrides the recovery policies.
+
+    Action            Status      Disposition
+    Hold              held        HOLD_INDEFINITELY
+    Release           open        NONE
+    Give up           given up    MARK_PERMANENTLY_FAILED
+    Retry now         open        RETRY_NOW
+    Reopen            open        NONE                       (for a given-up or unconfirmed letter)
+    Reopen and hold   held        HOLD_INDEFINITELY          (for a recovered letter)
+
+An operator can also hold a whole failure group. A letter that inherits such a hold has the group in `held_by_group`.
 """
 
 from collections import defaultdict
@@ -91,6 +101,7 @@ def change_letter(
             raise field_error("operator_disposition", _("is invalid, or was given together with an action"))
         action = _ACTION_BY_DISPOSITION[disposition]
     requested = _collect_actions(action, entered)
+    # A request that involves no action still needs the triage permission.
     required_permissions = [rule.permission for rule in requested.values()] or [permissions.TRIAGE]
     for permission in required_permissions:
         actor = authorize_letter(user, permission, dead_letter_id)
@@ -109,6 +120,7 @@ def change_letter(
         message = _("Retry now does not send a letter that has warnings. Read them, and recover it yourself:")
         text = " ".join([message, *get_masked_warnings(letter)])
         raise ValidationError({"action": ValidationError(text, code="has_warnings")})
+    # Find the messages that wait for the letter now, because saving removes its block.
     unblocks_stream = any(rule.unblocks_stream for rule in requested.values())
     released = find_released_messages(DeadLetter.objects.filter(pk=letter.pk)) if unblocks_stream else None
     changed = save_values([letter], values, actor, reason).get(letter.pk, ChangeSet())
@@ -124,6 +136,7 @@ def _collect_actions(action: str, entered: Mapping[str, object]) -> dict[str, Ac
     requested = {action: get_action(action, TRIAGE_ACTIONS)} if action else {}
     covered_fields = requested[action].fields if action else ()
     for name in entered.keys() - covered_fields:
+        # Find the action that sets this field. Skip actions that also set fixed `values`, such as a status.
         setter = next((rule for rule in TRIAGE_ACTIONS.values() if name in rule.fields and not rule.values), None)
         if name in REMOVED_FIELDS:
             raise ValidationError({name: REMOVED_FIELDS[name]})
@@ -179,8 +192,9 @@ def save_values(
     ids_to_schedule = [letter_id for letter_id, change in changes.items() if change.after.keys() != {"owner"}]
     apply_policies(ids_to_schedule)
     if values.get("operator_disposition") == Disposition.HOLD_INDEFINITELY:
+        # The unchanged letters were already held.
         changes |= _renew_holds([letter.pk for letter in letters if letter.pk not in changes])
-    if cancels_recovery(values):
+    if cancels_recovery(values):  # The action holds the letters, or gives them up.
         changes |= _cancel_recoveries(letters, changes)
         if any(change.cancellation for change in changes.values()):
             # Also cancel the automatic recoveries of later letters in the same streams, to keep their order.
@@ -200,10 +214,11 @@ def _update_letters(ids: list[UUID], updates: dict[str, Any], values: Mapping[st
     if updates.keys() & {"operator_disposition", "recovery_status"}:
         updates |= _get_decision_columns(values, is_reopened=is_reopened)
     if "recovery_status" not in updates:
-        # The status does not change, so keep its last event. That event may record a cancelled recovery.
+        # `last_event` records the letter's latest change of status. The status stays the same, so leave it alone.
         updates.pop("last_event", None)
     if is_reopened:
         _copy_group_holds(ids)
+        # A letter that was already recovered gets the warning that another recovery may repeat its work.
         mark_done_before(ids)
     if updates.keys() == {"owner"}:
         # A recovery run stores each letter's `row_version` in a `RecoveryItem`, and skips the letter if the version
@@ -248,6 +263,8 @@ def _get_decision_columns(values: Mapping[str, Any], *, is_reopened: bool) -> di
     # Retry now makes the letter due at once. For any other open letter, `apply_policies` sets the time afterwards.
     columns: dict[str, Any] = {"next_recovery_at": Now() if disposition == Disposition.RETRY_NOW else None}
     if disposition == Disposition.NONE:
+        # Release or Reopen. Record when the operator decided, and restart the time limit of automatic recovery,
+        # which is measured from `due_since`.
         columns |= {"decided_at": Now(), "due_since": None}
     if disposition == Disposition.NONE and not is_reopened:  # Release restarts the policy's count of recoveries.
         columns["recovery_attempts"] = 0
@@ -255,8 +272,9 @@ def _get_decision_columns(values: Mapping[str, Any], *, is_reopened: bool) -> di
         columns["last_event"] = Event.REOPEN if is_reopened else _EVENT_BY_STATUS[values["recovery_status"]]
     if is_reopened:
         columns["recovered_at"] = None
+    # The operator's decision replaces a hold from the letter's group. The exception is Reopen, which keeps that hold.
     if not is_reopened or disposition == Disposition.HOLD_INDEFINITELY:
-        columns["held_by_group"] = None  # The decision replaces a hold from the letter's group.
+        columns["held_by_group"] = None
     return columns
 
 
@@ -273,10 +291,11 @@ def record_changes(code: str, changes: Mapping[UUID, ChangeSet], actor: Actor, r
 def _copy_group_holds(ids: Sequence[UUID]) -> None:
     """Make letters that are being reopened inherit the hold of their group, if the group is held.
 
-    Reopening sets a letter's `decided_at`, and so does Release. Without this step, the letter would look as if an
-    operator had released it from the group's hold. Letters that have a hold of their own are left unchanged.
+    Release exempts a letter from its group's hold by setting `decided_at`. Reopen sets that column too, so without this
+    step a reopened letter would look exempt. Letters that have a hold of their own are left unchanged.
     """
     held_groups = FailureGroup.objects.filter(
+        # A group's hold covers either all sources (None), or only those in `held_sources`.
         Q(held_sources=None) | Q(held_sources__contains=[OuterRef("source_table")]),
         held_at__isnull=False,
         fingerprints__fingerprint=OuterRef("error_fingerprint"),

@@ -1,13 +1,15 @@
 """Search the payloads or headers (the *bodies*) of queued messages, without revealing the secrets in them.
 
-A body is masked before it is compared with the search term, so a result never confirms a guess at a secret. But masking
-is slow. If the term decided which bodies are masked, the response time would show whether a secret contains the term.
-`_run` therefore treats bodies as follows:
+A body is masked before it is compared with the search term, so a result never confirms a guess at a secret. The
+response time must not confirm a guess either. Masking is slow, so masking only the bodies that contain the term would
+make a correct guess take longer. As far as possible, `_run` therefore masks the same bodies for every term:
 
-- Large bodies, and those that are stored only as bytes, are all masked, whatever the term is, until the time runs out.
+- Large bodies, and those that are stored only as bytes, are all masked, until the time runs out.
 - Small bodies are all masked too, if there are at most `MIN_MASKED` of them.
 - A queue with more small bodies is *long*, and cannot be masked within a request. PostgreSQL then chooses *candidates*:
-  the small bodies that contain the term as a whole value. Only these are masked and compared.
+  the small bodies that contain the term as a whole value. `_choose_candidates` hides the effect on the response time.
+
+For example, a search for "7" in a long queue makes `{"customer": 7}` a candidate, but not `{"customer": 70}`.
 
 Never let PostgreSQL compare a part of a stored value, because a secret could then be guessed piece by piece.
 """
@@ -39,7 +41,10 @@ from queues.masking.text import find_secret_keys
 from queues.models import StoredEvent
 
 MIN_MASKED = 200
-"""A search of a long queue masks at least this many small bodies, so a few candidates take no longer than none."""
+"""A queue with more small bodies than this is *long*.
+
+A search of a long queue still masks at least this many, so that it takes as long with a few candidates as with none.
+"""
 MAX_CANDIDATES = 200_000
 """The limit on the messages that one query lists for masking. This is more than a request has time to mask."""
 BODIES_PER_QUERY = 200
@@ -54,8 +59,8 @@ class Matches:
 
     Attributes:
         ids: The IDs of the matching messages, in no particular order.
-        unexamined: The number of other messages that might match. Either their body is partly hidden, or the time ran
-            out. It is 0 if there was not even time to count the messages.
+        unexamined: The number of other messages that might match, because their body is wholly or partly hidden, or
+            because the time ran out. This is 0 if the time ran out before the messages were counted.
         is_timed_out: The time ran out while the small bodies were being searched. Large bodies are searched last, and
             running out of time on those only increases `unexamined`.
     """
@@ -72,11 +77,11 @@ class _Search:
     The query expressions apply to the row that stores the body: the message or, for a perspective, its `StoredEvent`.
 
     Attributes:
-        value: The value to find.
+        value: The value to find. It is needed only for `_are_secret`, because the expressions already contain it.
         size: The size of the body, in bytes.
         is_large: Matches the bodies that are always masked, instead of being compared by PostgreSQL.
         is_candidate: Matches the bodies that contain the whole value, even if masking would hide it.
-        names: The names of the fields that have the value, as a JSON array.
+        names: Selects the names of the body's fields that contain the value, as a JSON array.
         read: Takes a source and the IDs of bodies, and yields each ID with its masked body.
         is_match: Returns True if a masked body matches the search.
     """
@@ -126,11 +131,15 @@ def find_by_payload(source: str, messages: QuerySet[Any], term: str, *, limit: i
     # "customer=7" matches a field `customer` with the value 7 or "7", and also the string "customer=7" in any field.
     name, has_name, value = term.partition("=")
     texts = [term, value] if has_name else [term]
+    # Compare each text as a JSON string ("7"), and also as a bare literal (7) if it is one.
     literals = [*map(json.dumps, texts), *filter(_LITERAL.fullmatch, texts)]
     # These are jsonpath conditions. `@` is the current item, and `$.**` below visits the items at every depth.
+    # `item_matches` tests any value, and finds the candidates. `member_matches` tests a key-value pair of an object,
+    # and finds the names of the matching fields.
     item_matches = " || ".join(f"@ == {literal}" for literal in literals)
     member_matches = " || ".join(f"@.value == {literal}" for literal in literals)
     size = select_size("event_data")
+    # The payload is stored as bytes in `envelope_raw`, and the jsonb column `event_data` has only a placeholder.
     is_only_bytes = Q(envelope_raw__isnull=False, event_data__has_key=PLACEHOLDER_KEY)
 
     def has_value(payload: MaskedJSON) -> bool:
@@ -157,11 +166,12 @@ def find_by_identifier(source: str, messages: QuerySet[Any], identifiers: list[s
     `identifiers` must be normalized by `parse_search_term`. The SECTION_TIMEOUT_SECONDS setting limits the time of the
     search.
 
-    The search is stricter in a long queue (more than `MIN_MASKED` messages with small headers). There, an identifier
-    must be the whole value of a header, or a whole field of a tracing header such as `traceparent`.
+    In a long queue (more than `MIN_MASKED` messages with small headers), PostgreSQL chooses the candidates. It finds an
+    identifier only as the whole value of a header, or as a whole field of a tracing header such as `traceparent`.
     """
     spellings = "|".join("-?".join(map(re.escape, identifier)) for identifier in identifiers)
     pattern = f"[0-]*({spellings})"  # Allows hyphens and leading zeros: "ab12" also matches "00ab-12".
+    # Only tracing headers are searched for a part of their value. Leave out those that masking treats as secret.
     trace_headers = [name for name in TRACE_FORMATS if not _are_secret([name], identifiers[0])]
     is_whole_value = _like_regex("@.value", f"^{pattern}$")
     is_trace_header = _like_regex("@.key", f"^({'|'.join(trace_headers)})$")
@@ -218,7 +228,11 @@ def _select_from_body(source: str, expression: Func) -> Func | Subquery:
 
 
 def _run(search: _Search, source: str, messages: QuerySet[Any], limit: int, seconds: float) -> Matches:
-    """Search the small bodies of `messages`, and then the large ones, for at most `seconds` in total."""
+    """Search the small bodies of `messages`, and then the large ones, for at most `seconds` in total.
+
+    The search of the small bodies stops at `limit` matches. The large bodies are searched smallest first and without
+    that limit, so the result can have more than `limit` IDs.
+    """
     deadline = monotonic() + seconds
     small = messages.filter(_match_body(source, ~search.is_large))
     large = messages.filter(_match_body(source, search.is_large)).order_by(_select_from_body(source, search.size))
@@ -239,13 +253,13 @@ def _run(search: _Search, source: str, messages: QuerySet[Any], limit: int, seco
         return Matches(unexamined=total, is_timed_out=True)
 
     in_small = _examine(search, source, small_messages, limit, deadline)
-    # If the candidates were cut off and gave too few matches, the search is incomplete. Report this as a timeout.
+    # The search is also incomplete if it stopped at `MAX_CANDIDATES` without `limit` matches. Report that as a timeout.
     if in_small.is_timed_out or (is_capped and len(in_small.matching_ids) < limit):
         return Matches(in_small.matching_ids, unexamined=max(total - in_small.decided, 0), is_timed_out=True)
     in_large = _examine(search, source, large_messages, MAX_CANDIDATES, deadline)
     unexamined = large_count - in_large.decided
-    # In a long queue, only candidates were examined. Their number depends on secret values, so it must not affect
-    # `unexamined`, which the user sees.
+    # Hidden small bodies count as unexamined, except in a long queue. There, PostgreSQL chose the bodies by their
+    # unmasked values, so showing the user how many are hidden could confirm a guess at a secret.
     if not is_long:
         unexamined += in_small.hidden
     return Matches([*in_small.matching_ids, *in_large.matching_ids], unexamined=unexamined)
@@ -261,8 +275,10 @@ def _choose_candidates(
     """Let PostgreSQL choose which messages to mask, when there are too many to mask them all.
 
     PostgreSQL compares unmasked values, so a correct guess at a secret could add candidates and slow the response. Two
-    measures hide this. A message is left out if the value occurs only in fields with secret names, such as "password".
-    And messages from `padding` fill the list up to `MIN_MASKED`.
+    measures hide this:
+
+    - A message is left out if the value occurs only in fields with secret names, such as "password".
+    - Messages from `padding` fill the list up to `MIN_MASKED`.
 
     Returns:
         The chosen messages, and whether the query reached `MAX_CANDIDATES`.
@@ -284,6 +300,7 @@ def _examine(search: _Search, source: str, messages: Sequence[_Message], limit: 
     """Mask and test the bodies of messages in batches, until `limit` match or the `monotonic` deadline has passed."""
     result = _Findings()
     for start in range(0, len(messages), BODIES_PER_QUERY):
+        # Messages can share a body, because one event can be queued for several perspectives.
         ids_by_body: dict[UUID, list[UUID]] = {}
         for message in messages[start : start + BODIES_PER_QUERY]:
             ids_by_body.setdefault(message.body_id, []).append(message.id)

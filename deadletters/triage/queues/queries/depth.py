@@ -25,16 +25,29 @@ STATES_BY_RANGE = {
     "future": {"delayed", "paused", "held", "retrying"},
     "stopped": {"stopped", "paused"},
 }
-"""The states whose counts become lower bounds when a range has more than `SCAN_LIMIT` messages."""
+"""The counts that become lower bounds when a range has more than `SCAN_LIMIT` messages.
 
+Every range lists "paused", because `Depth.paused` counts the messages that a pause covers in any state.
+"""
+
+# `get_depth` fills in the placeholders: `table` is the source's table. `lane` is its column for the message type,
+# destination or perspective. `queue` is a message's queue name in `wh_streams`. `same_queue` keeps a search for earlier
+# messages within that queue.
+#
 # The steps of the query:
+# - ranges: the three ranges of due times. The extra microsecond makes "due" include the time `now` itself.
 # - scanned: the first messages of each range. One extra row, marked `is_over_limit`, shows that the range has more.
 #   `cycle > 0` is always true, but lets PostgreSQL use the partial index.
-# - messages: adds each message's stream. `is_next` means that no earlier message or blocking letter holds it up.
+# - messages: adds each message's stream. `is_next` means that the stream lets the message run, which is true for:
+#     - a message without a stream,
+#     - in a blocked stream, the recovery of the letter that blocks it (`held_by`),
+#     - in any other stream, the first queued message.
 # - paused_lanes: the message types, destinations or perspectives that a pause covers.
 # - unavailable: the unreachable destinations, or the perspectives that are not running.
-# - states: the counts by range and state. The CASE must agree with `messages.with_state`. `oldest_due_at` leaves out
-#   the messages that are paused, unavailable or claimed by the workers of another service (`remote_prefix`).
+# - states: the counts by range and state. The CASE must agree with the Python function `with_state`, which explains it.
+#   `oldest_due_at` covers the messages that wait only for one of our workers. They are due and `is_next`, and their
+#   lane is not paused, unavailable or remote. Another service's workers claim a remote lane (`remote_prefix`).
+# - blocked_streams: the blocked streams of the source. The queue name of a perspective is "<source>:<perspective>".
 # The final LEFT JOIN returns the number of blocked streams even if there are no messages. `state` is then NULL.
 _DEPTH_SQL = """
 WITH ranges (name, starts_at, ends_before) AS (
@@ -108,7 +121,7 @@ class Depth:
         capped: The states whose count is a lower bound, because there were too many messages to examine them all.
         blocked_streams: The number of blocked streams, up to `COUNT_CAP + 1`.
         oldest_due_at: The earliest due time of the messages that wait only for a free worker of this project.
-        scan_limit: How many due messages were examined, or None if all of them were.
+        scan_limit: `SCAN_LIMIT` if there are more due messages than that, or None if all due messages were examined.
     """
 
     counts: Mapping[str, int]

@@ -23,7 +23,8 @@ class MessageDetail:
     """A queued message with its payload, headers and last error.
 
     Attributes:
-        error: The last error, with the message's own secrets hidden. It must still be masked before it is shown.
+        error: The last error, with any secrets that it quotes from the message hidden. It can contain other secrets, so
+            it must still be masked before it is shown.
         payload: None if the message belongs to a perspective, and its event is missing from the event store.
         now: The database time at which the message's state was determined.
     """
@@ -49,6 +50,7 @@ def get_message(source: str, message_id: UUID) -> MessageDetail:
         bodies, type_field = StoredEvent.objects.filter(event_id=row.event_id), "event_type"
     else:
         bodies, type_field = rows.model.objects.filter(pk=message_id), "message_type"
+    # `PARAMETERS` selects the names of a task's positional arguments, which are needed to mask its payload.
     columns = (type_field, "envelope_bytes", select_payload(F("event_data")), select_json(F("metadata")), PARAMETERS)
     # The default values stand in for a row that is missing.
     body = bodies.values_list(*columns).first() or ("", None, None, "{}", "")
@@ -59,6 +61,7 @@ def get_message(source: str, message_id: UUID) -> MessageDetail:
         "metadata": metadata,
         "parameters": parameters,
     }
+    # The message's secrets are needed only to hide them in its error, so load them only if there is an error.
     secrets = load_message_secrets(source, [message_id] if row.full_error or row.detail_start else [])[message_id]
     return MessageDetail(
         message=message,

@@ -30,12 +30,21 @@ from queues.sql import WORK_TABLES, render_sql
 MAX_LISTED = 10
 MAX_NAMED_STREAMS = 100
 
-# Counts the unselected messages that come after a selected message in the same stream, by name and by whether a new
-# letter will block them. The first four parameters are parallel arrays with one entry for each stream: its queue, its
-# ID, the position of its first selected message, and the position at which it will be blocked (NULL if it will not).
-# The last parameter has the IDs of the selected messages. `render_sql` fills in the placeholders for the queue's table.
+# Counts the unselected messages that come after a selected message in the same stream. They are grouped by name, and by
+# whether a new letter will block them. For example, a stream has the positions 1 to 4, and 1 and 3 are selected. If
+# only the letter of 3 blocks the stream, then 2 is released and 4 is blocked.
 #
-# `queues_last_runnable` leaves out the messages that another letter already blocks, since nothing changes for them.
+# The first four parameters are parallel arrays with one entry for each stream:
+# - p_queue, stream_id: the stream's queue name and ID.
+# - starts_at: the position of its first selected message.
+# - blocks_at: the position at which it will be blocked, or NULL if it will not be.
+# The last parameter has the IDs of the selected messages.
+#
+# `render_sql` fills in the placeholders. `work` is the queue's table, `id` its primary key, and `type` the message type
+# or perspective. `in_queue` limits the perspectives' shared table to the queue `p_queue`.
+#
+# `queues_last_runnable` returns the last position that the stream's existing letters allow to run. Later messages are
+# left out, because they are blocked already. `OFFSET 0` keeps PostgreSQL from flattening the subquery into a join.
 _LATER_SQL = f"""
 SELECT {{{{type}}}}::text AS name, (w.position > s.blocks_at) IS TRUE AS is_blocked, count(*),
        (array_agg(w.{{{{id}}}} ORDER BY w.position))[:{MAX_LISTED}] AS ids
@@ -97,10 +106,11 @@ class Effects:
     Attributes:
         hooks: The number of calls of each dead-letter hook. A hook is named by its function, or by its message type if
             this process does not have the function.
-        released: The messages that wait behind the selected ones in their streams, and can run after the action.
+        released: The messages that wait behind selected messages in their streams, and can run after the action.
+            No letter blocks them.
         blocked: The messages that one of the new letters will block.
-        unblocked: Only for "Run now". A selected message can be the recovery of a letter that blocks its stream. These
-            are the messages that wait behind such letters. None if no selected message is a recovery in a stream.
+        unblocked: The messages that are blocked by an existing letter whose recovery "Run now" will start. None for
+            "Dead-letter", or if no selected message is a recovery in a stream.
         blocked_stream_count: The number of streams that the new letters will block, even if no message waits in them.
         blocked_streams: The first `MAX_NAMED_STREAMS` of those streams.
     """
@@ -146,10 +156,11 @@ def blocks_stream(source: str, row: Row) -> bool | None:
     None means that no handler or setting decides this. The new letter then keeps the stream as it is: it blocks a
     stream that is already blocked, and lets any other stream continue.
     """
-    if source == OUTBOX:
+    if source == OUTBOX:  # The outbox has no handlers. A setting lists the message types that block their streams.
         return True if conf().holds_outbox_stream(row.letter_type) else None
-    if handler := get_handler(source, row.lane):
+    if handler := get_handler(source, row.lane):  # Its `after_death` option is HOLD (block) or CONTINUE.
         return handler.after_death is AfterDeath.HOLD
+    # This process does not have the handler. For a perspective, assume that order matters.
     return True if source == PERSPECTIVES else None
 
 
@@ -178,6 +189,7 @@ def get_effects(source: str, rows: Collection[Row], *, makes_letters: bool) -> E
         selected_ids = uuid_array(row.pk for row in rows if row.stream_id)
         sql = render_sql(_LATER_SQL, WORK_TABLES[source])
         later = fetch_all(sql, [queue_names, stream_ids, start_positions, block_positions, selected_ids])
+    # For "Run now": the letters of the selected recoveries. Each of these letters may be blocking its stream.
     letter_ids = [] if makes_letters else [row.dead_letter_id for row in rows if row.dead_letter_id and row.stream_id]
     return Effects(
         unblocked=find_released_messages(DeadLetter.objects.filter(pk__in=letter_ids)) if letter_ids else None,
@@ -205,7 +217,7 @@ def _find_blockers(source: str, rows: Sequence[Row]) -> dict[tuple[str, UUID], R
         will_block = blocks_stream(source, row)
         if row.dead_letter_id:  # A recovery blocks the stream only if its existing letter already does.
             will_block = row.dead_letter_id in blocking_letters
-        elif will_block is None:
+        elif will_block is None:  # No handler or setting decides, so the stream stays as it is.
             will_block = stream in blocked_streams
         if will_block:
             blockers.setdefault(stream, row)
@@ -232,6 +244,7 @@ def _add_up(rows: Sequence[Row]) -> Tally:
 
 def _count_hooks(source: str, rows: Collection[Row]) -> Tally:
     """Count the calls of each dead-letter hook that dead-lettering `rows` would cause."""
+    # The recovery of a connector's letter calls no hook.
     by_type = Counter(row.letter_type for row in rows if not is_redelivery(source, row.lane))
     calls: Counter[str] = Counter()
     for name in DeadLetterSubscription.objects.filter(message_type__in=by_type).values_list("message_type", flat=True):

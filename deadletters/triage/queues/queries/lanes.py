@@ -26,7 +26,8 @@ COUNT_CAP = 1_000
 """The limit on each lane's waiting and delayed counts, if the queue has more than `MAX_EXACT_DEPTH` messages."""
 HOURS = 24
 
-_IS_QUEUED = "processed_at IS NULL AND cycle > 0"  # As in `get_queued`.
+# As in `get_queued`, `cycle > 0` is always true. It lets PostgreSQL use the dashboard's partial indexes.
+_IS_QUEUED = "processed_at IS NULL AND cycle > 0"
 _IS_RETRYING = f"{_IS_QUEUED} AND failing_since IS NOT NULL"
 
 # ORDER BY makes the planner use the index. Otherwise it may scan the table, expecting to find a match early.
@@ -146,6 +147,7 @@ def list_lanes(source: str, *, depth: int | None, now: datetime) -> CursorPage[L
     column = pauses.LANE_FIELDS[Source(source)]
     current_hour = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
     hours = [current_hour - timedelta(hours=age) for age in reversed(range(HOURS))]
+    # `TaskCount` has the hourly numbers of attempts. Its `task` column names the lane.
     counts = TaskCount.objects.filter(source=source, hour__in=hours)
     attempted_keys = counts.order_by("task").values_list("task", flat=True).distinct()[: MAX_LANES + 1]
     queued_keys = fetch_distinct(source, column, where=_IS_QUEUED, limit=MAX_LANES + 1)
@@ -160,7 +162,9 @@ def list_lanes(source: str, *, depth: int | None, now: datetime) -> CursorPage[L
     not_retrying_rows = fetch_all(_render(_NOT_RETRYING_SQL, source), params)
     not_retrying = {row.key: as_dict(row, without="key") for row in not_retrying_rows}
 
+    # The `TaskCount.task` value under which each lane's attempts are counted.
     tasks = {lane.key: get_task_name(lane.key or "") for lane in lanes}
+    # `logged_error` counts the attempts that logged an error but did not fail, so they are successes here.
     columns = ("task", "hour", F("succeeded") + F("logged_error"), "failed_attempts")
     succeeded: dict[tuple[str, datetime], int] = {}
     failed: dict[tuple[str, datetime], int] = {}

@@ -47,6 +47,7 @@ def find_messages(text: str, limit: int) -> Lookup:
     for source in sources:
         # If pages would mask `text`, do not match it with names, because a result would confirm a guess at a secret.
         condition = _match_keys(source, text) if mask_text(text) == text else Q(pk__in=[])
+        # Searching the headers is slow, so skip it if `text` is the ID of a message in this queue.
         if identifiers and not get_queued(source).filter(pk=parse_uuid(text)).exists():
             matches = body_search.find_by_identifier(source, get_queued(source), identifiers, limit=limit + 1)
             condition |= Q(pk__in=matches.ids)
@@ -65,5 +66,6 @@ def _match_keys(source: str, text: str) -> Q:
     if source == PERSPECTIVES:
         event = StoredEvent.objects.filter(pk=key).only("stream_id").first()
         if event:
+            # An event is queued in its own stream, or in `ALL_STREAMS` if the perspective runs all events in sequence.
             condition |= Q(stream_id__in=[event.stream_id, ALL_STREAMS], event_id=key)
     return condition | Q(pk=key)

@@ -1,4 +1,4 @@
-"""Queries for the lists of queued messages. They never load large bodies or full error texts.
+"""Queries for the lists of queued messages. A row of a list has no large body and no full error text.
 
 A list is built in three steps, which `get_page` combines:
 
@@ -91,6 +91,8 @@ _SOURCE_FIELDS = {
 }
 # The values of the state filter that an index answers exactly. "" is no filter.
 _INDEXED_STATES = ("", "retrying", "stopped")
+# The subjects that each message's `failure_detail` names. The parameters are the message IDs, `MAX_SUBJECTS` and
+# `MAX_SUBJECT_LENGTH`.
 _SUBJECTS_SQL = """
 SELECT w.{key} AS message_id, s.type, s.id FROM {table} w, deadletters_named_subjects(w.failure_detail) s
  WHERE w.{key} = ANY (%s) AND s.number <= %s AND length(s.type) + length(s.id) <= %s ORDER BY s.number
@@ -105,14 +107,17 @@ class QueuedMessage:
         name: The message type, or the perspective's name for an event.
         state: One of the states that `with_state` lists.
         is_behind: An earlier message of the same stream is still queued.
-        behind_until: When the earlier messages of the stream are due. None if they do not delay this message.
+        behind_until: The time until which those earlier messages delay this one, which is their latest due time. None
+            if that time has passed or is not after `due_at`, or if the stream is blocked.
         held_by: The dead letter that blocks the stream.
         is_unreachable: The destination is unreachable.
         cycle: The delivery cycle, which starts at 1 and increases with each recovery.
         attempt: The number of the current attempt, or of the next one if none is running.
+        delays: How many times the handler has raised `Delay`.
         failing_since: Set while the message is retrying, even during an attempt.
         delay_reason: Why a delayed or retrying message waits. This is normally the outcome of its last attempt, from
             the delivery log. "sent" means that the sender scheduled the message for later, and "" means unknown.
+        worker, worker_id: The process that has claimed the message. `worker` is None if that process has no row.
         dead_letter_id: The letter that this message recovers, or None if it is not a recovery.
         event: Details of the event, if the message belongs to a perspective.
         body_id: The ID of the row that stores the payload: the message itself, or a perspective's event.
@@ -160,7 +165,7 @@ class QueuedMessage:
 
     @property
     def remote_source(self) -> str:
-        """The name of the other service whose workers claim this message over HTTP, or "" if our own drainers do."""
+        """The name of the other service whose workers claim this message over HTTP, or "" if our own workers do."""
         return self.destination.removeprefix(REMOTE_PREFIX) if self.destination.startswith(REMOTE_PREFIX) else ""
 
     @property
@@ -190,7 +195,8 @@ def get_page(source: str, filters: MessageFilter) -> MessagePage:
     messages = select_matching(source, filters, now)
     truncated = False
     has_search_term = filters.q or filters.stream or filters.subject or filters.payload
-    # Computing the state of every message would be slow, so examine only the first `SCAN_LIMIT` messages.
+    # Filtering by a state without an index computes the state of every message, which is slow. Unless a search term
+    # narrows the list, examine only the first `SCAN_LIMIT` messages.
     if filters.state not in _INDEXED_STATES and not has_search_term:
         candidates = _filter_by_index(source, get_queued(source), filters, now).order_by(*ORDER)
         messages = messages.filter(pk__in=candidates.values("pk")[:SCAN_LIMIT])
@@ -204,9 +210,10 @@ def get_page(source: str, filters: MessageFilter) -> MessagePage:
     if filters.payload:
         matches = body_search.find_by_payload(source, ordered, filters.payload, limit=PAYLOAD_COUNT_CAP + 1)
         ordered = ordered.filter(pk__in=matches.ids)
+        # The search covered only the messages after the cursor, so only the first page knows the total.
         total = None if filters.after else min(len(matches.ids), PAYLOAD_COUNT_CAP)
         is_capped = len(matches.ids) > PAYLOAD_COUNT_CAP
-    elif filters.is_empty:
+    elif filters.is_empty:  # Without a filter, the queue's stored counter gives the total.
         total = stats.get_depths()[source]
     else:
         count = messages.values("position")[: COUNT_CAP + 1].count()
@@ -282,8 +289,11 @@ def with_state(source: str, now: datetime) -> QuerySet[Any]:
     # Cheap conditions come first, because each reference to a stream column repeats its subquery.
     has_stream = Q(stream_id__isnull=False)
     is_blocked = Q(held_by__isnull=False)
+    # The message is the recovery of the letter that blocks its stream, so the block does not hold it back.
     is_recovered_blocker = Q(dead_letter_id__isnull=False) & is_blocked & Q(dead_letter_id=F("held_by"))
+    # The stream lets the message run: it is the first of an unblocked stream, or it is that recovery.
     is_next = Q(held_by=None, is_behind=False) | is_recovered_blocker
+    # A worker leases a whole stream. Only the stream's next message counts as in flight, and only if it is due.
     is_leased_with_stream = has_stream & Q(scheduled_for__lte=now) & Q(stream_lease__gt=now) & is_next
     messages: QuerySet[Any] = queued.only(*_COMMON_FIELDS, *_SOURCE_FIELDS[Source(source)]).annotate(
         is_behind=Exists(earlier),
@@ -391,6 +401,7 @@ def get_handler(source: str, name: str) -> Handler | None:
 
 
 def _get_worker_id(row: Any) -> Any:
+    """Return the ID of the process that has claimed a message. A message in a stream is claimed with its stream."""
     return row.stream_instance if row.stream_id else row.instance_id
 
 
@@ -404,6 +415,7 @@ def _find_unreachable(source: str, lanes: set[Any]) -> set[str]:
 
 def _get_attempt_number(row: Any) -> int:
     """Return the number of the attempt that is running, or else of the next one."""
+    # `used` leaves out the attempts that do not count towards `max_attempts`, such as those that raised `Delay`.
     attempt = AttemptCounters(row.attempts, row.delays, row.releases, row.suspect).used
     # The stored `attempts` includes the current attempt only once its start has been recorded.
     if not (row.state == "in_flight" and row.started_at):
@@ -443,9 +455,9 @@ def _infer_delay_reason(row: Any) -> str:
         "sent" if the sender scheduled the message for later, "released" if a worker gave it back to the queue without
         using up an attempt, or "" if the reason is unknown.
     """
-    if row.attempts:
+    if row.attempts:  # Only the log could tell how the last attempt ended.
         return ""
-    if row.error_line:
+    if row.error_line:  # An error without an attempt means that a worker gave the message back.
         return "released"
     return "sent"
 
@@ -494,7 +506,7 @@ def match_streams(source: str, stream_ids: Sequence[UUID]) -> Q:
     """Return a condition that matches the messages of the given streams.
 
     A sequential perspective queues all its events under the single stream ID `ALL_STREAMS`. Its messages are therefore
-    matched through the event store, which is searched for up to `SCAN_LIMIT` of the streams' newest events.
+    matched by event ID instead. At most `SCAN_LIMIT` events of the given streams are looked up for that, newest first.
     """
     condition = Q(stream_id__in=stream_ids)
     sequential = Perspective.objects.filter(is_sequential=True).values_list("key", flat=True)
@@ -512,4 +524,5 @@ def _filter_after_cursor(rows: QuerySet[Any], filters: MessageFilter) -> QuerySe
     if filters.stream:
         return rows.filter(position__gt=cursor.position)
     later = Q(scheduled_for=cursor.at, position__gt=cursor.position) | Q(scheduled_for__gt=cursor.at)
+    # `later` implies the second condition, which gives an index scan its starting point.
     return rows.filter(later, scheduled_for__gte=cursor.at)

@@ -38,6 +38,7 @@ def _is_configured(source: str, name: str) -> bool:
         return registry.get(name) is not None
     if source == Source.PERSPECTIVE:
         return registry.projection(name) is not None or find_perspective(name) is not None
+    # A connector's destination is "connector:NAME" or "connector:remote:NAME".
     if name.startswith(CONNECTOR_PREFIX):  # `has_route` accepts any name with this prefix, even a misspelt one.
         return name.removeprefix(REMOTE_PREFIX).removeprefix(CONNECTOR_PREFIX) in load_all_connectors()
     return has_route(name)

@@ -4,7 +4,7 @@ A pause covers either a whole source (a queue table) or one of its *lanes*: a me
 perspective. The pause's `value` names the lane, and is "" for a whole source. A pause of the whole outbox does not
 cover alerts.
 
-These queries must agree with `queues/sql/pauses.sql`, which decides for the drainers.
+These queries must agree with `queues/sql/pauses.sql`, which decides which messages the workers may claim.
 """
 
 from collections.abc import Mapping, Sequence, Set
@@ -78,7 +78,7 @@ def get_for_lanes(source: str, lanes: Set[str], now: datetime) -> Mapping[str, S
     by_lane = {}
     for lane in lanes:
         is_notification = source == Source.OUTBOX and (lane or "").startswith(ALERT_PREFIX)
-        if "" in by_value and not is_notification:
+        if "" in by_value and not is_notification:  # The whole source is paused, which does not cover alerts.
             by_lane[lane] = by_value[""]
         elif lane in by_value:
             by_lane[lane] = by_value[lane]

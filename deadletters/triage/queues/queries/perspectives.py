@@ -60,7 +60,7 @@ class QueuedEvent:
 
     Attributes:
         name: The newest name of the perspective.
-        stage: The `Stage` of the perspective.
+        stage: The `Stage` of the perspective. Workers claim its events only while it is RUNNING.
         unapplied_type: Normally "". If no live worker can apply the event to the perspective, this is the event's type.
     """
 
@@ -82,6 +82,7 @@ def describe_events(rows: Sequence[Any]) -> dict[UUID, QueuedEvent]:
         key = row.perspective_name
         event_type = types.get(row.event_id, "")
         perspective = stored.get(key) or Perspective(key=key, names=[key], stage=Stage.RUNNING)
+        # True if a live worker's code for this perspective handles the event's type.
         is_applied = event_type in workers.get_event_types(perspective.names)
         events[row.pk] = QueuedEvent(
             name=perspective.name, stage=perspective.stage, unapplied_type="" if is_applied else event_type

@@ -36,6 +36,7 @@ def get_workers() -> Sequence[Any]:
     instances: Any = ServiceInstance.objects.workers().annotate(is_alive=Q(pk__in=live))
     workers = list(instances.order_by("-is_alive", "-last_heartbeat_at", "instance_id")[:MAX_WORKERS])
     for worker in workers:
+        # `running_since` is set if the worker's last heartbeat reported a running message.
         is_draining = worker.running_since or (worker.metadata or {}).get("draining")
         worker.draining_processes = [worker] if is_draining else pools[str(worker.pk)]
     return workers
