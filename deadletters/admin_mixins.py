@@ -106,8 +106,10 @@ class FailuresMixin(_Admin):
 def get_admin_url(request: HttpRequest, subject_type: str, subject_id: str) -> str:
     """Return the admin URL of the host project's object that a subject refers to, such as order 42.
 
-    The model's admin must use `FailuresMixin`, and the user must be allowed to view it. Otherwise the result is "".
-    The result is also "" if the ID looks like a secret.
+    If the subject's ID is a unique field other than the primary key, the URL is the change list, filtered by that ID.
+
+    The result is "" unless the model's admin uses `FailuresMixin` and the user may view that admin. The result is also
+    "" if the ID looks like a secret.
     """
     if mask_subject(subject_type, subject_id) != subject_id:
         return ""
@@ -145,7 +147,7 @@ def _build_column(
     """Return a callable for `list_display` or `readonly_fields` that renders the failure counts of an object.
 
     To avoid a query per row, the callable loads the counts of all objects in `list_objects()` at once, and caches them.
-    Build a new callable for each response.
+    Build a new callable for each response. `is_list` is True for the change list, and False for the change form.
     """
     subject_type = model_admin.subject_type
 

@@ -32,8 +32,9 @@ class DeadLettersConfig(AppConfig):
             # Notice when an administrator disables the recovery schedule. django-celery-beat saves its `PeriodicTasks`
             # row after every change to a schedule, even after a bulk action.
             post_save.connect(disabling.after_schedule_change, sender="django_celery_beat.PeriodicTasks")
+        # If a recovery attempt fails while recovery is paused, remove its message from the queue instead of retrying.
         pauses.recoveries_returned.connect(pausing.withdraw_returned)
-        connect_by_default(_open_celery_connector)
+        connect_by_default(_open_celery_connector)  # Captures the failed tasks of this project's Celery workers.
         fixtures.connect_receivers()
         # The outbox uses these transports for the destinations "connector:NAME" (recoveries) and "alert:NAME".
         RESERVED_PREFIXES.update({CONNECTOR_PREFIX: ConnectorTransport(), ALERT_PREFIX: AlertTransport()})

@@ -29,7 +29,8 @@ def before_migrate(app_config: AppConfig, using: str, **_: Any) -> None:
     """
     from django.contrib.auth.models import Group
 
-    # `queues` makes the same check, but its receiver runs later if INSTALLED_APPS lists `deadletters` first.
+    # Stop before any write if the database is too old to upgrade. `queues` makes the same check, but its receiver runs
+    # later than this one if INSTALLED_APPS lists `deadletters` first.
     reject_old_database(using)
     if using != router.db_for_write(Group) or not has_table("auth.Group"):
         return
@@ -64,7 +65,8 @@ def after_migrate(app_config: AppConfig, using: str, apps: Apps = global_apps, *
         # could collide with those in the dump. The next periodic check of the alerts creates the rules instead.
         if not is_flush:
             create_default_alert_rules()
-    # A router may keep the groups in another database. They are then created when that database is migrated.
+    # Create the auth groups when their own database is migrated. If that is the default database, wait until it has
+    # the dashboard's tables too.
     is_auth_database = using == router.db_for_write(Group)
     if is_auth_database and (has_dashboard_tables or using != DEFAULT_DB_ALIAS) and has_table("auth.Group"):
         create_auth_groups(app_config, using)

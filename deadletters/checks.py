@@ -210,6 +210,7 @@ def _check_login_url() -> list[CheckMessage]:
 
 def _check_admin() -> list[CheckMessage]:
     """Warn if the project has admin sites, but the dashboard's models are not registered on any of them."""
+    # The page for alert rules stands for all the models, because `register_models` adds them together.
     url_names = set(_iter_admin_url_names(get_resolver()))
     if not url_names or "deadletters_alertrule_changelist" in url_names:
         return []

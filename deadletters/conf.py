@@ -82,9 +82,10 @@ class Conf:
     """
 
     deploy_retry_days: int | None = 7
-    """A deploy can retry dead letters, because the new code may have fixed their error.
+    """The maximum age, in days, of the letters that are retried after a deploy. None removes the limit.
 
-    This stops when the message first became a dead letter more than this many days ago. None removes the limit.
+    A deploy can retry letters because the new code may have fixed their error. The age counts from when the message
+    first became a dead letter.
     """
 
     retention_days: Mapping[str, int] = field(default_factory=dict)
@@ -94,7 +95,10 @@ class Conf:
     """The alias in Django's STORAGES setting where expired letters are archived. With None, they are only deleted."""
 
     erasure_keys: Sequence[str] = field(default=(), repr=False)
-    """Secret keys for hashing the IDs of erased subjects. New erasures use the first. The default is SECRET_KEY."""
+    """Secret keys for hashing the IDs of subjects whose data has been erased, such as a customer who asked for it.
+
+    New erasures use the first key. Without any key, SECRET_KEY is used.
+    """
 
     metrics_token: str = field(default="", repr=False)
     """The bearer token for the metrics endpoint. Without a token, only signed-in users can read the metrics."""

@@ -112,13 +112,15 @@ def _refuse_renumbered_row(*, sender: type[Model], instance: Model, raw: bool, u
 
 
 def _make_way_for_group(*, instance: Group, raw: bool, using: str, **_: Any) -> None:
-    """Delete any default auth group that conflicts with a fixture's group, and create it again after the commit.
+    """Delete any default auth group that conflicts with a fixture's group.
+
+    The default groups that are missing after the commit are created again.
 
     Two groups conflict if they have the same ID but different names, or the same name but different IDs. In the first
     case, the fixture's group would overwrite the default group, and take over its permissions and members.
 
     Raises:
-        CommandError: The default group is in use, because it has members or a `SourceLimit`.
+        CommandError: The default group is in use. It has members, or a `SourceLimit` restricts it to some sources.
     """
     if not raw:
         return

@@ -1,8 +1,13 @@
 """The dashboard's periodic jobs.
 
 `list_jobs` says which jobs exist and how often they run, and the functions below it implement them.
-`queues.maintenance.periodic.PeriodicJob` describes the options. A job runs every 60 seconds by default, and sooner if
-its `is_needed` condition holds. A job that returns True has more to do, and is due again at once.
+A job that returns True has more to do, and is due again at once. `queues.maintenance.periodic.PeriodicJob` describes
+the options of a job in full:
+
+- `seconds` is the interval, 60 by default. `entry` replaces the interval with the schedule of a Celery beat entry.
+- `is_needed` returns a query condition. While that condition holds, the job runs without waiting for its interval.
+- `only_if_needed` skips the job while `is_needed` does not hold.
+- `is_urgent` marks a job that alerts depend on. It runs even while slow jobs occupy the database connections.
 
 Automatic recovery consists of two jobs. `recover_due_letters` adds the due letters to recovery runs, and `advance_runs`
 sends them. `deadletters.recovery` explains both.
@@ -121,21 +126,23 @@ def _list_import_jobs() -> list[periodic.PeriodicJob]:
 def _has_ungrouped() -> Q:
     """Return the condition under which `roll_up_counts` has letters to group or counts to update."""
     return (
-        Q(Exists(GroupDelta.objects.all()))
+        Q(Exists(GroupDelta.objects.all()))  # Changes that have not been added to the groups' counts yet.
+        # A fingerprint is the hash of a letter's error, which selects the letter's group.
         | Q(Exists(DeadLetter.objects.filter(HAS_OUTDATED_FINGERPRINT)))
         | Q(Exists(DeadLetter.objects.filter(HAS_UNPARSED_ERROR)))
-        | Q(Exists(refingerprint.select_unchecked()))
-        | Q(Exists(refingerprint.select_revised()))
-        | Q(Exists(SubjectDelta.objects.all()))
-        | Q(Exists(FailureGroup.objects.filter(title="")))
+        | Q(Exists(refingerprint.select_unchecked()))  # New fingerprints, not yet compared with older ones.
+        | Q(Exists(refingerprint.select_revised()))  # Fingerprints whose letters a migration wants regrouped.
+        | Q(Exists(SubjectDelta.objects.all()))  # Changes that have not been added to the subjects' counts yet.
+        | Q(Exists(FailureGroup.objects.filter(title="")))  # Groups that still need a title.
     )
 
 
 def _has_new_workers() -> Q:
     """Return a query condition: has a new worker appeared since the job "check builds" last started?
 
-    A new worker may mean that a new build was deployed. The condition is evaluated on the job's own `DueWork` row, so
-    `OuterRef("started_at")` is the job's last start.
+    A new worker may mean that a new build was deployed. `ServiceInstance` lists the workers of the built-in queues, and
+    `SourceWorker` those of other sources. The condition is evaluated on the `DueWork` row that tracks the job's runs,
+    so `OuterRef("started_at")` is the job's last start.
     """
     new_queue_workers = ServiceInstance.objects.filter(started_at__gt=OuterRef("started_at"))
     new_source_workers = SourceWorker.objects.filter(first_seen_at__gt=OuterRef("started_at"))
@@ -231,7 +238,7 @@ def check_alerts() -> None:
 
 
 def cleanup() -> None:
-    """Delete expired bookkeeping rows, and change the state of older failure groups from "new" to "ongoing"."""
+    """Delete expired bookkeeping rows, and change failure groups from "new" to "ongoing" once they are old enough."""
     rollup.cleanup()
     IdempotencyKey.objects.expired().delete()
     MessageSuccess.objects.expired().delete()

@@ -9,7 +9,9 @@ Terms:
 - A message's *cycle* is 1 for its first delivery, and increases with each recovery.
 - A *run item* (`RecoveryItem`) tracks one letter in a recovery run.
 - A letter is *unresolved* while it is open, held or being recovered.
-- A *dead event* (`DeadEvent`) records that a perspective has dead-lettered an event and has not applied it since.
+- A letter is *redelivered* if its recovery was sent to another system, and no result is known.
+- A *perspective* is a consumer that applies stored events. A *dead event* (`DeadEvent`) is an event that a perspective
+  has dead-lettered, and has not applied since.
 """
 
 import json
@@ -67,9 +69,9 @@ Filtering by a range, unlike by a list, lets PostgreSQL stop early when it scans
 #
 # - The subquery `p` selects the perspectives that have any dead event.
 # - `unresolved` collects the event IDs of a perspective's unresolved letters. If there are more than `limit`, the
-#   perspective is left out. The condition on `left(..., 200)` matches the index, which has only that prefix.
-# - `lacking` subtracts those IDs from the dead events. That removes at most `limit` events, so reading twice `limit`
-#   is enough to count up to `limit`.
+#   perspective is left out. `left(..., 200)` is there because the index has only that prefix of the name.
+# - `lacking` is the dead events minus those IDs. The subtraction removes at most `limit` events, so reading
+#   `2 * limit` dead events is enough to count up to `limit`.
 #
 # `OFFSET 0` stops the planner from merging a subquery into the outer query.
 _GIVEN_UP_SQL = """
@@ -110,11 +112,11 @@ class Store:
     def settle(self, attempts: Sequence[RecoveryAttempt]) -> None:
         """Update letters with the results of attempts to recover them. All attempts must come from the same queue.
 
-        - If the message has succeeded, its letter becomes recovered.
-        - If the outbox has only forwarded the message to another system, the result is not known yet. See
-          `_find_forwarded`.
-        - If the message is back in its queue, for example to be retried, its letter stays in recovery. If the recovery
-          was cancelled or paused during the attempt, the message is now removed from the queue.
+        - Undelivered: The message is back in its queue, for example to be retried, and its letter stays in recovery.
+          But if the recovery was cancelled or paused during the attempt, the message is now removed from the queue.
+        - Succeeded: The letter becomes recovered, provided that the handler was called (see `_mark_recovered`).
+        - Forwarded: The outbox has passed the message to another system, so the result is not known yet (see
+          `_find_forwarded`).
         """
         # The letters whose messages have returned to their queue undelivered.
         returned_ids = [attempt.dead_letter_id for attempt in attempts if attempt.outcome not in _MAY_BE_DELIVERED]
@@ -122,8 +124,9 @@ class Store:
             withdraw_cancelled(returned_ids)
             recoveries_returned.send(type(self), letter_ids=returned_ids)  # The receiver withdraws paused recoveries.
             if attempts[0].source == OUTBOX:
-                # A worker may have reported during this attempt that the original task has succeeded. The letter could
-                # not be closed while its recovery was being sent, so apply that report now.
+                # The outbox sends the recoveries of Celery tasks. During this attempt, a Celery worker may have
+                # reported that the original task succeeded after all. The letter could not be closed while its
+                # recovery was being sent, so apply that report now.
                 settle_awaited(returned_ids)
 
         forwarded = _find_forwarded(attempts)
@@ -138,7 +141,7 @@ class Store:
         if delayed_ids:  # Restart the timeouts of their run items from when the messages are due again.
             updated_run_items += fetch_value("SELECT deadletters_settle_delayed(%s)", [delayed_ids])
         if updated_run_items:
-            wakeups.wake_dispatcher()
+            wakeups.wake_dispatcher()  # The runs may now be able to send more letters, or to finish.
 
     def add_counts(self, source: str, counts: Mapping[str, Mapping[str, int]], age: float) -> None:
         """Store how many messages of each type have succeeded or failed in the last `age` seconds."""
@@ -146,7 +149,7 @@ class Store:
             task_counts.add_counts(source, counts, age)
 
     def settle_late_publish(self, message: MessageIdentity) -> None:
-        """Record that a destination has accepted an outbox message that was dead-lettered while being published.
+        """Record that a publish has succeeded after its outbox message had already become a dead letter.
 
         The letter normally becomes redelivered. It is held for an operator instead if it has been edited, or if a
         consumer has failed on the message.
@@ -191,11 +194,11 @@ class Store:
         return set(perspectives.values_list("key", flat=True))
 
     def count_given_up_events(self, limit: int) -> dict[str, int]:
-        """Count the dead-lettered events of each perspective whose letters have since been closed or deleted.
+        """Count, for each perspective, the events that it never applied and whose letters are now closed or deleted.
 
         Returns:
-            The count by perspective key, capped at `limit`. Perspectives that have applied all their dead-lettered
-            events are omitted. To keep the query cheap, so are perspectives with more than `limit` unresolved letters.
+            The count by perspective key, capped at `limit`. A perspective is left out if it has no dead events. To keep
+            the query cheap, it is also left out if it has more than `limit` unresolved letters.
         """
         first_status, last_status = _UNRESOLVED_RANGE
         rows = fetch_all(_GIVEN_UP_SQL, {"limit": limit, "first": first_status, "last": last_status})
@@ -264,7 +267,11 @@ class Store:
 
 
 def _mark_recovered(attempts: Sequence[RecoveryAttempt]) -> int:
-    """Mark the letters of successful attempts as recovered. Return how many items of recovery runs were updated."""
+    """Mark the letters of successful attempts as recovered. Return how many run items were updated.
+
+    An attempt with a `skip_reason` removed its message from the queue without calling the handler. Its letter is not
+    recovered, but normally held for an operator to review.
+    """
     letter_ids = [attempt.dead_letter_id for attempt in attempts]
     skip_reasons = {str(attempt.dead_letter_id): attempt.skip_reason for attempt in attempts if attempt.skip_reason}
     return int(fetch_value("SELECT deadletters_settle_recovered(%s, %s)", [letter_ids, json.dumps(skip_reasons)]))
@@ -301,8 +308,9 @@ def _find_forwarded(attempts: Sequence[RecoveryAttempt]) -> dict[RecoveryAttempt
     routes = {letter_id: (source, destination) for letter_id, source, destination in rows}
     states = {}
     for attempt in published:
-        if attempt.dead_letter_id not in routes:
+        if attempt.dead_letter_id not in routes:  # The letter has been deleted.
             continue
+        # `source` is where the letter first failed: the outbox itself, or a connector's system.
         source, destination = routes[attempt.dead_letter_id]
         if source == OUTBOX and outbox.is_atomic(destination):
             continue  # An atomic transport delivers in this transaction, so its success needs no confirmation.

@@ -36,8 +36,8 @@ def dispatch_runs(task: Task) -> None:
         if periodic_work.advance_runs():
             wakeups.send(DISPATCHER)
     if not task.request.called_directly:
-        # Many copies of this task can hold up Celery beat's tasks in the broker. So do their work here as well: check
-        # for due messages and periodic jobs.
+        # Celery beat's tasks check for due messages and periodic jobs, but they can get stuck in the broker behind many
+        # copies of this task. So make that check here as well.
         poller.poll_if_due(task)
 
 

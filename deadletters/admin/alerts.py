@@ -87,6 +87,7 @@ class AlertRuleAdmin(AuditedAdmin):
 
     @admin.display(ordering="kind")
     def condition(self, rule: AlertRule) -> str:
+        """Return the label of a rule's condition. An Incident rule shows its `scope`: which incidents it reports."""
         return rule.get_scope_display() if rule.kind == AlertKind.INCIDENT else rule.get_kind_display()
 
     def get_sources(self, obj: AlertRule) -> list[str] | None:

@@ -5,7 +5,7 @@
 - `AuditedAdmin` edits configuration, such as alert rules. It saves the row and writes the audit entry itself.
 
 A user's permissions can be limited to some sources (see `deadletters.base.source_permissions`). Such a user can change
-a row only if all the sources that the row affects are among them.
+a row only with permission for every source that the row affects.
 """
 
 import json

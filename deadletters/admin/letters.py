@@ -167,9 +167,10 @@ class DeadLetterAdmin(TriageAdmin):
         return Q(pk__in=ids_by_subject.union(ids_by_field))
 
     def prepare_rows(self, rows: Sequence[DeadLetter]) -> None:
-        load_error_lines(rows)
+        load_error_lines(rows)  # Sets each letter's `error_line`, which the pages show as "Error".
 
     def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        """Return True if the user has the permission for at least one triage action, such as hold or give up."""
         return any(self.is_allowed(request, [VIEW, action.permission], obj) for action in TRIAGE_ACTIONS.values())
 
     def get_sources(self, obj: DeadLetter) -> list[str]:

@@ -81,7 +81,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         if obj and self.has_change_permission(request, obj):
-            return [*FIELDS, "version"]
+            return [*FIELDS, "version"]  # With the hidden field `version`, the service detects a concurrent change.
         return list(FIELDS)
 
     def get_changeform_initial_data(self, request: HttpRequest) -> dict[str, Any]:
@@ -111,6 +111,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
     def delete_view(
         self, request: HttpRequest, object_id: str, extra_context: dict[str, Any] | None = None
     ) -> HttpResponse:
+        """Add the effects of deleting the policy to the confirmation page."""
         policy = self.get_object(request, unquote(object_id)) if request.method == "GET" else None
         effects = describe_deletion(policy) if policy and self.has_delete_permission(request, policy) else []
         return super().delete_view(request, object_id, {**(extra_context or {}), "effects": effects})
@@ -133,6 +134,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
     def _report_cancellation(self, request: HttpRequest, cancellation: Cancellation) -> None:
         """Tell the user how many recoveries a policy change has cancelled, and how many it was too late to cancel."""
         if cancellation:
+            # Warn if some recoveries may still run. `has_more` means that there were too many to examine them all.
             level = messages.WARNING if cancellation.too_late or cancellation.has_more else messages.INFO
             self.message_user(request, cancellation.describe(), level)
 

@@ -44,7 +44,8 @@ class SourceLimitForm(OptimisticLockForm):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         with_letters = SourceCount.objects.order_by("source_table").values_list("source_table", flat=True).distinct()
-        # `BROKER` is not a choice, because a limit that includes the inbox covers that source too.
+        # `BROKER` is the source of messages that were rejected on their way from a broker to the inbox. It is not a
+        # choice, because a limit that includes the inbox covers `BROKER` too.
         names = {*SOURCES, *load_all_connectors(), *with_letters[:MAX_OTHER_SOURCES], *self.instance.sources} - {BROKER}
         field: Any = self.fields.get("sources")  # A read-only page has no fields.
         if field:

@@ -52,8 +52,8 @@ class Operation:
         id: The operation's name in the OpenAPI schema.
         response: Describes the response in the schema. The method must serialize its result itself.
         permissions: The user needs all of these permissions.
-        needs_view: The user needs the view permission as well. False is safe for an operation whose response
-            has only a letter's ID and the request's outcome.
+        needs_view: The user needs the view permission as well. Set it to False only if the response reveals no more
+            than a letter's ID and the request's outcome.
         filters: The class that parses the query string into the method's `filters` argument. If it is None, any query
             parameter is an error.
         body: The serializer that validates the request's body into the method's `data` argument.
@@ -106,6 +106,7 @@ class Operation:
             result = method(view, request, **kwargs)
             return result if isinstance(result, HttpResponse) else json_response(result, self.status)
 
+        # `statement_timeout` opens the transaction. Only an operation with a body supports Idempotency-Key.
         with statement_timeout(conf().page_timeout_seconds):
             return idempotency.respond_once(request, respond) if self.body else respond()
 
@@ -146,6 +147,7 @@ class Endpoint(APIView):
 
     def dispatch(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         self.http_request = request  # REST framework replaces `self.request` with its own class.
+        # `attribute_to` adds the request's IP address and token to the audit entries.
         with timezone.override(UTC), attribute_to(request):
             response: HttpResponse = super().dispatch(request, *args, **kwargs)
         add_never_cache_headers(response)

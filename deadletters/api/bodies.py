@@ -48,7 +48,7 @@ class TimeField(serializers.DateTimeField):
 
 
 class DispositionField(serializers.ChoiceField):
-    """Accepts the name of a disposition, such as "hold", and returns the number that the database stores for it."""
+    """Converts an operator's decision, such as "hold", from its name to the number that the database stores."""
 
     def to_internal_value(self, data: Any) -> int:
         return DISPOSITIONS[super().to_internal_value(data)]
@@ -96,6 +96,9 @@ class RecoveryRequest(VersionedBody):
     )
 
 
+# `by_name` and `by_position` apply if a task's parameters have changed since it failed. `by_name` lets the worker move
+# the arguments to the parameters with their stored names. `by_position` sends the arguments in their original order.
+# The API's `call_choices` field shows the calls that would result.
 class LetterRecovery(RecoveryRequest):
     ignore_eta = serializers.BooleanField(required=False, help_text="Send a task now, even if it is due later.")
     destination = serializers.CharField(required=False, max_length=MAX_NAME, help_text=DESTINATION_HELP)
@@ -176,6 +179,7 @@ class NewRun(CommentBody):
         return Letters(ids=ids)
 
     def validate_filter(self, terms: Mapping[str, str]) -> Matching:
+        # These are the pagination parameters of the letter list.
         if terms.keys() & {"after", "size"}:
             raise ValidationError(_("A run selects all matching letters. Remove “after” and “size”."))
         return Matching(filters=LetterFilter.parse(terms))
@@ -187,7 +191,8 @@ class NewRun(CommentBody):
         return {**attrs, "scope": scopes[0]}
 
 
-# The options of a recovery run. They become a `recovery.plan.Plan`.
+# The options of a recovery run. They become a `recovery.plan.Plan`, which explains them in full. For `by_name` and
+# `by_position`, see `LetterRecovery`.
 class PlanOptions(Body):
     canary = serializers.IntegerField(required=False, help_text="Letters to try first. 0 for no canary.")
     ramp = serializers.FloatField(required=False, help_text="Letters to send for each success. 0 for full speed.")
@@ -217,6 +222,7 @@ class RunStart(RecoveryRequest):
     plan = PlanOptions(required=False)
 
 
+# A consumer's confirmation that it has processed a redelivered message.
 class Receipt(Body):
     token = serializers.CharField(max_length=100, help_text="The token of the redelivered message.")
     consumer_group = serializers.CharField(
@@ -252,6 +258,7 @@ class Report(serializers.Serializer):
     source_reason = serializers.CharField(required=False, help_text="`terminal` if further attempts cannot succeed.")
 
 
+# The sources whose recovery a request pauses or resumes.
 class RecoveryScope(CommentBody):
     sources = serializers.ListField(
         child=serializers.CharField(max_length=MAX_NAME),
@@ -266,6 +273,7 @@ class RecoveryResume(RecoveryScope):
     force = serializers.BooleanField(default=False, help_text="Also end a pause that another user made.")
 
 
+# The queue, or the part of a queue, that a request pauses or resumes.
 class QueueScope(CommentBody):
     queue = serializers.ChoiceField(list(QUEUES))
     name = serializers.CharField(

@@ -59,6 +59,7 @@ class QueuePause(Endpoint):
         """
         source = QUEUES[data.pop("queue")]
         try:
+            # `data["value"]` is the body's `name`. It is empty for a pause of the whole queue.
             pauses.pause(user=request.user, source=source, kind=get_kind(source, data["value"]), **data)
         except AlreadyPaused:
             message = _("This is already paused. The existing pause was not changed.")

@@ -98,9 +98,9 @@ def respond_to_exception(error: Exception, field_names: Mapping[str, str]) -> Ht
     "reason" to "comment".
     """
     match error:
-        case exceptions.ValidationError():
+        case exceptions.ValidationError():  # REST framework's class, from a serializer.
             return invalid_response(HTTPStatus.UNPROCESSABLE_ENTITY, error.detail)
-        case ValidationError():
+        case ValidationError():  # Django's class, from a service.
             for errors in getattr(error, "error_dict", {}).values():
                 if errors[0].code in STATE_CONFLICTS:
                     return error_response(HTTPStatus.CONFLICT, errors[0].code, error_message(error))
@@ -109,7 +109,7 @@ def respond_to_exception(error: Exception, field_names: Mapping[str, str]) -> Ht
         case StaleChange():
             message = _("The record has a newer version. Nothing was changed. Read it again before you retry.")
             return error_response(HTTPStatus.CONFLICT, "stale_version", message)
-        case SourceDenied():
+        case SourceDenied():  # The user may not act on this source.
             return error_response(HTTPStatus.FORBIDDEN, "permission_denied", str(error))
         case PermissionDenied():
             message = _("The token's user needs the permission %(name)s.") % {"name": error}

@@ -1,8 +1,12 @@
 """The JSON objects that only the API returns. `reports.exports` has the objects shared with exports and commands.
 
 A `Shape` (see `reports.shapes`) works like a read-only serializer, and also describes its object in the OpenAPI schema.
-By default, a field reads the attribute of the same name. An optional positional argument gives another source, which is
-a dotted attribute path or a function of the instance. `Masked` is text in which secrets are hidden.
+A field takes its value from the instance that is serialized:
+
+    name=Text()                        # instance.name
+    version=Integer("row_version")     # instance.row_version. The path may contain dots.
+    task=Masked(itemgetter(0))         # instance[0], with secrets hidden
+    results=List(Nested(row), "rows")  # instance.rows, with each item in the shape `row`
 """
 
 from operator import itemgetter
@@ -43,7 +47,7 @@ def get_triage_shape() -> Shape:
 
 
 def _paginate(row: Shape, **fields: Field) -> Shape:
-    """Return the shape of one page of a list whose items have the shape `row`. `fields` are added to the page."""
+    """Return the shape of a `CursorPage` whose items have the shape `row`. `fields` are added to the page."""
     return Shape(
         f"{row.name}Page",
         results=List(Nested(row), "rows"),
@@ -53,6 +57,7 @@ def _paginate(row: Shape, **fields: Field) -> Shape:
             help_text="The `after` parameter for the next page, or null on the last page.",
         ),
         truncated=Boolean(
+            # The query stopped at its scan limit, or it used a search index that is not yet up to date.
             lambda page: page.truncated or page.is_indexing,
             help_text="Only part of the records was searched, so matches may be missing.",
         ),
@@ -63,8 +68,9 @@ def _paginate(row: Shape, **fields: Field) -> Shape:
 # Another Celery task that the failed task can start. It is stored as a `[task, queue]` pair.
 _LINKED_TASK = Shape("LinkedTask", task=Masked(itemgetter(0), help_text="`*` if unknown."), queue=Masked(itemgetter(1)))
 # If a task's parameters have changed, a recovery can pass the old arguments by name or by position. This shows both
-# calls.
+# calls. `fits_by_name` is true if the worker would accept the call by name.
 _CALL_CHOICE = Shape("CallChoice", by_name=Text(), by_position=Text(), fits_by_name=Boolean())
+# What to know before recovering a letter. `letter.origin` is a JSON object with facts that the import has recorded.
 LETTER_RISKS = Shape(
     "LetterRisks",
     notices=List(Text(), help_text="Risks of recovering the letter now, which need no acknowledgement."),
@@ -75,6 +81,7 @@ LETTER_RISKS = Shape(
         help_text="Set if the task's parameters have changed so that an argument would move.",
     ),
     linked_tasks=List(Nested(_LINKED_TASK), lambda letter: (letter.origin or {}).get("linked_tasks", [])),
+    # "is_unchecked" means that the import could not read a Celery task's arguments, as in a pickled body.
     has_unreadable_body=Boolean(lambda letter: "is_unchecked" in (letter.origin or {})),
 )
 LETTER = Shape("Letter", **letters.LETTER.fields, **get_triage_shape().fields, **LETTER_RISKS.fields)
@@ -93,10 +100,12 @@ RUN_PREVIEW = Shape(
     order=Text(
         lambda preview: preview.order.describe() if preview.order else "", help_text="Whether the order is kept."
     ),
+    # The numbers of letters that the run would skip, by reason. `in_flight` means that the task may still be running.
     unsendable=Nested(Shape("Unsendable", held=Integer(), changed=Integer(), in_flight=Integer()), null=True),
     scan_limit=Integer(null=True, help_text="Set if only this many letters were checked."),
 )
 OUTCOME = Shape("Outcome", dead_letter_id=Id(), outcome=Text())
+# Actions such as holding a group or stopping a run also try to cancel the recoveries that are under way.
 CANCELLATION = Shape(
     "Cancellation",
     withdrawn=Integer(lambda result: len(result.withdrawn), help_text="Recoveries that were taken from their queues."),
@@ -121,6 +130,8 @@ _LOGGED_ERRORS = Shape(
     "LoggedErrors",
     tasks=List(Nested(_LOGGING_TASK)),
     more_tasks=Integer(),
+    # Two lines of configuration to copy. They set the workers' option `logged_errors` for the listed tasks: `opt_in` to
+    # "all", and `opt_out` to "none".
     opt_in=Text("opt_in_line.text"),
     opt_out=Text("opt_out_line.text"),
 )
@@ -128,7 +139,9 @@ _SOURCE = Shape(
     "Source",
     name=Text(),
     health=Text(),
+    # The number of live workers that do not report how often their tasks succeed and fail.
     workers_without_counts=Integer(lambda row: row.summary and row.summary.without_counts, null=True),
+    # `row.logged_errors` is a `Section`, which has an `error` instead of a `value` if its query has failed.
     logged_errors=Nested(_LOGGED_ERRORS, "logged_errors.value", null=True),
     truncated=Boolean(lambda row: bool(row.logged_errors.error), help_text="`logged_errors` could not be loaded."),
 )

@@ -2,7 +2,9 @@
 
 django-rest-knox generates, hashes and expires the tokens. A token has the permissions of the user who owns it.
 
-Each function takes the acting `user`, who needs the matching permission on knox's `AuthToken` model, such as
+knox has no field for a token's name, so names are stored in `TokenName` rows.
+
+Each public function takes the acting `user`, who needs the matching permission on knox's `AuthToken` model, such as
 `knox.add_authtoken`. Without that permission, the function raises `PermissionDenied`.
 """
 

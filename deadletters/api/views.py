@@ -3,6 +3,14 @@
 Each method calls a query or a service, and serializes the result. Its `Operation` decorator (see `base`) checks the
 permissions, and passes the parsed query string as `filters` or the validated body as `data`. The docstrings of the
 methods appear in the OpenAPI schema, so they address the API's users.
+
+Unless an operation sets `needs_view=False`, the user needs the view permission in addition to its `permissions`.
+
+Terms:
+
+- A *group* is the set of letters that failed with the same error. A hash of that error is the letters' *fingerprint*.
+- A letter's *disposition* is what an operator has requested for it, such as `hold` or `give_up`.
+- A *receipt* is a consumer's confirmation that it has processed a recovered message.
 """
 
 from dataclasses import dataclass, field
@@ -116,6 +124,8 @@ class LetterDetail(Endpoint):
         letter = detail.get_letter(dead_letter_id)
         group = lookup.get_by_fingerprint(letter.error_fingerprint or "", letter.error_fingerprint_version)
         triage = shapes.get_triage_shape().serialize(letter, group_id=group.pk if group else None)
+        # `get_notices()` supplies the fields `notices` and `new_route`. In `serialize()`, a keyword argument takes the
+        # place of an attribute of the instance.
         return serialize_detail(letter) | triage | shapes.LETTER_RISKS.serialize(letter, **detail.get_notices(letter))
 
     @Operation(id="triage_letter", body=bodies.LetterChanges, response=shapes.TRIAGE_OUTCOME)
@@ -157,7 +167,7 @@ class LetterRecover(Endpoint):
         is 409, and `code` gives the reason.
         """
         recovery = services.recover(dead_letter_id=dead_letter_id, user=request.user, **data)
-        if not recovery.is_sent:  # Raising an exception would roll back the audit entry.
+        if not recovery.is_sent:  # Return the error, because raising it would roll back the attempt's audit entry.
             message = " ".join([_("The letter was not sent."), *recovery.warnings])
             return error_response(HTTPStatus.CONFLICT, recovery.result.value, message)
         return shapes.OUTCOME.serialize(dead_letter_id=dead_letter_id, outcome=recovery.result.value)
@@ -232,7 +242,7 @@ class SubjectNotes(Endpoint):
     @Operation(id="add_subject_note", permissions=CAN_NOTE, body=bodies.NewSubjectNote, response=NOTE, status=CREATED)
     def post(self, request: Request, data: JSON) -> JSON:
         """Add a note to a subject. The subject does not need to have any letters."""
-        _find_subject(data["type"], data["id"])  # Raises if the ID is masked.
+        _find_subject(data["type"], data["id"])  # Raises if the masking rules hide this ID.
         note = services.add_subject_note(
             subject_type=data["type"], subject_id=data["id"], text=data["text"], user=request.user
         )
@@ -370,7 +380,7 @@ class SourceLetters(Endpoint):
         permissions=[REPORT],
         needs_view=False,
         body=bodies.Report,
-        is_body_raw=True,
+        is_body_raw=True,  # The method parses the body itself, so `body` only describes it in the schema.
         response=shapes.REPORT_OUTCOME,
     )
     def post(self, request: Request, source: str) -> JSON:

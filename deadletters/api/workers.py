@@ -1,12 +1,20 @@
 """The API endpoints that the workers of other services (remote sources) call. See `docs/reference/protocol.md`.
 
 - `Records` receives a worker's *records*, which are its reports of failures, receipts and other events.
-- `Claims` leases recoveries to a worker, which sends them to its own broker.
+- `Claims` leases recoveries to a worker, which sends them to its own broker. The worker then reports in an
+  *acknowledgement* record whether it has sent each one. A *receipt* follows when the message has been processed.
 - `Heartbeats` receives a worker's status, and tells the worker whether to claim.
 - `Checks` lets a service test its connection to the dashboard.
 
-The *stand-alone web server* (`deadletters.standalone`) queues and limits these requests before Django sees them. It
-tells the views what it has done through the keys `WAS_QUEUED` and `WAS_REFUSED` in `request.META`.
+Three mechanisms protect the dashboard from overload:
+
+- `admission` limits the concurrent requests of each source, and raises `SourceBusy`.
+- `throttle` limits the request rate of each worker. `throttle.charge()` counts a request, and may raise `TooFrequent`.
+- `pace` and `upload_pace` calculate how long a worker is asked to wait before its next request.
+
+If Deadletters runs as the stand-alone product, its own web server (`deadletters.standalone`) queues and limits these
+requests before Django sees them. That server reports to the views through two keys of `request.META`. `WAS_QUEUED`
+means that it has applied its limits to this request, and `WAS_REFUSED` that it may have refused earlier requests.
 
 Workers call these endpoints constantly, so the requests skip REST framework's serializers. The serializers in this
 module only describe the protocol in the OpenAPI schema. `_parse` and `batches` validate the requests.
@@ -111,8 +119,8 @@ class WorkerOperation(Operation):
         def wrapper(view: Endpoint, request: Request) -> HttpResponse:
             source = request.auth.name
             length = request.headers.get("Content-Length", "")
-            # Limit the threads that read one source's requests, so that the source cannot occupy them all. The
-            # stand-alone web server has already applied its own limit.
+            # Limit the threads that read one source's requests, so that the source cannot occupy them all. Skip this
+            # if the stand-alone web server has already applied its own limit.
             read_limit = nullcontext() if WAS_QUEUED in request.META else admission.limit_reads(source, length)
             with read_limit:
                 body = check_body(view.http_request, ["application/json"], max_bytes=self.get_max_bytes())
@@ -130,23 +138,24 @@ class WorkerEndpoint(Endpoint):
 
     @classmethod
     def as_view(cls, **options: Any) -> Any:
-        # A request must commit in several steps. For example, an upload first commits its acknowledgements, and may
-        # then be refused as "busy". ATOMIC_REQUESTS would roll those acknowledgements back. It would also hold each
-        # step's locks during the next step, which breaks the lock order.
+        # Opt out of ATOMIC_REQUESTS, because a request must commit in several steps. For example, an upload first
+        # commits its acknowledgements, and may then be refused as "busy". A single transaction would roll those
+        # acknowledgements back. It would also hold each step's locks during the next step, which breaks the lock order.
         return transaction.non_atomic_requests(super().as_view(**options))
 
     def perform_authentication(self, request: Request) -> None:
         self.source = request.auth.name
-        # If the workers fall silent, the cause may be that this web server is unreachable. Record a URL that the
-        # dashboard can request later to find that out.
+        # A silent worker must not count as dead if the dashboard itself was unreachable or overloaded. To detect that
+        # it is unreachable, the dashboard later requests the URL that is stored here.
         self.probe_url = request.build_absolute_uri(urljoin(request.path, "../heartbeats/"))
         reception.record_url(self.source, self.probe_url)
-        # The stand-alone web server has had to refuse earlier requests with this token.
+        # Record an overload if the stand-alone web server may have refused earlier requests from this source.
         if request.META.get(WAS_REFUSED):
             reception.record_overload(self.source)
 
     @property
     def is_python_client(self) -> bool:
+        """True if the request comes from `deadletters.client`, and not from another implementation of the protocol."""
         return bool(self.request.headers.get("User-Agent") == versions.USER_AGENT)
 
     def handle_exception(self, exc: Exception) -> HttpResponse:
@@ -174,6 +183,12 @@ class Record(bodies.Report):
     """One report from a worker, such as a failure. The protocol reference lists the fields of each `kind`."""
 
     record_id = CharField(help_text="Unique among the source's records, and the same whenever the record is sent.")
+    # Besides failures, receipts and acknowledgements, there are these kinds:
+    # - retry: A recovered message has failed, and the consumer will try it again at `due_at`.
+    # - refusal: The consumer has discarded a recovered message without running it.
+    # - success: A message that may already have a letter has succeeded without a recovery.
+    # - running: A message is being processed. It becomes a letter if its worker dies.
+    # - ended: Cancels the running record that `running_id` names. `state` says how the message ended.
     kind = ChoiceField(["failure", "receipt", "retry", "refusal", "success", "running", "ended", "acknowledgement"])
     id = CharField(required=False, allow_null=True, help_text="The sender's id for the message.")
     type = CharField(required=False)
@@ -198,6 +213,7 @@ class Record(bodies.Report):
     due_at = serializers.DateTimeField(required=False, help_text="When a recovered message is tried again.")
     running_id = CharField(required=False)
     state = ChoiceField(ENDED_STATES, required=False)
+    # The fields of an acknowledgement.
     claim_id = UUIDField(required=False)
     recovery_id = UUIDField(required=False)
     outcome = ChoiceField(claims.OUTCOMES, required=False)
@@ -256,6 +272,7 @@ class Heartbeat(serializers.Serializer):
     brokers = ListField(child=CharField(), required=False)
     visibility_timeout = IntegerField(required=False, help_text="Seconds until the broker redelivers a lost message.")
     routes = DictField(child=CharField(), required=False, help_text="The queue to which each task is routed.")
+    # The spool is the local directory in which a worker's records wait until the dashboard has stored them.
     spool_id = CharField(required=False, allow_blank=True)
     spooled = IntegerField(required=False)
     refused = IntegerField(required=False)
@@ -276,6 +293,7 @@ class Heartbeat(serializers.Serializer):
     follows_pace = BooleanField(required=False, help_text="The worker reads `heartbeat_seconds`.")
     is_stopped = BooleanField(required=False)
     has_broker = BooleanField(default=True, help_text="If false, the worker is not told to claim.")
+    # The dashboard returns a hash of the fields that rarely change. Later heartbeats can send that hash instead.
     description_id = CharField(required=False, help_text="From the last response, in place of the unchanged fields.")
 
 
@@ -309,24 +327,25 @@ class Records(WorkerEndpoint):
 
         An invalid record is refused without affecting the others. It is safe to send the same records again.
         """
-        throttle.allow_for_upload(source, body)  # Workers may claim more often after reporting on a recovery.
+        # A worker claims more often after it has reported a recovery's result, so such an upload raises the rate limit.
+        throttle.allow_for_upload(source, body)
         # While a source uploads very often, its workers are asked to wait `upload_seconds` between uploads, so that
-        # their batches grow. This *pacing* applies to small uploads that are not urgent. A worker that ignores it is
-        # throttled.
+        # their batches grow. This *pacing* applies only to small uploads that are not urgent, such as a few failures.
         is_paced = batches.is_paced(body)
         if is_paced:
+            # If the workers are being asked to wait, enforce the rate limit of the worker that the upload names.
             if upload_pace.get_upload_seconds(source) and (worker := batches.find_worker(body)):
                 throttle.charge(source, worker, "records")
             upload_pace.count_upload(source)
         was_queued = WAS_QUEUED in self.request.META
         if not was_queued and batches.can_wait(body):
-            # Refuse a non-urgent upload early if the source has too many imports in progress: entering the empty block
-            # then raises `SourceBusy`. Parsing uploads only to refuse them afterwards could use a whole CPU.
+            # This empty block raises `SourceBusy` if the source has too many imports in progress. That refuses a
+            # non-urgent upload before it is parsed. Parsing uploads only to refuse them could use a whole CPU.
             with admission.limit_imports(source):
                 pass
         try:
             texts = batches.split_records(body)
-        except OverflowError as error:
+        except OverflowError as error:  # The upload has too many records or values.
             raise RequestDataTooBig from error
         except json.JSONDecodeError as error:
             raise ParseError(_("The body must be a JSON object: %(error)s") % {"error": error.msg}) from error
@@ -349,13 +368,14 @@ class Claims(WorkerEndpoint):
         """
         types = {"destinations": list, "brokers": list, "limit": int, "has_broker": bool}
         data = _parse(body, ("worker_id", "claim_id"), types, required=("destinations",))
-        if self.is_python_client and "has_broker" not in data:  # Supported versions always send this field.
+        # Every supported version of the Python client sends `has_broker`. Other clients may omit it.
+        if self.is_python_client and "has_broker" not in data:
             raise versions.ClientTooOld
         data = {"brokers": [], "limit": DEFAULT_CLAIM_SIZE, **data}
         if data["limit"] < 1:
             raise ValidationError(_('"limit" must be at least 1'))
         worker_id = data["worker_id"]
-        has_broker = data.pop("has_broker", True)
+        has_broker = data.pop("has_broker", True)  # False while the worker cannot reach its broker.
         throttle.charge(source, worker_id, "claims")
         with statement_timeout(conf().page_timeout_seconds):
             recoveries = claims.claim(source, **data)
@@ -379,7 +399,8 @@ class Heartbeats(WorkerEndpoint):
         """Report that a worker is running. An omitted field keeps its value from the previous heartbeat."""
         status = _parse(body, ("worker_id",), _STATUS_FIELDS)
         throttle.charge(source, status["worker_id"], "heartbeats")
-        if self.is_python_client and "follows_pace" not in status:  # Supported versions always send this field.
+        # Every supported version of the Python client sends `follows_pace`. Other clients may omit it.
+        if self.is_python_client and "follows_pace" not in status:
             with statement_timeout(conf().page_timeout_seconds):
                 versions.report_refusal(source, status.get("name", ""))
             raise versions.ClientTooOld
@@ -433,6 +454,7 @@ def _parse(
         raise ParseError(_("The body must be a JSON object."))
     try:
         fields = read_fields(document, types, required) | {name: read_uuid(document, name) for name in ids}
+        # Only a heartbeat has `routes` and `task_counts`. Check the values inside these two objects.
         if not all(isinstance(queue, str) for queue in fields.get("routes", {}).values()):
             raise ValidationError(_('"routes" must have a string for each task'))
         if fields.get("task_counts"):

@@ -4,6 +4,11 @@ An entry (`OperatorAction`) stores an action code, such as "run_start", and the 
 `before` and `after`. `describe()` turns these into a one-line summary, starting from the text in `ACTIONS`.
 `get_changes()` lists the values field by field.
 
+For example, the action "user_added" with `after={"name": "ann"}` has the label "Add user" and the summary
+"Added the user “ann”".
+
+In this module, an argument named `action` is a whole entry, and `code` is its action code.
+
 Other programs can write to the audit table, so nothing here assumes a known action or a particular JSON shape.
 """
 
@@ -176,7 +181,11 @@ ACTIONS = {
 """`(label, summary)` by action code. A summary's placeholders are filled from the entry's `after` or `before`."""
 
 _CANCELLATION_KEYS = ("withdrawn", "too_late", "has_more")
-"""The keys of `after` that report on an action's attempt to cancel recoveries. `withdrawn` counts the successes."""
+"""The keys of `after` that an action records if it has also tried to cancel recoveries, as a hold does.
+
+`withdrawn` counts the recoveries that were cancelled in time, and `too_late` those that may still run. `has_more` is
+true if further recoveries remained.
+"""
 _ACTIONS_WITH_COUNTS = (
     "bulk_triage",
     "bulk_messages",
@@ -187,6 +196,7 @@ _ACTIONS_WITH_COUNTS = (
     "retire_subscription",
 )
 """The actions whose summary ends with the recorded counts, such as "3 letters"."""
+# Labels for the keys of `before` and `after`. Any other key gets its label from `get_label()`.
 _FIELD_LABELS = {
     "operator_disposition": gettext_lazy("requested"),
     "fixed_in_generation": gettext_lazy("resolved in build"),
@@ -207,6 +217,7 @@ _FIELD_LABELS = {
     "grace_hours": gettext_lazy("hours until older tokens expire"),
     "muted_until_count": gettext_lazy("muted until letter count"),  # Only in old entries.
 }
+# The keys whose values are model choices. Such a value is shown as the label of its choice.
 _FIELD_CHOICES: dict[str, type[Choices]] = {
     "operator_disposition": Disposition,
     "recovery_status": RecoveryStatus,
@@ -259,18 +270,21 @@ def describe(action: OperatorAction) -> str:
 
     summary = _get_summary_format(code, before, after) % _get_summary_values(code, before, after)
 
-    if _has_repeat_mode(before) != _has_repeat_mode(after):  # A policy was switched to or from `PolicyMode.REPEAT`.
+    # Point out when a recovery policy starts or stops repeating tasks that may already have done their work.
+    if _has_repeat_mode(before) != _has_repeat_mode(after):
         summary = _describe_repeat_mode(summary, before, after)
-    if code in ("edit", "restore"):
+    if code in ("edit", "restore"):  # Both actions change the version of a letter's payload.
         versions = {"summary": summary, "old": before.get("version"), "new": after.get("version")}
         return _("%(summary)s: version %(old)s → %(new)s") % versions
-    if code in _ACTIONS_WITH_COUNTS or "withdrawn" in after:
+    if code in _ACTIONS_WITH_COUNTS or "withdrawn" in after:  # An action that cancels recoveries has counts too.
         return ", ".join([summary, *_format_counts(after)])
     return summary
 
 
 def _describe_triage(action: OperatorAction, after: Mapping[str, Any]) -> str:
-    # `operator_disposition` is the operator's request, such as "hold". It is redundant next to the resulting status.
+    """Summarize a "triage" entry by listing its changed fields, followed by any counts of cancelled recoveries."""
+    # `operator_disposition` is the operator's request, such as "hold", and `recovery_status` is the resulting status.
+    # If both were recorded, show only the status.
     hidden = (*_CANCELLATION_KEYS, "operator_disposition") if "recovery_status" in after else _CANCELLATION_KEYS
     changes = [f"{change.label}: {change.before or '–'} → {change.after}" for change in get_changes(action, hidden)]
     summary = _("Changed %(changes)s") % {"changes": ", ".join(changes)} if changes else _("Repeated the request")
@@ -307,11 +321,13 @@ def _get_summary_format(code: str, before: Mapping[str, Any], after: Mapping[str
             return _("Tried to recover: %(outcome)s")
         case "stop" if after.get("outcome") == "revoked":
             return _("Stopped the message and revoked its current attempt")
+        # A subscription to a message type belongs either to a perspective (a query table that events keep up to date)
+        # or to a hook. Without `type`, a whole perspective was retired, which the text in `ACTIONS` covers.
         case "retire_subscription" if after.get("type"):
             if after.get("perspective"):
                 return _("Retired %(type)s for %(perspective)s")
             return _("Retired the hook for %(type)s")
-        case "export" if after.get("filter"):
+        case "export" if after.get("filter"):  # A list was exported, and not a single letter.
             return _("Exported %(filter)s as %(format)s")
         case "policy_moved" if "above" in after:
             return _("Moved the policy “%(name)s” above “%(above)s”")
@@ -331,9 +347,11 @@ def _get_summary_values(code: str, before: Mapping[str, Any], after: Mapping[str
     values = defaultdict(str, {name: str(value) for name, value in recorded.items() if value is not None})
     for name in ("outcome", "action", "kind"):
         values[name] = get_label(values[name])
-    if code == "bulk_messages":
+    if code == "bulk_messages":  # Here the recorded "action" is itself a key of `ACTIONS`, such as "run_now".
         values["action"] = get_action_label(str(recorded.get("action")))
-    # A pause applies to a whole queue ("Inbox"), or to a part of it ("type shop.Pay (Inbox)").
+    # Build `pause_target`, which only the summaries of pauses use. A pause of a whole queue has only a `source`, and is
+    # shown as "Inbox". A narrower pause also has a `kind` and a `value`, and is shown as "type shop.Pay (Inbox)".
+    # `SHORT_NAMES` maps the stored name of a built-in queue to a readable one, such as "wh_inbox" to "inbox".
     source = get_title(SHORT_NAMES[values["source"]]) if values["source"] in SHORT_NAMES else values["source"]
     values["pause_target"] = f"{values['kind']} {values['value']} ({source})" if values["value"] else source
     if values["sources"] == "*":

@@ -7,6 +7,11 @@ later be erased. Each entry is therefore stored in two parts:
 
 - The *fixed* part is in the entry itself. It holds codes, times and numbers.
 - The *erasable* part is in an `AuditText` row. It holds the comment and any other text.
+
+The model's manager merges the two parts, so queries can read `before`, `after` and `reason` as if they were columns.
+
+A user's permission can be limited to the letters of some sources (see `base.source_permissions`). The `authorize…()`
+functions differ in how they check that limit.
 """
 
 import json
@@ -145,8 +150,8 @@ def record(
         actor: The user who acted, as returned by `authorize()`.
         action: A code such as "recover", which `descriptions` turns into text.
         dead_letter_id, group_id, run_id, message_id: The objects that the action affected.
-        before, after: The old and new values, which must be JSON-serializable. An erasure of personal data cannot
-            remove their keys, so a key must not come from a user or a message.
+        before, after: The old and new values, which must be JSON-serializable. Their keys can never be erased, so do
+            not use text from a user or a message as a key.
         reason: The user's comment. Secrets in it are masked.
     """
     targets = {"dead_letter_id": dead_letter_id, "group_id": group_id, "run_id": run_id, "message_id": message_id}
@@ -216,9 +221,9 @@ def record_denied(request: HttpRequest) -> None:
 
 
 def record_refusal(*, actor: Actor, action: str, after: Mapping[str, Any] | None = None) -> None:
-    """Audit a refused request, such as a failed sign-in, with a rate limit so that a client cannot fill the log.
+    """Audit a refused request, such as a failed sign-in.
 
-    Two limits apply to each actor and action within `DENIAL_WINDOW`:
+    So that a client cannot fill the log, two limits apply to each actor and action within `DENIAL_WINDOW`:
 
     - At most `MAX_DENIALS` entries are written, and the last one is marked with `limit_reached`. Concurrent requests
       can exceed this limit.
@@ -241,7 +246,10 @@ def record_refusal(*, actor: Actor, action: str, after: Mapping[str, Any] | None
 
 
 def _describe_client() -> dict[str, Any]:
-    """Return the IP address and API token of the request given to `attribute_to()`, as columns of an entry."""
+    """Return the current request's IP address and API token, as `{column: value}` for an entry.
+
+    Outside an `attribute_to()` block, there is no current request and the values are empty.
+    """
     request = _current_request.get()
     token_id = getattr(getattr(request, "auth", None), "token_key", "")  # REST framework sets `auth`.
     name = None

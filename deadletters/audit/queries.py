@@ -43,6 +43,7 @@ _TARGET_COLUMNS = {"letter": "dead_letter_id", "group": "group_id", "run": "run_
 # An entry is stored in a fixed and an erasable part (see `log`). The model's manager merges the two into `before`,
 # `after` and `reason`, so the `fixed_` columns need not be loaded.
 _LOADED_COLUMNS = [field.attname for field in OperatorAction._meta.fields if not field.name.startswith("fixed_")]
+# Maps a built-in queue's table to its name in URLs, such as "wh_inbox" to "inbox". The source "broker" is not a queue.
 _QUEUE_NAMES = {table: name for name, table in SOURCES.items() if name != "broker"}
 
 
@@ -52,9 +53,9 @@ class AuditEntry:
 
     Attributes:
         action: The stored row. Its IP address and API token are empty if the user may not see them.
-        before, after: The old and new values as unmasked JSON text. Text longer than `MAX_JSON_LENGTH` has been cut
-            off. The parsed values are in `action.before` and `action.after`, which are None if the JSON is too long or
-            too deeply nested.
+        before, after: The old and new values as unmasked JSON *text*, cut off after `MAX_JSON_LENGTH` + 1 characters.
+            In contrast, `action.before` and `action.after` are the *parsed* values. Those are None if the JSON is too
+            long or too deeply nested.
         letter, group, run: The objects that the action affected, if they still exist. `with_targets()` sets them.
     """
 
@@ -71,7 +72,7 @@ class AuditEntry:
 
     @property
     def run_group(self) -> FailureGroup | None:
-        """The entry's group, if the entry also refers to a recovery run for that group. Otherwise None."""
+        """The entry's group, if the entry also refers to a run that recovers this group. Otherwise None."""
         return self.group if self.run and self.run.group_id == self.action.group_id else None
 
     @property
@@ -183,6 +184,13 @@ def _filter_visible(actions: QuerySet[OperatorAction], user: Any) -> QuerySet[Op
 
 
 def _filter_actions(filters: AuditFilter, user: Any, now: datetime) -> QuerySet[Any]:
+    """Return the entries that match `filters` and that the user may see.
+
+    The indexed filters apply first. The other filters then examine only the newest `SCAN_LIMIT` of those matches.
+
+    The search text `filters.q` has two meanings. If it is a UUID (`filters.exact_id`), it selects the entries about
+    that target, by index. Any other text is searched for in the comments.
+    """
     actions: QuerySet[Any] = _filter_by_indexes(filters, user, now)
     if condition := _get_unindexed_condition(filters):
         recent_ids = actions.order_by(*_NEWEST_FIRST).values("id")[:SCAN_LIMIT]
@@ -227,12 +235,12 @@ def _filter_by_indexes(filters: AuditFilter, user: Any, now: datetime) -> QueryS
 def _get_unindexed_condition(filters: AuditFilter) -> Q:
     """Return the condition for the filters that no index supports, or an empty `Q` if none of them is set."""
     condition = Q()
-    if filters.target == "other":
+    if filters.target == "other":  # The entries without a target, such as changes to policies.
         condition &= Q(dead_letter_id=None, group_id=None, run_id=None, message_id=None)
     elif filters.target:
         condition &= Q(**{f"{_TARGET_COLUMNS[filters.target]}__isnull": False})
     if filters.q and not filters.exact_id:
-        condition &= ~Q(reason="")  # `_filter_actions()` compares the text.
+        condition &= ~Q(reason="")  # Require only a comment here. `_filter_actions()` searches its text.
     return condition
 
 
@@ -243,6 +251,7 @@ def _load_entries(
     if after is not None:
         # The redundant `at__lte` gives PostgreSQL a bound for the index scan.
         actions = actions.filter(Q(at=after.at, id__lt=after.position) | Q(at__lt=after.at), at__lte=after.at)
+    # The one extra character lets `_parse_values()` see that a value has been cut off.
     excerpts = [Left(Cast(name, TextField()), MAX_JSON_LENGTH + 1) for name in ("before", "after")]
     rows = actions.order_by(*_NEWEST_FIRST).values_list(*excerpts, "reason", "erased_at", *_LOADED_COLUMNS)
     entries = []
@@ -250,6 +259,7 @@ def _load_entries(
         action = OperatorAction(**dict(zip(_LOADED_COLUMNS, values, strict=True)))
         action.before, action.after = _parse_values(before_text), _parse_values(after_text)
         action.reason, action.erased_at = reason, erased_at
+        # Hide the IP addresses and API tokens of other users.
         if action.actor_id != str(user.pk) and not user.has_perm(AUDIT_ACCOUNTS):
             action.ip_address, action.token_id, action.token_name = None, "", ""
         entries.append(AuditEntry(action=action, before=before_text, after=after_text))

@@ -2,8 +2,9 @@
 
 A code is an identifier such as "given_up". URLs, filters and database rows hold the code, never its label.
 
-If a code is the value of a model choice, such as a `RunState`, `get_label()` returns the label of that choice. In any
-other code, it replaces underscores with spaces. The result is translated if `_OTHER_CODES` lists it.
+If a code is the value of a model choice, such as a `RunState`, `get_label()` returns the label of that choice. For any
+other code, it uses the word in `_RENAMED`, or else replaces underscores with spaces. That label is translated if
+`_OTHER_CODES` lists it.
 """
 
 from collections.abc import Mapping

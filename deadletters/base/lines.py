@@ -20,8 +20,8 @@ MAX_EXPANSION = 20
 _VALUE_COST = 16
 """The extra cost of each JSON value, in bytes.
 
-In the worst case, every byte counts as a value, and a line costs 17 times its length. That factor must stay below
-`MAX_EXPANSION`, which is meant to reject only compressed files.
+In the worst case, every byte counts as a value, so a line costs 1 + 16 = 17 times its length. That factor must stay
+below `MAX_EXPANSION`, or the limit for decompression bombs could also reject an uncompressed file.
 """
 _MAX_BLANK_LINES = 10_000
 """The most blank lines in a row. The cost limit applies to each line, so it would not stop a bomb of empty lines."""

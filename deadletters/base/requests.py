@@ -90,7 +90,7 @@ def check_body(request: HttpRequest, content_types: Collection[str], *, max_byte
         length = int(request.META.get("CONTENT_LENGTH") or 0)
         body = _read_body(request, length, max_bytes)
         was_ignored_by_django = not body and _has_unread_body(request)
-    except RawPostDataException as error:
+    except RawPostDataException as error:  # Other code has already read the request's stream.
         if request.content_type != MULTIPART:
             raise _malformed_body() from error
         # A middleware has parsed the form. Django has discarded the bytes, and does not say whether they were complete.
@@ -103,7 +103,7 @@ def check_body(request: HttpRequest, content_types: Collection[str], *, max_byte
     if was_ignored_by_django or is_multipart_without_length:
         message = _("Send the body with a Content-Length header, and not in chunks.")
         raise UnreadableBody(HTTPStatus.LENGTH_REQUIRED, "length_required", message)
-    if not 0 <= length <= len(body):
+    if not 0 <= length <= len(body):  # Content-Length is negative, or fewer bytes arrived than it announced.
         raise _malformed_body()
     if not body:
         return body
@@ -130,6 +130,7 @@ def _check_form(request: HttpRequest, body: bytes) -> None:
     """Refuse a malformed form. Django's form parsers skip what they do not understand."""
     if request.content_type == MULTIPART:
         boundary = (request.content_params or {}).get("boundary", "")
+        # A complete multipart body ends with its closing boundary.
         if not body.rstrip().endswith(f"--{boundary}--".encode(errors="replace")):
             raise _malformed_body()
     elif request.content_type == URLENCODED:
@@ -155,11 +156,12 @@ def _has_unread_body(request: HttpRequest) -> bool:
     without that header.
     """
     stream = request.META.get("wsgi.input")
-    if stream is None:
+    if stream is None:  # Not a WSGI request.
         return False
     if "Transfer-Encoding" in request.headers:
         return True
     # An HTTP/2 body needs neither Content-Length nor Transfer-Encoding, so try to read a byte. In HTTP/1, that read
-    # could block until the client's next request. It is safe if the server ends the stream (`wsgi.input_terminated`).
+    # could block until the client's next request. There, try it only if the server promises to end the stream after the
+    # body (`wsgi.input_terminated`).
     is_http2_or_later = not request.META.get("SERVER_PROTOCOL", "HTTP/1").startswith("HTTP/1")
     return bool((is_http2_or_later or request.META.get("wsgi.input_terminated")) and stream.read(1))

@@ -29,7 +29,7 @@ from queues.masking.text import mask_and_truncate
 
 MAX_LISTED_SOURCES = 10
 SAMPLE_SIZE = 100
-"""The number of letters per queryset that `explain_selection_refusal()` reads, to name their sources in its message."""
+"""How many letters of each queryset `explain_selection_refusal()` reads to find the source names for its message."""
 
 
 @dataclass(frozen=True)
@@ -91,7 +91,7 @@ def combine_sources(first: list[str] | None, second: list[str] | None) -> list[s
 
 
 def explain_refusal(user: Any, permission: str, sources: Iterable[str] | None) -> str:
-    """Return an error message if a source limit keeps the user from acting on any of `sources`. Otherwise return "".
+    """Return an error message if at least one of `sources` is outside the user's source limit. Otherwise return "".
 
     Pass None as `sources` for an action that affects every source.
 
@@ -149,6 +149,7 @@ def _get_limits(user: Any) -> Mapping[str, frozenset[str]]:
 
 
 def _load_limits(user: Any) -> Mapping[str, frozenset[str]]:
+    """Return `{permission: allowed sources}` for each permission that the user has only through limited groups."""
     # The limits and the groups are read in two queries, because a router may keep them in different databases.
     sources_by_group = dict(SourceLimit.objects.values_list("auth_group_id", "sources"))
     if not sources_by_group:
@@ -175,8 +176,8 @@ def _is_granted_without_groups(user: Any, permission: str) -> bool:
     for backend in get_backends():
         if permission in getattr(backend, "get_user_permissions", lambda _user: ())(user):
             return True
-        # Some backends implement only `has_perm()`, which does not say where a permission comes from. Treat its answer
-        # as a direct grant if the backend does not list the permission among those of the user's groups.
+        # Some backends implement only `has_perm()`, which does not say where a permission comes from. If `has_perm()`
+        # grants a permission that the backend does not list as a group permission, count it as granted to the user.
         if permission not in getattr(backend, "get_group_permissions", lambda _user: ())(user):
             try:
                 if hasattr(backend, "has_perm") and backend.has_perm(user, permission, None):

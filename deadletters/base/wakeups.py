@@ -17,7 +17,7 @@ from queues.workers.wakeups import Wakeup
 DISPATCHER = Wakeup(task="deadletters.dispatch_runs", role="recovery")
 SCHEDULER = Wakeup(task="deadletters.recover_due", role="recovery")
 APPLY_CHANGES = "apply changes"
-"""The name of a periodic job (see `deadletters.periodic_work`). `wake_scheduler()` makes the job run early."""
+"""The name of the periodic job that applies policy changes and starts the recoveries that operators have requested."""
 
 
 def wake_dispatcher() -> None:
@@ -26,7 +26,7 @@ def wake_dispatcher() -> None:
 
 
 def wake_dispatcher_after(seconds: float) -> None:
-    """Start the Celery task that sends the letters of recovery runs, with a delay such as the wait for a rate limit."""
+    """Start the dispatcher `seconds` after the transaction commits, for example to wait for a rate limit."""
     wakeups.send_on_commit(replace(DISPATCHER, delay_seconds=seconds))
 
 
@@ -35,5 +35,6 @@ def wake_scheduler() -> None:
 
     The task applies pending policy changes, and starts the recoveries that operators have requested.
     """
+    # The scheduler task runs only the periodic jobs that are due, so make this job due first.
     transaction.on_commit(lambda: periodic.make_due(APPLY_CHANGES), robust=True)
     wakeups.send_on_commit(SCHEDULER)

@@ -55,7 +55,8 @@ SELECT type, count(*)
 # - statuses: The status of each matching letter.
 # - latest_id: The letter that failed last. Letters with `affects_subjects` take precedence.
 # - total: The number of subjects on all pages.
-# The last WHERE clause skips the rows up to the cursor, which is a pair of `n` and `sort_key`.
+# The inner WHERE clause applies the optional filter by subject type. The outer one skips the rows up to the cursor,
+# which is a pair of `n` and `sort_key`. It negates `n`, because `n` is sorted descending and `sort_key` ascending.
 _LIST = f"""
 SELECT * FROM (
        SELECT count(*) FILTER (WHERE l.status = {RecoveryStatus.PENDING}) AS n,
@@ -177,9 +178,11 @@ def _query_letters(
     it is repeated with only the newest `SAMPLE_SIZE` letters. If `seconds` is 0, only that sample is read.
     """
     in_run = Q(pk__in=_select_run_items(filters).values("dead_letter_id")) if filters.run else Q()
+    # A text search can miss letters that are not indexed yet, or whose payload is hidden.
     caveats = [str(omission.label) for omission in listing.find_omissions(filters, now)]
     version = load_rules().version
     # Subject rules extract subjects from letters. A background scan applies changed rules to the existing letters.
+    # A letter is *unseen* until the scan has tried this `version` of the rules on it.
     if scan.list_unseen(version, 1):
         caveats.append(_("The subject rules have not been applied to every letter yet."))
 
@@ -224,10 +227,12 @@ def _affects_subjects(filters: AffectedFilter) -> Expression:
 def _find_gaps(filters: AffectedFilter, querysets: Sequence[QuerySet[DeadLetter]], rules_version: str) -> list[str]:
     """Return sentences that say why subjects may be missing, even though every matching letter was read."""
     gaps = []
+    # If the subject rules fail on a letter, its `subjects_version` gets the suffix `scan.FAILED`.
     failed = LetterSearchEntry.objects.filter(subjects_version=rules_version + scan.FAILED).values("pk")
     affects_subjects = _affects_subjects(filters)
     if failed.exists() and any(letters.filter(affects_subjects, pk__in=failed).exists() for letters in querysets):
         gaps.append(_("A subject rule has failed on some letters."))
+    # If the filter names a run, look for items whose letter has been deleted, along with its subjects.
     deleted = _select_run_items(filters).filter(~Exists(DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"))))
     if filters.unrecovered:
         deleted = deleted.exclude(state=ItemState.RECOVERED)

@@ -53,6 +53,7 @@ def suggest_values(key: str, term: str) -> Sequence[str]:
             # The built-in sources are fixed choices of the filter, so only external ones are added here.
             values = [source for source in list_sources() if source not in SOURCES]
         case "subject":
+            # Suggest only the types of subject, such as "order:", that have open letters. `n` is the number of letters.
             subjects = SubjectCount.objects.filter(recovery_status=RecoveryStatus.PENDING, n__gt=0).order_by("-n")
             values = [f"{subject_type}:" for subject_type in subjects.values_list("type", flat=True)[:SAMPLE_SIZE]]
     return rank_matches(values, term)

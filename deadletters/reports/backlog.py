@@ -35,6 +35,7 @@ MAX_RECOVERIES = 10_000
 # - `group_count` is the number of groups of that kind before the limit is applied.
 # - Ordering by `last_seen_at < since` puts the groups that failed recently first, because false sorts before true.
 # - 'set_aside' is the stored value of `DecisionKind.SUSPENDED` (held, muted or paused), which is in neither list.
+# - `is_enabled` says whether automatic recovery is switched on.
 _UNFINISHED_SQL = """
 SELECT *
   FROM (SELECT *, count(*) OVER (PARTITION BY kind) AS group_count, row_number() OVER (
@@ -151,6 +152,7 @@ def get_backlog(
     groups = {group.pk: group for group in lookup.get_groups_with_notes(group_ids)}
     types = group_types.list_types(group_ids, source=source or "")
     letter_counts = counts.count_by_group(group_ids)
+    # With a source, a group is unread only if it has appeared or regressed in that source.
     if source and previous_visit:
         changes = sources.get_changes(source, previous_visit, limit=len(groups), group_ids=group_ids)
         unread = {*changes.new, *changes.regressed}

@@ -154,9 +154,9 @@ def get_report(filters: LetterFilter, *, now: datetime) -> AttributeComparison:
     if report.is_too_small:
         return report
 
-    # The baseline must leave out the letters in `querysets`. Widen those to every status first. For example, if the
-    # filter selects a group's open letters, the group's recovered letters failed for the same reason and are no
-    # contrast. A filter that has only a status is not widened, because it would then match every letter.
+    # From here on, `querysets` holds the letters that must stay out of the baseline. It ignores the filter's status:
+    # if the filter selects a group's open letters, the group's recovered letters failed for the same reason.
+    # A filter that has only a status keeps it, because an empty filter would leave no letters for the baseline.
     if filters.status and len(filters.terms) > 1:
         querysets = listing.get_querysets(replace(filters, status=""), now)
     # Draw the baseline from letters of the sample's type. If there are too few, use letters of other types.
@@ -212,9 +212,11 @@ def compare(
         # Whether a field is present is compared only within one message type, and never for builds and subjects.
         if not has_value and (not is_same_type or field in ("build", "subject")):
             continue
+        # With other message types, compare only with the baseline letters that have this field.
         baseline_total = len(baseline) if is_same_type else baseline_counts[field]
         finding = CommonAttribute(attribute=attribute, count=count, total=len(sample))
         if baseline_total < MIN_BASELINE_SIZE:
+            # The baseline is too small for a test. Report the attribute only if nearly the whole sample has it.
             if finding.share >= MIN_SHARED:
                 shared.append(finding)
         # An attribute that very few letters have is not tested.
@@ -249,10 +251,10 @@ def _count_attributes(
 
 
 def _prefer_arguments(findings: list[CommonAttribute]) -> list[CommonAttribute]:
-    """Drop each finding about a task's raw payload that duplicates a finding about a named argument.
+    """Remove duplicate findings about a task's arguments.
 
-    A task's argument appears twice, for example as `arguments.order_id=42` and as `payload.kwargs.order_id=42`. Two
-    findings count as duplicates if they have the same value and the same counts.
+    An argument appears twice, for example as `arguments.order_id=42` and as `payload.kwargs.order_id=42`. If both
+    findings have the same value and the same counts, only the `arguments.` finding is kept.
     """
     named = {(row.value, row.count, row.baseline_count) for row in findings if row.field.startswith("arguments.")}
     return [
@@ -285,10 +287,13 @@ def _load_attributes(letter_ids: Sequence[UUID]) -> list[set[str]]:
     out. The letter's build and subjects are added as attributes, except for values that contain a secret.
     """
     letters = DeadLetter.objects.filter(pk__in=letter_ids)
-    # A letter whose payload is hidden altogether can still be compared by its headers, build and subjects.
+    # Leave out a letter that is partly hidden or too large (`is_incomplete`). The exception is a letter whose payload
+    # is hidden altogether (`payload` is ""), which can still be compared by its headers, build and subjects.
     entries = get_current_entries().filter(Q(is_incomplete=False) | Q(payload=""), pk__in=letter_ids)
+    # `ROOTS` are the bare attributes "payload" and "header", which only show that those parts were indexed.
     by_letter = {pk: set(attributes or ()) - ROOTS for pk, attributes in entries.values_list("pk", "attributes")}
     field_values = [(pk, "build", build) for pk, build in letters.values_list("pk", "generation")]
+    # `IS_AMONG_FIRST` limits the number of subjects that are read for each letter.
     subjects = DeadLetterSubject.objects.filter(IS_AMONG_FIRST, dead_letter__in=letter_ids)
     field_values += [
         (pk, "subject", f"{subject_type}:{subject_id}")

@@ -4,7 +4,8 @@ A fleet can be large, so the database groups the workers and returns at most `MA
 exception is a user's search for a worker, which loads every worker's name.
 
 A worker's *spool* is the directory in which its failure records wait until the dashboard has stored them. `spooled` is
-the number of waiting records.
+the number of waiting records. `refused` counts the records that the dashboard has refused, and `dropped` those that
+were lost because the spool was full. A worker is *live* if it has sent a heartbeat recently and has not shut down.
 """
 
 from collections import defaultdict
@@ -32,7 +33,8 @@ each source. Workers with identical arrays are combined first, so their elements
 # Counts the live workers by source, build and queue. `destinations` is the array of a worker's queues. The steps are:
 # - alike: Combines the workers that have the same build and queues. Celery's `worker_direct` setting gives each worker
 #   a private queue, "NAME.dq2", which is renamed to "*.dq2" so that such workers can be combined too. Workers with
-#   waiting records are combined only if they share a spool, so that each spool's records can be counted once.
+#   waiting records are combined only if they share a spool, so that each spool's records can be counted once. A worker
+#   without a `spool_id` is assumed to have a spool of its own.
 # - counted: Chooses the arrays to unnest (`is_expanded`), shortest first, up to `MAX_EXPANDED` queues in total.
 # - spools: Makes one row for each queue and spool. Workers whose array is not unnested get the queue "". Workers that
 #   share a spool report the same records, so `spooled` is their maximum and not their sum.
@@ -148,6 +150,7 @@ def _list_workers(sources: Sequence[str], search: str) -> QuerySet[SourceWorker]
         number = Window(RowNumber(), partition_by="source", order_by=[distance, "-is_live", "-spooled", "name", "-pk"])
     else:
         condition = HAS_UNSENT_RECORDS | HAS_WARNINGS
+        # Most dropped records first. Then workers that are gone come before live workers, because False sorts first.
         order = ["-dropped", "is_live", "-refused", "-warnings__len", "name", "-pk"]
         number = Window(RowNumber(), partition_by="source", order_by=order)
     return (

@@ -3,6 +3,9 @@
 A periodic job (see `queues.maintenance.periodic`) is overdue if it has not succeeded when it should have. Normally,
 Celery beat sends a regular task called the *tick*, and the worker that receives the tick starts the jobs that are due.
 Without Celery, cron can run `dead_letters run-scheduled` instead. `OverdueCause` lists the ways in which this can fail.
+
+Each job has a `DueWork` row, which records its last start, success and error. While a worker runs the job, it holds a
+*lease* on that row. If the lease expires, the run counts as *interrupted*.
 """
 
 from collections import defaultdict
@@ -125,16 +128,19 @@ class Health:
     """
 
     def __init__(self) -> None:
-        # A job's `is_needed` is an SQL condition that says whether it has work, and `get_states` evaluates it. Remove
-        # these conditions, so that `get_states` reads only the small `DueWork` table, which has one row for each job.
+        # `get_states` reads the jobs' `DueWork` rows. It also evaluates each job's `is_needed`, an SQL condition that
+        # says whether the job has work. Remove those conditions, because they would read other tables.
         jobs = [replace(job, is_needed=None) for job in periodic.get_periodic_jobs()]
-        # Every page also asks whether a source is behind and whether recovery is paused. To save two queries, let
-        # `get_states` answer both questions: attach them as the `is_needed` of two arbitrary jobs.
+        # To save two queries on every page, let `get_states` also answer two questions that are not about jobs. Each
+        # question is passed as the `is_needed` of an arbitrary job:
+        # - `behind_job`: Are any source's failure reports delayed? Such a source is *behind*.
+        # - `paused_job`: Is recovery paused?
         behind_job = replace(jobs[0], is_needed=lambda: models.Q(models.Exists(Reception.objects.behind())))
         paused_job = replace(jobs[1], is_needed=lambda: models.Q(models.Exists(get_recovery_pauses())))
         jobs[:2] = [behind_job, paused_job]
         states = periodic.get_states(jobs)
         is_needed_by_name = {state.job.name: state.is_needed for state in states}
+        # A job without a row gives no answer. Then assume that no source is behind, and let `recovery_pauses` query.
         self._is_behind = is_needed_by_name.get(behind_job.name, False)
         self._may_be_paused = is_needed_by_name.get(paused_job.name, True)
 
@@ -147,6 +153,7 @@ class Health:
                 states.append(
                     periodic.PeriodicJobState(job=job, row=row, now=self.now, is_needed=False, timetable=None)
                 )
+        # A job's `entry` is the Celery beat entry that schedules it, if it has one.
         self.is_recovery_enabled = all(state.is_enabled for state in states if state.job.entry == RECOVERY_SCHEDULE)
         self.has_ever_run = any(state.row.started_at or state.row.succeeded_at for state in states)
         # If no job has ever run, there is no sign that the installation works, so it gets no grace period.
@@ -154,7 +161,7 @@ class Health:
         self.overdue = [state for state in states if state.overdue > grace]
 
     def get_delay(self, activity: Activity) -> timedelta:
-        """Return how late the activity's most overdue job is. Return zero if no job is later than `get_grace()`."""
+        """Return how late the activity's most overdue job is. Return zero if none of its jobs is in `overdue`."""
         delays = (state.overdue for state in self.overdue if get_activity(state.job) == activity)
         return max(delays, default=timedelta(0))
 
@@ -196,21 +203,24 @@ class Health:
     def _find_cause(self, state: periodic.PeriodicJobState) -> tuple[OverdueCause, str]:
         """Return why a job is overdue, and the text for `Problem.detail`."""
         row = state.row
-        cutoff = self.now - get_grace()
+        cutoff = self.now - get_grace()  # The start of the grace period.
         if state.is_running and row.started_at and row.started_at < cutoff:
             return OverdueCause.HANGING, ""
-        # Blame the last run only if the job could not have been retried before `cutoff`, because it was still leased or
-        # not due yet. Otherwise a worker should have started the job again by now, and the problem is that none has.
+        # A job can start again once its lease has expired and it is due. `max(...)` is that time.
+        # - If it is after `cutoff`, the workers are not late yet, so look for a problem in the last run.
+        # - If it is earlier, a worker should have started the job again by now, so find out why none has.
         if row.started_at and max(row.lease_expiry or cutoff, state.due_at or cutoff) > cutoff:
             if state.interruptions:
                 return OverdueCause.INTERRUPTED, ""
             if row.error:
+                # The jobs in `progress.JOBS` are checks, which report that something is stuck by raising an error.
                 cause = OverdueCause.STALLED if state.job in progress.JOBS else OverdueCause.FAILING
                 return cause, row.error
         return self._explain_not_started(state)
 
     def _explain_not_started(self, state: periodic.PeriodicJobState) -> tuple[OverdueCause, str]:
         """Return why no worker has started a job, and the text for `Problem.detail`."""
+        # A job's `role` names the Celery queue whose workers run it. For a job without a role, check the tick's queue.
         queue = conf().get_celery_queue(state.job.role or schedule.get_tick().role)
         consumers = [worker for worker in self._workers if queue in worker["celery_queues"]]
         if not consumers:
@@ -224,8 +234,8 @@ class Health:
             return OverdueCause.TICK_DISABLED, schedule.get_tick().name
         if all(worker["is_busy"] or not worker["has_broker"] for worker in consumers):
             return OverdueCause.BUSY, queue
-        # A tick counts as recent within half the grace period. Not every tick is recorded, so allow for the last
-        # recorded tick being up to `TICK_PRECISION` older than the real one.
+        # A tick is recent if it arrived within half the grace period. Not every tick is recorded, so `_last_tick` can
+        # be out of date by up to `TICK_PRECISION`.
         has_recent_tick = self._last_tick and self._last_tick > self.now - get_grace() / 2 - ticks.TICK_PRECISION
         cause = OverdueCause.NOT_STARTED if has_recent_tick else OverdueCause.NO_BEAT
         return cause, queue

@@ -29,11 +29,16 @@ from queues.masking.text import mask_text
 
 MAX_LISTED_TASKS = 20
 
-# One row for each source. The subquery `o` reads the workers' `logged_errors` option:
-# - workers: One worker for each distinct value of the option. It considers the live workers, and also the newest worker
-#   in case none is live.
-# - patterns: Their [pattern, value] pairs. The newest worker's pairs come first, in their original order.
-# - has_old_clients: Only clients that predate `logged_errors` report `fail_on_logged_exception`.
+# Returns one row for each remote source (a service that reports over HTTP) and each name in `connectors`.
+#
+# The subquery `o` merges the `logged_errors` options of the source's workers, which may differ from each other. A
+# higher worker `id` means a newer worker, and workers with the same option have the same `patterns_hash`.
+# - workers: The newest worker for each distinct option. It is chosen from the live workers and the source's newest
+#   worker, which is included so that there is a result even if no worker is live.
+# - patterns: The distinct [pattern, value] pairs of the `MAX_VARIANTS` newest options. The newest worker's pairs come
+#   first, in their original order (`n`). Each older worker then adds the pairs that are not listed yet.
+# - has_old_clients: True if a worker reports `fail_on_logged_exception`, the option that preceded `logged_errors`.
+#
 # The subquery `t` finds the tasks that most often logged an error and returned. Its result is three parallel arrays,
 # which are NULL if there are no such tasks.
 _SOURCES_SQL = f"""
@@ -73,7 +78,7 @@ SELECT s.name AS source, o.*, t.*
 class LoggingTask(NamedTuple):
     """A Celery task that has logged an error and then returned normally.
 
-    `task` is its unmasked name. `returns` is how often that has happened within the `RETENTION` period.
+    `task` is its unmasked name. `returns` counts its runs within the `RETENTION` period that ended this way.
     """
 
     task: str
@@ -98,8 +103,10 @@ class LoggedErrors:
     Attributes:
         option: The workers' `logged_errors` options, merged. Where they differ, the newest worker takes precedence.
         has_old_clients: Some workers have an old version of the client, which does not accept `logged_errors`.
-        has_more_patterns: The workers have over `MAX_VARIANTS` different options, so `option` is incomplete.
-        counts: The tasks whose logged errors got no letters, most frequent first.
+        has_more_patterns: `option` may be incomplete, because the workers have over `MAX_VARIANTS` different
+            `logged_errors` options. Only the newest of them are merged.
+        counts: The tasks whose logged errors got no letters, most frequent first. Unlike `undecided_tasks`, this
+            includes the tasks that match a pattern, such as those that were opted out.
     """
 
     source: str
@@ -119,6 +126,7 @@ class LoggedErrors:
 
     @property
     def tasks(self) -> list[LoggingTask]:
+        """The undecided tasks that are listed. `more_tasks` counts the rest."""
         return self.undecided_tasks[:MAX_LISTED_TASKS]
 
     @property
@@ -138,6 +146,7 @@ class LoggedErrors:
 
         The line keeps the workers' existing patterns. Its syntax depends on where the source is configured.
         """
+        # Escape each task name, so that as a pattern it matches only itself.
         new_patterns = sorted(glob.escape(mask_text(row.task)) for row in self.tasks)
         current_option = {mask_text(pattern): setting for pattern, setting in self.option.items()}
         name = "logged_errors"
@@ -171,6 +180,7 @@ def list_logged_errors(source: str | None = None) -> list[LoggedErrors]:
     return [
         LoggedErrors(
             source=row.source,
+            # `merge` keeps a pattern's first value, which is that of the newest worker.
             option=logged_errors.merge(*({pattern: value} for pattern, value in row.pairs)),
             has_old_clients=row.has_old_clients,
             has_more_patterns=row.has_more_patterns,

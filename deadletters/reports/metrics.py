@@ -1,7 +1,7 @@
 """Prometheus metrics. They are read from the database, so every web process reports the same values.
 
 Label values come from fixed sets and the names of sources and perspectives, never from messages, so the number of
-series is bounded.
+series is bounded. A *perspective* is a read model that is built from events.
 """
 
 from collections import Counter, defaultdict
@@ -108,9 +108,8 @@ def _collect_perspectives(now: datetime) -> Iterator[Metric]:
     remaining = create_gauge("progress_remaining", "What remains of a catch-up or rebuild.", "unit")
     done = create_gauge("progress_done", "What a catch-up or rebuild has finished.", "unit")
     summary = perspectives.summarize(now)
-    # Prometheus needs a unique label for each series. If another perspective has taken over all of a perspective's
-    # names, the label would be a duplicate. Such a perspective has empty `names` and is skipped. It still counts in
-    # `deadletters_missing_subscriptions`.
+    # A perspective has empty `names` if another perspective has taken them over. Skip it, because both would have the
+    # same label, which Prometheus does not allow. It still counts in `deadletters_missing_subscriptions`.
     by_name = {mask_text(status.perspective.name): status for status in summary.statuses if status.perspective.names}
     for name, status in by_name.items():
         for state in State:
@@ -151,10 +150,11 @@ def _collect_connectors(connectors: Mapping[str, Connector]) -> Iterator[Metric]
     )
     for state in ConnectorState.objects.filter(name__in=list(connectors)):
         imported.add_metric([state.name], state.imported_count)
-        # A remote source pushes its failures, so no successful import would ever reset `is_failing`.
+        # Never report a remote source (a service that sends its failures over HTTP) as failing. `is_failing` lasts
+        # until the next successful import, and such a source has no imports.
         is_remote = isinstance(connectors[state.name], RemoteConnector)
         failing.add_metric([state.name], state.is_failing and not is_remote)
-        if connectors[state.name].polls:
+        if connectors[state.name].polls:  # The periodic import fetches this connector's failures.
             last_import.add_metric([state.name], state.last_import_at.timestamp() if state.last_import_at else 0)
     yield from (imported, failing, last_import)
 
@@ -180,10 +180,16 @@ def _collect_source_workers(connectors: Mapping[str, Connector]) -> Iterator[Met
         behind.add_metric([name], name in behind_sources)
         live.add_metric([name], workers.live)
         last_seen.add_metric([name], workers.last_seen_at.timestamp() if workers.last_seen_at else 0)
+        # A worker keeps its reports (*records*) on disk, in a *spool*, until they are delivered. The states are:
+        # - spooled: The record is waiting in the spool.
+        # - refused: The dashboard has refused the record.
+        # - abandoned: All the workers that used the spool have gone.
+        # - dropped: The spool was full.
         for state in ("spooled", "refused", "abandoned", "dropped"):
             records.add_metric([name, state], getattr(workers, state))
     yield from (live, last_seen, records, behind)
 
 
 def _get_age(timestamp: datetime | None, now: datetime) -> float:
+    """Return the seconds since `timestamp`, or 0 if it is None or in the future."""
     return max((now - timestamp).total_seconds(), 0) if timestamp else 0

@@ -1,6 +1,8 @@
 """Queries for the overview page. To stay fast, they read precomputed counters or a bounded number of rows.
 
 In every function, `source` is the stored name of the only source to report on, or None for all sources.
+
+An *open* letter has the status `PENDING`, and an *unconfirmed* letter has the status `REDELIVERED`.
 """
 
 from collections import Counter
@@ -55,8 +57,8 @@ class Summary:
             again, but its source does not report the result.
         workers: The number of live workers.
         last_heartbeat_at: The newest heartbeat of any worker.
-        has_own_workers: True if the two fields above describe the selected source's workers. False if they describe the
-            workers of the built-in queues.
+        has_own_workers: True if `workers` and `last_heartbeat_at` describe the selected source's workers. False if they
+            describe the workers of the built-in queues.
         sources_with_problems: The number of sources about which the Sources page warns.
     """
 
@@ -100,6 +102,7 @@ def get_summary(*, now: datetime, source: str | None = None) -> Summary:
     # A letter that was given up as a duplicate counts as recovered, because an identical letter has succeeded.
     recent = Counter(RecoveryStatus.RECOVERED if duplicate_of else status for status, duplicate_of in sample)
     source_rows = get_sources(now, only=source, counts=by_source)
+    # `summary` describes the source's workers. It is None for a source that has none, such as a broker.
     own_workers = source_rows[0].summary if source and source_rows else None
     if own_workers:
         workers: dict[str, Any] = {"alive": own_workers.live, "newest": own_workers.last_seen_at}
@@ -158,7 +161,7 @@ def get_top_subjects(source: str | None = None) -> Sequence[Any]:
 def get_unfinished_runs(source: str | None = None) -> CursorPage[runs.RunRow]:
     """Return the newest runs that are in progress or scheduled, and the total number of such runs.
 
-    A run that has been prepared, but that nobody has started or scheduled, does not count.
+    A run is left out if it is prepared (`READY`) but nobody has started it or scheduled it (`starts_at`).
     """
     states = [RunState.PREPARING, RunState.READY, RunState.RUNNING, RunState.PAUSED]
     unfinished = sources.get_runs(source).filter(state__in=states).exclude(state=RunState.READY, starts_at=None)
@@ -167,9 +170,9 @@ def get_unfinished_runs(source: str | None = None) -> CursorPage[runs.RunRow]:
 
 
 def get_latest_builds(source: str | None = None) -> Sequence[tuple[build_retries.BuildRetrySummary, bool]]:
-    """Return the most recent builds, newest first, each with whether a worker is running it."""
+    """Return the most recent builds (versions of the code), newest first, each with whether a worker is running it."""
     # A build is identified by (source, service, build). The source is "" for the workers of the built-in queues. For
-    # other workers, the source name is also the service name.
+    # other workers, the source name is also the service name. `row.generation` is the build that a row describes.
     live = {("", build.service, build.name) for build in heartbeat.get_live_builds()}
     rows = build_retries.summarize_recent_builds(LAST_BUILDS, source)
     workers = SourceWorker.objects.live().filter(build__in=[row.generation.build for row in rows])

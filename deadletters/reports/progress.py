@@ -30,9 +30,10 @@ def check_runs() -> None:
 
     This can happen because the dispatcher, which advances the runs, skips any run that is locked or raises an error.
     """
-    # The run has been stuck since its steps began to fail, or else since its last step. The other three times keep a
-    # run from being reported just after it was created, confirmed or scheduled to start.
+    # The run has been stuck since its steps began to fail, or else since its last step (`dispatched_at`). The other
+    # three times keep a run from being reported just after it was created, confirmed or due to start.
     since = Greatest(Coalesce("failing_since", "dispatched_at"), "created_at", "confirmed_at", "starts_at")
+    # `IS_DUE` matches the runs that should be advancing: preparing, running, or ready and past their start time.
     if run := RecoveryRun.objects.alias(since=since).filter(IS_DUE, since__lt=Now() - PATIENCE).first():
         reason = "its steps fail" if run.failing_since else "another database session may have locked it"
         raise NoProgress(f"The {run} does not advance: {reason}.")

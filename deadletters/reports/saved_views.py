@@ -66,6 +66,7 @@ def create_view(*, user: Any, name: str, query: str, is_shared: bool) -> SavedVi
         ValidationError: The query is invalid, the name is invalid or taken, or the user has too many views. Errors
             about the name or the number of views have the code "invalid_view".
     """
+    # A user's permission can be limited to certain sources. Those limits are ignored, because a view changes no source.
     actor = log.authorize_ignoring_limits(user, permissions.TRIAGE if is_shared else permissions.VIEW)
     if SavedView.objects.filter(owner_id=str(user.pk), page=PAGE).count() >= MAX_VIEWS:
         message = _("You can save at most %(limit)s views. Delete one first.") % {"limit": MAX_VIEWS}
@@ -119,7 +120,7 @@ def _clean_and_save(view: SavedView, name: str, query: str | None) -> None:
         message = _("The name can have at most %(limit)s characters.") % {"limit": MAX_NAME}
         raise ValidationError(message, code="invalid_view")
     if query is not None:
-        view.query = _parse_query(query).query(size="")
+        view.query = _parse_query(query).query(size="")  # The normalized query string, without a page size.
         if len(view.query) > MAX_QUERY:
             raise ValidationError(_("This filter is too long to save."), code="max_length")
     try:

@@ -36,6 +36,8 @@ class Setup:
         has_source: A source's worker has reported, or a connector has imported.
         has_alerted: An alert has been delivered.
         has_alert_rule: An enabled alert rule uses a configured channel.
+        has_channel: An alert channel is configured.
+        has_retention: The settings limit how long closed letters are kept.
     """
 
     is_established: bool

@@ -3,6 +3,8 @@
 Failures arrive in two ways. The dashboard *polls* some connectors, such as those for brokers, in a periodic import.
 Other sources *push* their failures. A *remote source* is a service whose workers push over HTTP, authenticate with a
 token, and claim their recoveries from the dashboard.
+
+`SourceRow.health` judges a source by its workers if it has any that send heartbeats, and otherwise by its imports.
 """
 
 from collections import Counter, defaultdict
@@ -44,6 +46,7 @@ class SourceRow:
 
     Attributes:
         connector: None for a source that has imported letters but is not configured, such as a file.
+        state: The times, errors and warnings of the source's imports.
         summary: The state of the source's workers, or None if this kind of source has no workers.
         unclaimed: The number of waiting recoveries by queue, for the queues that no live worker consumes.
         tokens: The source's tokens, newest first, annotated with `is_in_use` and `is_refused`. A *refused* token has
@@ -96,10 +99,12 @@ class SourceRow:
             elif token.is_in_use and token.expires_at:
                 time_left = timeuntil(token.expires_at, self.now)
                 warnings.append(_("A worker still uses a token that expires in %(time)s.") % {"time": time_left})
+        # Each token is either valid or refused, so `all(...)` means that the source has no valid token.
         if self.is_remote and all(token.is_refused for token in self.tokens):
             warnings.append(_("This source has no valid token, so its workers cannot connect."))
         elif self.is_remote and self.summary and self.summary.live and not self.is_connected:
             warnings.append(_("No worker has used the newest token yet."))
+        # `get_connectors` returns only the connectors in the settings, without the remote sources.
         if self.is_remote and self.name in get_connectors():
             warnings.append(_("A connector in the settings has the same name. Rename it, or remove this source."))
         return list(dict.fromkeys(warnings))
@@ -134,9 +139,15 @@ class SourceRow:
         - "failing": The last import failed.
         - "warning": The source works, but has warnings or a recent error.
         - "behind": Failures are waiting to be imported or reported.
+
+        Only for a source without workers:
+
         - "waiting": The source is polled, and has had no import yet.
         - "listening": The source pushes its failures, and has sent none yet.
         - "silent": The last import was too long ago.
+
+        Only for a source with workers:
+
         - "connecting": No worker has reported yet.
         - "offline": Workers have reported before, but none is live.
         """
@@ -145,10 +156,11 @@ class SourceRow:
         cutoff = self.now - SILENT_AFTER
         if connector is None:
             return "unconfigured"
+        # `is_failing` lasts until the next successful import. It is ignored for a remote source, which has no imports.
         if state.is_failing and not self.is_remote:
             return "failing"
-        # Some connectors import on several hosts at once. One host can succeed while another keeps failing, so for
-        # those connectors any recent error counts.
+        # Without `imports_exclusively`, a connector imports on several hosts at once. One host can succeed while
+        # another keeps failing, so any error since `cutoff` counts, even if a successful import has followed it.
         has_error = not connector.imports_exclusively and state.last_error_at and state.last_error_at >= cutoff
         has_problem = bool(has_error or self.warnings or (self.summary and self.summary.needs_attention))
         if self.summary:
@@ -160,9 +172,11 @@ class SourceRow:
         state = self.state
         if state.last_import_at is None:
             return "waiting" if connector.polls else "listening"
+        # A polled source is silent once its periodic import is overdue. `get_grace` is the lateness that is tolerated.
         max_silence = timedelta(seconds=IMPORT_INTERVAL_SECONDS) + get_grace() if connector.polls else SILENT_AFTER
         if state.last_import_at < self.now - max_silence:
             return "silent"
+        # Either the last import left failures in the source, or no import has ever reached the end of the source.
         if state.has_backlog or state.caught_up_at is None:
             return "behind"
         return "warning" if has_problem else "ok"
@@ -173,6 +187,8 @@ def _get_worker_health(summary: WorkerSummary, *, has_problem: bool) -> str:
         return "offline" if summary.last_seen_at else "connecting"
     if has_problem:
         return "warning"
+    # `spooled` counts the reports that wait on the workers' disks. `is_behind` means that the dashboard is delaying
+    # reports, because it is overloaded or has been unreachable.
     return "behind" if summary.spooled or summary.is_behind else "ok"
 
 

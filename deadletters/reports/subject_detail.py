@@ -2,6 +2,8 @@
 
 The page shows a summary of the subject's errors (`get_summary`) and one page of its letters (`get_letter_page`). For
 the letters on that page, it also shows their streams (`get_streams`) and their history (`get_timeline`).
+
+A *stream* is a sequence of queued messages that are processed in order. A dead letter can block its stream.
 """
 
 from collections import Counter, defaultdict
@@ -60,6 +62,7 @@ WAITING_CAP = 100
 
 SHOWN_ERROR_LENGTH = 400
 
+# The letters that follow the pagination cursor, or all letters if there is no cursor.
 _LETTERS = f"""
 SELECT {", ".join(LIST_FIELDS)}, stream_id FROM wh_dead_letters
  WHERE (%(after_id)s::uuid IS NULL OR (dead_lettered_at, dead_letter_id) < (%(after_at)s, %(after_id)s))
@@ -186,7 +189,10 @@ def get_summary(subject_type: str, subject_id: str) -> SubjectSummary:
 
 
 def _group_by_error(letters: Sequence[Any]) -> dict[object, list[Any]]:
-    """Group letters by the id of their failure group, or by (fingerprint, version) if they have no group yet."""
+    """Group letters by the id of their failure group, or by (fingerprint, version) if they have no group yet.
+
+    A *fingerprint* is a hash that identifies an error. One failure group can have several fingerprints.
+    """
     fingerprints = GroupFingerprint.objects.filter(fingerprint__in={letter.error_fingerprint for letter in letters})
     group_ids: dict[object, UUID] = {(row.fingerprint, row.version): row.group_id for row in fingerprints}
     by_error: dict[object, list[Any]] = defaultdict(list)
@@ -264,6 +270,7 @@ def get_streams(rows: Sequence[LetterRow]) -> Sequence[SubjectStream]:
     for row in rows:
         letter = row.letter
         if letter.stream_id:
+            # Each perspective has its own queue. For other letters, the source alone identifies the queue.
             perspective = letter.perspective_name if letter.source_table == Source.PERSPECTIVE else None
             letter_counts[Queue(source=letter.source_table, perspective=perspective), letter.stream_id] += 1
     top = dict(letter_counts.most_common(MAX_STREAMS))
@@ -317,7 +324,7 @@ def get_timeline(rows: Sequence[LetterRow], notes: Sequence[Note]) -> Timeline:
         .order_by(Greatest("dead_lettered_at", "recovery_sent_at", "recovery_ended_at").desc(), "-id")
     )[: MAX_EVENTS + 1]
     # An occurrence is one failure of a letter. `rows` already have each letter's latest error, so only the errors of
-    # earlier occurrences are loaded.
+    # earlier occurrences are loaded. The `number` of a letter's latest occurrence equals its `occurrence_count`.
     latest_errors = {(row.letter.pk, row.letter.occurrence_count): row.letter.error_line for row in rows}
     earlier = [row for row in occurrences if (row.dead_letter_id, row.number) not in latest_errors]
     earlier_errors = _get_error_lines(earlier)

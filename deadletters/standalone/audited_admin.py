@@ -146,8 +146,8 @@ class PeriodicTaskAdmin(AuditMixin, beat_admin.PeriodicTaskAdmin):  # type: igno
     def run_tasks(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         for task in queryset:  # Audit before sending, because a task that has been sent cannot be rolled back.
             _record(request, "run", task, after={"task": task.task})
-            # The task may belong to one of the periodic jobs in `queues.maintenance`. It would then skip a job that is
-            # not due yet, so make the job due.
+            # The task may belong to one of the periodic jobs in `queues.maintenance`, whose `entry` names its beat
+            # task. Such a task skips a job that is not due yet, so make the job due.
             for job in periodic.get_periodic_jobs():
                 if job.entry and job.entry.task == task.task:
                     periodic.make_due(job.name)

@@ -58,11 +58,11 @@ def _use_database(paths: DataPaths) -> Iterator[tuple[Path, str]]:
     An embedded server that is not running is started before the `with` block, and stopped afterwards.
     """
     if external_url := get_external_database_url():
-        # DEADLETTERS_POSTGRES_VERSION chooses the programs' version. Without it, use the embedded server's programs.
-        # Those match any data that is left in the data directory, so they may be too old for the external server.
-        if version := get_requested_version():
+        if version := get_requested_version():  # From DEADLETTERS_POSTGRES_VERSION.
             yield find_program([POSTGRES], version, None).path.parent, external_url
         else:
+            # Use the embedded server's programs. Their version matches any data that is left in the data directory, so
+            # they may be too old for the external server.
             yield Postgres(paths=paths, server_user=None).bin_dir, external_url
         return
     postgres = Postgres(paths=paths, server_user=get_server_user(paths))

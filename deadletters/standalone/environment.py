@@ -46,7 +46,7 @@ class Environment(environ.FileAwareEnv):  # type: ignore[misc]
     }
     """The correctly spelt variable names, for `find_misspelt`.
 
-    A name is added whenever its variable is read. The names above are listed in advance, because this process might
+    A name is added whenever its variable is read. The initial names are listed in advance, because this process might
     not read them through this class.
     """
 

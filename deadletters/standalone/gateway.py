@@ -13,7 +13,9 @@ Start with `Pool`, which handles a request in these steps:
 3. `Threads` runs Django, once the request's turn has come in a `FairQueue`.
 4. The event loop sends the response to the client.
 
-`asgi.py` creates one pool for browsers, and another for workers and other programs.
+`asgi.py` creates one pool for browsers, and another for workers and other programs. In the programs' pool, two kinds
+of request have *low priority*: a user's API request, and a worker's upload that has nothing urgent in it. These
+requests *yield* to the browsers' pool, which means that they wait briefly for it to be idle.
 """
 
 import asyncio
@@ -59,7 +61,7 @@ RESPONSE_PART_BYTES = 64 * 1024
 STALLED_DOWNLOAD_SECONDS = 300
 """How long a client may take to accept one part of a response."""
 YIELD_SECONDS = 0.5
-"""The longest that a low-priority request waits for page requests to finish, to avoid competing for the GIL."""
+"""The longest that a low-priority request waits for the browsers' pool. Waiting avoids competing for the GIL."""
 MAX_CREDENTIALS = 10_000
 MAX_CREDENTIALS_PER_SENDER = 100
 IDLE_SECONDS = 60
@@ -87,7 +89,7 @@ class Threads:
     async def wait_until_free(self, queued_at: float) -> None:
         """Wait briefly for all threads of this pool to be free. Another pool calls this to give this pool priority.
 
-        The wait also ends in either of these cases:
+        Even if some threads are still busy, the wait ends in either of these cases:
 
         - This pool has been busy for `YIELD_SECONDS`.
         - `YIELD_SECONDS` have passed since `queued_at`, the time when the caller's request was queued.
@@ -130,8 +132,8 @@ class Threads:
 class Allowance:
     """Tracks the bytes of request bodies that each sender has in memory, against a shared limit.
 
-    A sender that uses half of the limit gets no more memory. One large body can still take a sender past that half.
-    The excess is ignored when other senders ask for memory, so that one sender cannot lock them out.
+    A sender that uses half of the limit gets no more memory. A single large body can exceed that half, but the sender
+    is still counted as using only half. One sender therefore cannot lock out the others.
 
     The class is not thread-safe, so use it only from the event loop.
     """
@@ -242,13 +244,15 @@ class Pool:
                 message = _("The body did not arrive in time. Send the request again.")
                 await _send_error(send, error_response(HTTPStatus.REQUEST_TIMEOUT, "request_timeout", message))
             else:
-                # Tell the view if this sender's earlier requests may have been refused, so that it records an overload.
-                # Assume so for an unknown token too: the server may have been down, and forgets all tokens on restart.
+                # `WAS_REFUSED` makes the view record an overload for this sender. It is set in two cases:
+                # - An earlier request from this sender was refused.
+                # - The token is unknown. A restart empties `self.senders`, so the server may have just been down.
                 has_unknown_token = self.needs_token and not sender
                 if sender in self.refused_senders or has_unknown_token:
                     self.refused_senders.discard(sender)
                     environ[WAS_REFUSED] = True
                 body.file.seek(0)
+                # `WAS_QUEUED` lets the view skip its own concurrency limits, because this pool already applies some.
                 await self._respond(environ | {"wsgi.input": body.file, WAS_QUEUED: True}, sender, receive, send)
         except Overloaded:
             await self._refuse(sender, send)
@@ -274,7 +278,7 @@ class Pool:
     def _record_response(self, status: int, environ: WSGIEnvironment) -> None:
         """Remember who sent a request, now that Django has authenticated it, and whether Django answered with 503."""
         credential = self._read_credential(environ)
-        if SENDER in environ:
+        if SENDER in environ:  # Django sets this key to the sender's name, or to "" if the sender is unknown.
             self.senders.set(credential, environ[SENDER])
         if status == HTTPStatus.SERVICE_UNAVAILABLE:  # Without a database, the view could not record this itself.
             self._record_refusal(self.senders.get(credential))
@@ -296,12 +300,13 @@ class Pool:
         """
         start: Message = {"type": "http.response.start"}  # `_run` adds the status and the headers.
         parts = _run(self.application, environ, start)  # A generator: Django is not called until `next(parts)`.
-        is_user = sender.startswith("user ")
+        is_user = sender.startswith("user ")  # Other names are "source NAME" and "metrics".
         # `can_wait` is True for a worker's upload that reports failures or successes, and nothing urgent.
         is_low_priority = is_user or can_wait(environ["wsgi.input"].getvalue()[:SMALL_BODY_BYTES])
+        # The browsers' pool has no `yields_to`, so a user's page requests never yield.
         yields_to = self.yields_to.threads if is_low_priority and self.yields_to else None
-        # A known sender's low-priority requests have their own queue, so that its heartbeats and its reports of
-        # running tasks do not wait behind its uploads of failures.
+        # A known sender has a second queue for its low-priority requests. A worker's urgent requests, such as
+        # heartbeats, then do not wait behind its uploads of failures.
         uses_low_priority_queue = bool(sender) and is_low_priority
         queue_key = (self._get_quota_key(sender, environ), uses_low_priority_queue)
         part = await self.threads.run(lambda: next(parts), queue_key, yields_to=yields_to)
@@ -351,6 +356,7 @@ class _Body:
                 self._append(chunk)
                 if not message.get("more_body"):
                     return
+                # Each chunk extends the deadline, but the next chunk must arrive within `MAX_SILENCE_SECONDS`.
                 deadline = min(deadline + len(chunk) / MIN_BYTES_PER_SECOND, clock() + MAX_SILENCE_SECONDS)
 
     def _append(self, chunk: bytes) -> None:

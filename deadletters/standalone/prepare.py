@@ -1,8 +1,8 @@
 """Migrate the database, create the admin user, collect static files and add the demo's history.
 
 `deadletters run` runs this module as a subprocess, which performs every step. The last line of its output is a JSON
-object with the admin's `password` and the longest `time_limit` of a task, which tells `deadletters run` how long to
-wait for the worker to stop. Other subcommands import only the steps that they need.
+object with the admin's `password` and the longest `time_limit` of a task. `deadletters run` uses that limit to decide
+how long to wait for the worker to stop. Other subcommands import only the steps that they need.
 """
 
 import fcntl
@@ -58,7 +58,7 @@ def main() -> int:
             call_command("demo_history")
     except ModuleNotFoundError as exc:
         raise StartupError(f"{exc}. Install it, or check DEADLETTERS_APPS.") from exc
-    # An unknown variable is not an error, because the configuration file can refer to any variable as `${NAME}`.
+    # Only warn about an unknown environment variable, because the configuration file can use any name as `${NAME}`.
     for name, similar in env.find_misspelt():
         sys.stderr.write(f"Warning: {name} is not a setting. Did you mean {similar}?\n")
     sys.stdout.write(json.dumps({"password": password, "time_limit": get_longest_time_limit()}) + "\n")
@@ -185,9 +185,10 @@ def _migration_lock() -> Iterator[None]:
     with closing(connection.copy()) as holder:
         holder.set_autocommit(False)
         with holder.cursor() as cursor:
-            # Poll, because a query that waits for the lock could deadlock. The other host may hold the lock while it
-            # runs CREATE INDEX CONCURRENTLY, which waits for all older queries to finish, including the waiting query.
+            # Poll, because a blocking query could deadlock. The host that holds the lock may run CREATE INDEX
+            # CONCURRENTLY, which waits for every query that began before it. That would include the blocking query.
             while True:
+                # The transaction sits idle while it holds the lock, so PostgreSQL must not time it out.
                 cursor.execute("SET LOCAL idle_in_transaction_session_timeout = 0")
                 cursor.execute("SELECT pg_try_advisory_xact_lock(%s)", [ADVISORY_LOCK])
                 (is_locked,) = cursor.fetchone()

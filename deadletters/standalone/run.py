@@ -44,7 +44,9 @@ from deadletters.standalone.environment import (
 )
 
 READY_TIMEOUT_SECONDS = 60.0
+# The signals that stop a child process, in order. Each comes with the seconds to wait for the process to exit.
 STOP_SIGNALS: processes.StopSignals = ((signal.SIGTERM, 10), (signal.SIGKILL, 5))
+# Environment variables for the child processes, unless the user has set them.
 DEFAULT_VARIABLES = {
     "CELERY_WORKER_CONCURRENCY": "2",  # A process for each CPU could use up the connections of the embedded PostgreSQL.
     "MALLOC_ARENA_MAX": "2",  # Otherwise glibc keeps freed memory separately for each thread.
@@ -65,7 +67,7 @@ def run() -> int:
     check_free_space(make_data_dir(paths.data))
     with lock_data_dir(paths) as lock:
         check_port(address, port)
-        lock.record_owner(url)
+        lock.record_owner(url)  # A second launcher shows this URL in its "already running" error.
         services = create_services(paths, database=not external_database_url, broker=not external_broker_url)
         environment = DEFAULT_VARIABLES | os.environ | services.environment | _children_environment(paths)
         supervisor = Supervisor(services=services, children=[], report=_log)
@@ -104,11 +106,12 @@ def _children_environment(paths: DataPaths) -> dict[str, str]:
         "DEADLETTERS_SECRET_KEY": env.text("DEADLETTERS_SECRET_KEY") or secret_key(paths.data),
         "PYTHONUNBUFFERED": "1",
         READY_FILE_ENV: str(_ready_file(paths)),
-        processes.CHILD_MARKER_ENV: str(paths.data),
+        processes.CHILD_MARKER_ENV: str(paths.data),  # Identifies children that outlive a killed launcher.
     }
 
 
 def _ready_file(paths: DataPaths) -> Path:
+    """Return the path of the file that the Celery worker creates once it is ready for tasks."""
     return paths.data / "run" / "worker-ready"
 
 
@@ -138,7 +141,8 @@ def _build_children(paths: DataPaths, environment: dict[str, str], time_limit: f
 
     def child(name: str, *arguments: str, stop: processes.StopSignals = STOP_SIGNALS) -> Child:
         argv = [sys.executable, "-m", "deadletters.standalone", *(arguments or [name])]
-        log = paths.logs / f"{name}.log" if demo else None  # On the terminal, errors would bury the password.
+        # The demo logs to files, because its errors would bury the password on the terminal.
+        log = paths.logs / f"{name}.log" if demo else None
         command = processes.Command(argv=argv, directory=Path.cwd(), log=log, environment=environment, stop=stop)
         return Child(name=name, command=command)
 

@@ -31,11 +31,11 @@ def serve(address: str, port: int, workers: int = 1) -> None:
         f"{APPLICATION_MODULE}:application",
         address=address,
         port=port,
-        interface=Interfaces.ASGINL,
+        interface=Interfaces.ASGINL,  # ASGI without lifespan events.
         workers=workers,
         backlog=BACKLOG,
-        # The most connections per process. A quarter of the open files is left for templates, static files and the
-        # database.
+        # The maximum number of connections per process. Each uses a file descriptor, so leave a quarter of the
+        # descriptors for templates, static files and the database.
         backpressure=_raise_file_limit() * 3 // 4,
         http=HTTPModes.http1,  # To detect HTTP/2, Granian would wait for the first bytes without a timeout.
         # Close each connection after its response. With keep-alive, an idle timeout could close a connection just as
@@ -51,7 +51,7 @@ def serve(address: str, port: int, workers: int = 1) -> None:
 
 
 def _raise_file_limit() -> int:
-    """Let this process open `MAX_OPEN_FILES` files, or as many as the system allows. Return the number of files."""
+    """Let this process open `MAX_OPEN_FILES` files, or as many as the system allows. Return that limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     limit = MAX_OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, MAX_OPEN_FILES)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, limit), hard))

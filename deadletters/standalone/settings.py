@@ -201,7 +201,8 @@ CONTENT_SECURITY_POLICY = {
 SESSION_COOKIE_AGE = env.number("DEADLETTERS_SESSION_HOURS", default=12, minimum=1, maximum=24 * 365) * 3600
 _config_file = read_config_file()
 REQUIRE_SECOND_FACTOR, IDLE_MINUTES = get_sign_in_rules(_config_file.pop("SIGN_IN", {}))
-# All web processes share the throttling counters. MAX_ENTRIES is high so that an attacker cannot easily evict them.
+# The cache holds the counters of the sign-in rate limits. It is in the database, so that all web processes share them.
+# MAX_ENTRIES is high so that an attacker cannot easily evict the counters.
 CACHES = {
     "default": {
         "BACKEND": "django.core.cache.backends.db.DatabaseCache",
@@ -226,14 +227,17 @@ OIDC_GROUPS = env.comma_list("DEADLETTERS_OIDC_GROUPS", [])
 
 QUEUES = {
     "GENERATION": GENERATION,
+    # Workers note here which messages they are running, to identify the message that caused a crash.
     "JOURNAL_DIR": DATA_DIR / "run",
     "DRAIN_SECONDS": DRAIN_SECONDS,
     "TIME_LIMIT_SECONDS": HANDLER_SECONDS,
     "SERVICE": env.text("DEADLETTERS_SERVICE", "deadletters"),
+    # Maps outbox destinations to transports. "inbox" is this project's own inbox, and "kombu" is a message broker.
     "ROUTES": ({"shop.warehouse": "inbox", "shop.*": "kombu"} if DEMO else {}) | env.json_object("DEADLETTERS_ROUTES"),
     **env.json_object("DEADLETTERS_QUEUES"),
 }
 
+# If set, letters are archived in this directory before they are deleted at the end of their retention period.
 ARCHIVE_DIR = env.text("DEADLETTERS_ARCHIVE_DIR")
 if ARCHIVE_DIR:
     STORAGES["archive"] = {
@@ -241,7 +245,8 @@ if ARCHIVE_DIR:
         "OPTIONS": {"location": ARCHIVE_DIR, "file_permissions_mode": 0o600},
     }
 
-_deploy_retry_days = None  # None lets a deploy retry letters of any age.
+# A deploy can trigger an automatic retry of letters up to this age. None allows any age.
+_deploy_retry_days = None
 if env.text("DEADLETTERS_DEPLOY_RETRY_DAYS").lower() != "none":
     _deploy_retry_days = env.number("DEADLETTERS_DEPLOY_RETRY_DAYS", default=7, minimum=1, maximum=36_500)
 
@@ -288,8 +293,8 @@ if env.flag("DEADLETTERS_CAPTURE_CELERY", default=DEMO):
     _is_database_embedded = DATABASES["default"]["HOST"] == str(DataPaths(data=DATA_DIR).sockets)
     _options = {"warn_if_temporary": not _is_database_embedded} | _capture_options
     if "celery" not in DEADLETTERS.get("CONNECTORS", {}):
-        # The dashboard sometimes advises changing a connector's options. This setting makes the advice name
-        # DEADLETTERS_CAPTURE_OPTIONS instead of a settings file.
+        # The configuration file does not define the connector, so its options come from DEADLETTERS_CAPTURE_OPTIONS.
+        # This setting tells the dashboard to name that variable when it suggests changing an option.
         OPTIONS_FROM_ENVIRONMENT = {"celery": _capture_options}
     DEADLETTERS["CONNECTORS"] = {
         "celery": {"BACKEND": "deadletters.connectors.celery.CeleryConnector", "OPTIONS": _options},
@@ -307,6 +312,7 @@ LOG_PROCESSORS: list[structlog.types.Processor] = [
     structlog.processors.TimeStamper(fmt="iso", utc=True),
     structlog.processors.format_exc_info,
 ]
+# The keys of a standard library record's `extra` that are included in the log output.
 FAILURE_LOG_FIELDS = ("source", "message_id", "message_type", "perspective", "destination", "attempt", "cause")
 structlog.configure(
     processors=[*LOG_PROCESSORS, structlog.stdlib.ProcessorFormatter.wrap_for_formatter],
@@ -317,7 +323,7 @@ logging.captureWarnings(True)
 
 
 def filter_out_ticks(record: logging.LogRecord) -> bool:
-    """Return False for the line that beat logs whenever it sends the frequent `queues.tick` task.
+    """Return False for the line that beat logs whenever it sends the frequent polling task, `queues.tick`.
 
     At the DEBUG log level, every record is kept.
     """
@@ -357,7 +363,7 @@ LOGGING = {
     "loggers": {
         "django": {"handlers": []},  # Django's own handler would repeat each record when DEBUG is on.
         "django.request": {"filters": ["no_waits"]},
-        # At DEBUG, these log the secret parts of an alert channel's URL.
+        # Keep these two loggers above DEBUG, where they would log the secret parts of an alert channel's URL.
         **{name: {"level": "INFO" if LOG_LEVEL == "DEBUG" else LOG_LEVEL} for name in ("apprise", "urllib3")},
         # At INFO, each of the next three loggers writes a line per `queues.tick` task: 50,000 lines on an idle day.
         "celery.beat": {"filters": ["no_ticks"]},

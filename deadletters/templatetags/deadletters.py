@@ -56,7 +56,9 @@ MAX_COUNTED = 10_000
 
 # This is a format string, because rendering a template for every timestamp would be several times slower.
 _TIME_HTML = '<time class="{}" datetime="{}" title="{}">{}</time>'
+# For each recovery status, the name that its CSS class and icon use.
 _STATUS_SLUGS = {status: name.replace("_", "-") for name, status in STATUSES.items()}
+# The keys are the values of `DeadLetter.cause`, which says why a message was dead-lettered.
 _CAUSE_LABELS = {
     "attempts_exhausted": gettext_lazy("No attempts were left."),
     "terminal": gettext_lazy("The failure counts as permanent, so there were no further attempts."),
@@ -199,7 +201,7 @@ _RELATION_LABELS = {
 
 @register.filter
 def relation_label(relation: Relation) -> str:
-    """Return the heading that links an exception to the previous one in its chain."""
+    """Return the heading shown between two exceptions of a chain, such as "Directly caused by"."""
     return str(_RELATION_LABELS[relation])
 
 
@@ -245,7 +247,7 @@ def status_counts(counts: Mapping[int, int]) -> Sequence[tuple[str, int, int]]:
 
 @register.filter
 def source_slug(source: str) -> str:
-    """Return the short name of a source table, as used in URLs."""
+    """Return the name that URLs use for a letter's `source_table`, such as "inbox" for "wh_inbox"."""
     return next((name for name, table in SOURCES.items() if table == source), source)
 
 
@@ -263,7 +265,7 @@ def thousands(number: int) -> str:
 
 @register.simple_tag(takes_context=True)
 def bulk_actions(context: template.Context, status: str = "") -> list[Action]:
-    """Return the bulk actions to offer to the user for letters with a status, such as "open".
+    """Return the bulk actions that apply to letters with `status`, such as "open", and that the user may use.
 
     An empty `status` stands for letters with any status.
     """
@@ -320,4 +322,5 @@ def environment_banner() -> dict[str, str]:
 def nav_section(request: HttpRequest) -> str:
     """Return the navigation entry to highlight: the first path segment below the dashboard's root."""
     segment = request.path.removeprefix(reverse("deadletters:overview")).partition("/")[0]
+    # Two segments differ from their entry: the root is the overview, and one subject's page is under "subjects".
     return {"": "overview", "subject": "subjects"}.get(segment, segment)

@@ -22,9 +22,9 @@ def action_summary(action: OperatorAction) -> str:
 
 @register.filter
 def truncated_json(entry: AuditEntry) -> list[str]:
-    """Return masked excerpts of an audit entry's `before` and `after` JSON, for an entry that is too long to load.
+    """Return masked excerpts of an audit entry's `before` and `after` JSON if either is too long to load in full.
 
-    The entry is too long if either text exceeds `MAX_JSON_LENGTH`. For any other entry, return an empty list.
+    If both texts fit within `MAX_JSON_LENGTH`, return an empty list.
     """
     texts = [text for text in (entry.before, entry.after) if text]
     if all(len(text) <= MAX_JSON_LENGTH for text in texts):

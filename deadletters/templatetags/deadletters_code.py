@@ -74,6 +74,7 @@ def highlight_frames(text: str, letter: DeadLetter | None = None) -> SafeString:
         frame = parse_application_frame(line, conf().in_app_paths)
         if not frame:
             continue
+        # A letter's `generation` is the name of the build on which it failed.
         url = links.get_code_url(url_templates, letter.generation, *frame)
         if url:
             # Move the indentation in front of the link, so that it is not part of the link's text.

@@ -83,9 +83,10 @@ def _get_titles(filters: ListFilter, objects: Mapping[str, FilterObject] | None)
     for name, obj in (objects or {}).items():
         if isinstance(obj, FailureGroup):
             title = f"“{shorten(escape_controls(group_title(obj)), MAX_TITLE_LENGTH)}”"
+            # A `fingerprint` parameter selects one error hash of the group, so show that hash before the title.
             titles[name] = f"{filters.terms[name]}, {title}" if name == "fingerprint" else title
         elif isinstance(obj, RecoveryRun):
             titles[name] = f"“{shorten(run_title(obj, None), MAX_TITLE_LENGTH)}”"
-        else:
+        else:  # A letter.
             titles[name] = f"{shorten(display_name(obj.message_type), MAX_TITLE_LENGTH)} {str(obj.pk)[:8]}…"
     return titles

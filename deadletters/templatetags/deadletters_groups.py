@@ -44,7 +44,7 @@ def percent(share: float) -> int:
 
 @register.simple_tag
 def finding_query(filters: LetterFilter, finding: CommonAttribute) -> str:
-    """Return the query string that narrows `filters` to the letters that have the attribute `finding`."""
+    """Return the query string that narrows `filters` to the letters with `finding`, an attribute that many share."""
     return filters.query(**finding.terms)
 
 

@@ -60,6 +60,7 @@ def explain_empty(context: Any, *, needs_grouping: bool = False) -> str:
         return _("Grouping is overdue, so new errors do not appear here.")
     if health.get_delay(Activity.IMPORTS):
         return _("Imports are overdue, so failures may be missing.")
+    # Other services' failure reports are delayed, because the dashboard is overloaded or was down.
     if health.behind_sources:
         return _("The dashboard is behind, so failures may be missing.")
     if load_section("retrying messages", is_any_retrying).value is not False:
@@ -77,6 +78,7 @@ def recovery_pause(context: Any, rows: Sequence[SourcePause]) -> dict[str, Any]:
     for which the user has the recover permission.
     """
     allowed = get_allowed_sources(context["request"].user, permissions.RECOVER)
+    # In a pause of recovery, `value` is the name of the paused source.
     paused_sources = [row.value for row in rows]
     # A pause of every source is stored with an empty name (`ALL_SOURCES`), but `covers` expects None for that case.
     resumable_sources = [source for source in paused_sources if allowed.covers([source] if source else None)]
@@ -96,11 +98,13 @@ def recovery_pause(context: Any, rows: Sequence[SourcePause]) -> dict[str, Any]:
 def pause_recovery_button(context: Any) -> dict[str, Any]:
     """Render the button that pauses recovery for all the sources that the user may recover.
 
-    The button is hidden if this user has already paused all those sources. It stays visible while someone else has
-    paused them. That other pause can end at any moment, so the user may want to add their own.
+    The button is hidden if this user has already paused all those sources. If another user has paused them, the button
+    reads "Keep recovery paused". The other user's pause can end at any moment, so this user may want to add
+    their own.
     """
     user = context["request"].user
     allowed = get_allowed_sources(user, permissions.RECOVER)
+    # `allowed.names` is None if the user may recover every source.
     if not allowed or is_recovery_paused(context, allowed.names, by=user.get_username()):
         return {}
     sources = {ALL_SOURCES} if allowed.names is None else allowed.names

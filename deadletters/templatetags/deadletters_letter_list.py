@@ -75,6 +75,7 @@ def describe_rows(context: template.Context, rows: Sequence[LetterRow]) -> list[
     user = context["request"].user
     now = context["now"]
     filters = context.get("filters")
+    # The result of an action. It is set only when a single row is rendered again after that action.
     message = context.get("row_message")
     # The `in` parameter tells a letter's page which filtered list the user came from.
     query = f"?{urlencode({'in': filters.query()})}" if filters else ""
@@ -123,6 +124,7 @@ def _reverse_for_any_id(name: str) -> Callable[[str], str]:
 
 
 def _describe_route(source: str, destination: str | None) -> str:
+    """Return "source → destination", or only the source's name if there is no destination."""
     name = display_name(source_label(source))
     return f"{name} → {display_name(destination)}" if destination else name
 
@@ -149,6 +151,7 @@ def _get_status_note(letter: DeadLetter) -> str:
     """Return a remark to show with a letter's status, such as "Hold if it fails", or "" if there is none."""
     if letter.recovery_status == RecoveryStatus.HELD and letter.held_by_group:
         return _("With its group")
+    # During a recovery, `operator_disposition` is what an operator wants to happen if the recovery fails.
     is_recovering = letter.recovery_status == RecoveryStatus.RECOVERING
     if is_recovering and letter.operator_disposition == Disposition.HOLD_INDEFINITELY:
         return _("Hold if it fails")
@@ -196,4 +199,5 @@ def recover_all_label(count: LetterCount | None) -> str:
 
 
 def _has_failed_again(letter: DeadLetter) -> bool:
+    """Return True if the message has been dead-lettered more than once, and is not recovered now."""
     return letter.occurrence_count > 1 and letter.recovery_status != RecoveryStatus.RECOVERED

@@ -65,7 +65,7 @@ def refusal(context: template.Context, sources: Iterable[str] | str | None, *per
     """Render a notice that explains why actions are unavailable to a user whose permissions cover only some sources.
 
     `sources` are the sources that the actions affect: one name, several names, or None for every source. The notice
-    describes the first of the `permissions` that the user has, but that does not cover all those sources.
+    is about one of the `permissions`: the first that the user has for some sources, but not for all of `sources`.
     """
     names = [sources] if isinstance(sources, str) else sources
     for permission in permissions:

@@ -1,6 +1,7 @@
 """Template tags and filters for the built-in queues: their messages, perspectives, pauses and lanes.
 
-A *lane* is the part of a queue that has one message type, destination or perspective.
+A *perspective* is a query table that is kept up to date from events. A *lane* is one part of a queue: the inbox's
+messages of one type, the outbox's messages for one destination, or the events of one perspective.
 """
 
 from datetime import datetime
@@ -127,8 +128,8 @@ def state_counts(depth: Depth, lanes: CursorPage[Lane] | None) -> list[tuple[str
     """Return a (state, label, formatted count) tuple for each state of a queue's messages.
 
     Args:
-        depth: The queue's message counts by state. They may come from a scan of only part of the queue. An incomplete
-            count is formatted as "12+", and an incomplete count of 0 as "?".
+        depth: The queue's message counts by state. The counts of the states in `depth.capped` are incomplete,
+            because only part of the queue was scanned. Such a count is formatted as "12+", or as "?" if it is 0.
         lanes: The result of `list_lanes` for the queue, or None if that query failed. Its `total` is the exact number
             of retrying messages, and replaces the count in `depth`.
     """

@@ -39,6 +39,7 @@ _RUN_ICONS = {"ready": "clock", "paused": "pause", "stopped": "stop", "finished"
 @register.inclusion_tag("deadletters/components/state_chip.html", takes_context=True)
 def run_state(context: Any, run: RecoveryRun) -> dict[str, Any]:
     """Render the state of a run. A running run is shown as "Recovery paused" while all its sources are paused."""
+    # A run that has a `stop_reason` is already stopping, so it is not shown as paused.
     if run.state == RunState.RUNNING and not run.stop_reason and is_recovery_paused(context, run.sources):
         return {"css_class": "run-paused", "icon_name": "pause", "label": _("Recovery paused")}
     icon_name = _RUN_ICONS.get(run.state, "state-recovering")
@@ -77,17 +78,18 @@ def run_duration(run: RecoveryRun, now: datetime) -> str:
 def run_title(run: RecoveryRun, group: FailureGroup | None) -> str:
     """Return a masked title for a run, which describes the letters that the run was created for.
 
-    If the run's `group` is given, the title names that group by its error instead of by its ID.
+    The title describes `run.scope`, the stored selection of letters. If the run's `group` is given, the title names
+    that group by its error instead of by its ID.
     """
     title = masked(describe_scope(run))
     if group:
         quoted = f"“{shorten(group_title(group), MAX_GROUP_TITLE)}”"
-        if run.has_gate:  # The recovery policies started this run, and its description names only the source.
+        if run.has_gate:  # A recovery policy started this run, so `title` names only the source.
             title = f"{title}: {quoted}"
         elif run.scope == {"filter": {"group": str(run.group_id)}}:  # The group is the only filter.
             title = _("Group %(title)s") % {"title": quoted}
-        elif run.group_id:  # The description contains the group's ID, with or without hyphens.
+        elif run.group_id:  # `title` contains the group's ID, with or without hyphens.
             title = title.replace(str(run.group_id), quoted).replace(run.group_id.hex, quoted)
-        elif fingerprint := get_scope_fingerprint(run.scope):
+        elif fingerprint := get_scope_fingerprint(run.scope):  # `title` contains an error's hash. Add the error.
             title = title.replace(fingerprint, f"{fingerprint}, {quoted}")
     return escape_controls(truncate(title, MAX_NAME))

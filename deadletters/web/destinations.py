@@ -56,6 +56,7 @@ class DestinationForm(VersionedActionForm):
 def choose_for_letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Show or save the form that chooses the queue to which one letter is sent."""
     letter = get_permitted_letter(request, dead_letter_id, ACTIONS["edit"], with_payload=False)
+    # `origin["route"]["chosen"]` is the destination that an operator has chosen earlier, if any.
     route = (letter.origin or {}).get("route", {})
     save = partial(choose_destination, dead_letter_id=letter.pk)
     return _handle_form(request, letter, letter.source_table, route.get("chosen", ""), save)
@@ -97,6 +98,7 @@ def _handle_form(
             form.add_service_error(error)
         else:
             return redirect(target)
+    # For a broker's connector, the page explains how to add a queue to the menu.
     is_broker = isinstance(get_connectors().get(source), BrokerConnector)
     context = {"target": target, "form": form, "queues": queues, "is_broker": is_broker}
     return render(request, "deadletters/recovery/destination.html", context, status=form.status_code)

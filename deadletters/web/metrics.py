@@ -25,6 +25,7 @@ def metrics(request: HttpRequest) -> HttpResponse:
     has_token = token and constant_time_compare(request.headers.get("Authorization", ""), f"Bearer {token}")
     if has_token:
         # The stand-alone web server queues requests by sender, so that no client can take all its threads.
+        # This key tells the server who sent the request.
         request.META[SENDER] = "metrics"
     elif not request.user.has_perm(permissions.VIEW):
         return HttpResponse(status=HTTPStatus.UNAUTHORIZED, headers={"WWW-Authenticate": "Bearer"})

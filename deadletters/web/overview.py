@@ -91,7 +91,7 @@ def _load_retrying(_request: HttpRequest, now: datetime, source: str | None) -> 
 
 
 def _load_queues(_request: HttpRequest, now: datetime, source: str | None) -> Any:
-    """Return a row for each built-in queue that the page shows, with its depth and the users who paused it."""
+    """Return a row for each built-in queue that the page shows, with its message count and the users who paused it."""
     depths = stats.get_depths()
     pauses_by_queue = pauses.summarize(now).by_source
     return [
@@ -165,6 +165,7 @@ def overview(request: HttpRequest) -> HttpResponse:
     filters = get_source_filter(request)
     has_letters = load_section("has_letters", DeadLetter.objects.exists)
     is_empty = has_letters.value is False  # The value is None if the query has failed.
+    # Without any letters, do not load the sections that only show letters.
     inline = ("setup", "summary", "retrying") if is_empty else INLINE_SECTIONS
     sections = {name: _get_section_context(request, name, now, load=name in inline) for name in SECTIONS}
     setup_data = sections["setup"]["result"].value
@@ -178,6 +179,7 @@ def overview(request: HttpRequest) -> HttpResponse:
         "now": now,
         "source": filters.source,
         "sources": load_section("sources", list_sources).value or [],
+        # False if no built-in queue is shown, or if the page is filtered to another source, such as a connector.
         "has_queue": any(filters.source_table in (None, queue) for queue in list_shown_queues()),
     }
     return render(request, "deadletters/overview/overview.html", context)

@@ -59,6 +59,7 @@ def policy_list(request: HttpRequest) -> HttpResponse:
     context = {
         "rows": [row for row in rows if not row["policy"].is_default],
         "default_rows": [row for row in rows if row["policy"].is_default],
+        # The order that the page shows, for `MoveForm`. The default policies are listed separately.
         "seen": " ".join(str(policy.pk) for policy in policies if not policy.is_default),
         "can_add": bool(get_allowed_sources(request.user, ADD_POLICY, RECOVER)),
         "is_enabled": is_recovery_enabled(),
@@ -119,8 +120,8 @@ def add(request: HttpRequest) -> HttpResponse:
 
     policy = RecoveryPolicy(**selectors)
     cause = selectors.pop("cause")
-    # Look for a duplicate. A policy with an empty cause matches all `ORDINARY_CAUSES`, so an existing policy for one of
-    # those causes counts too.
+    # Look for a duplicate. A cause says why a message became a letter. An empty cause stands for the `ORDINARY_CAUSES`
+    # (attempts exhausted, or imported), so an existing policy for one of those causes is a duplicate too.
     causes = [cause] if cause else ["", *ORDINARY_CAUSES]
     existing = RecoveryPolicy.objects.filter(**selectors, cause__in=causes)
     if existing:
@@ -150,7 +151,8 @@ def _edit(request: HttpRequest, before: RecoveryPolicy | None, policy: RecoveryP
     # Offer only the sources that the user's permissions cover. The empty choice stands for every source.
     widget = form.fields["source"].widget
     widget.choices = [(name, label) for name, label in widget.choices if allowed.covers([name] if name else None)]
-    # Reading `form.errors` validates the form, which copies the submitted values to `policy`.
+    # Check the permission for the submitted values before a preview is shown. Reading `form.errors` validates the form,
+    # which copies those values to `policy`.
     if form.is_bound and not form.errors:
         services.authorize_save(request.user, before, policy)
     if form.is_valid():  # Also False, without errors, while the user still has to review a preview.

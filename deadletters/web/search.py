@@ -78,8 +78,8 @@ def _search_letters_and_messages(
 
     # Find the letters that `text` identifies by ID. `exact_id` is set if the text is a UUID.
     id_matches = letters.rows if filters.exact_id else []
-    # An imported message whose ID is not a UUID is stored under a hash of that ID, so search for the hash too. Skip
-    # this if the text looks like a secret, because a match would tell the user that they have guessed it.
+    # An imported message whose ID is not a UUID is stored under a hash of that ID (`stored_id`), so search for the hash
+    # too. Skip this if the text looks like a secret, because a match would tell the user that they have guessed it.
     stored_id = get_source_id(text)
     if stored_id != filters.exact_id and mask_text(text) == text:
         imported = listing.get_page(LetterFilter(q=str(stored_id), size=MAX_ROWS), now=now)
@@ -94,8 +94,8 @@ def _search_letters_and_messages(
     rows_by_letter = {row.letter.pk: row for row in (*id_matches, *letters.rows)}  # Removes duplicates.
     rows = list(rows_by_letter.values())
 
-    # Choose where to redirect if only letters match: to the list for a text, or to the letter for an ID. None keeps the
-    # user on the results page.
+    # `letters_url` is the redirect target if only letters match. A text leads to the letter list, and the ID of one
+    # letter leads to that letter. It is None, which shows the results page, for an unknown ID or one with several rows.
     letters_url = None if is_unknown_id else get_list_url(filters)
     if id_matches:
         letters_url = rows[0].letter.get_absolute_url() if len(rows) == 1 else None

@@ -190,6 +190,7 @@ def _render_list(request: HttpRequest, form: AddSourceForm) -> HttpResponse:
         "has_workers": any(source.summary and source.summary.last_seen_at for source in sources),
         "now": now,
         "form": form,
+        # A user whose permission is limited to some sources cannot add a source.
         "can_add": get_allowed_sources(request.user, permissions.ADD_SOURCE).is_all,
     }
     return render(request, "deadletters/sources/list.html", context, status=form.status_code)
@@ -223,8 +224,8 @@ def _render_detail(request: HttpRequest, name: str, status: HTTPStatus = HTTPSta
 def _get_client_url(request: HttpRequest) -> str:
     """Return the URL that a remote worker should use as DEADLETTERS_URL.
 
-    The worker appends "api/v1/" to this URL. The result is therefore "" if the project serves the API under another
-    path, or does not serve it at all.
+    The worker appends "api/v1/" to this URL. The result is therefore "" if the path of the project's API does not end
+    with "api/v1/", or if the project does not serve the API.
     """
     try:
         path = reverse("deadletters_api:schema").removesuffix("schema/")

@@ -179,6 +179,7 @@ def build_bar_chart(buckets: Iterable[Bucket], axis: Axis, *, height: int, marks
 
 
 def _sum_by_step(buckets: Iterable[Bucket], axis: Axis) -> Sequence[Counter[str]]:
+    """Return one `{series name: count}` for each interval of the axis."""
     by_step: list[Counter[str]] = [Counter() for _ in range(axis.steps)]
     for at, name, number in buckets:
         step_index = axis.offset(at) // axis.step
@@ -280,7 +281,10 @@ def _build_x_ticks(scale: _Scale) -> Sequence[Tick]:
 
 
 def _get_tick_interval(axis: Axis) -> timedelta:
-    """Return the shortest round interval between labels that gives the x axis at most `_MAX_X_TICKS` of them."""
+    """Return the time between two labels of the x axis.
+
+    This is the shortest of `_TICK_INTERVALS` that needs at most `_MAX_X_TICKS` labels.
+    """
     minimum = max(axis.step, DAY) if axis.span > 2 * DAY else axis.step
     candidates = (
         interval for interval in _TICK_INTERVALS if interval >= minimum and interval * _MAX_X_TICKS >= axis.span

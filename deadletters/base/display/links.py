@@ -2,7 +2,12 @@
 
 A template is a URL with placeholders, such as "https://jaeger.example/trace/{trace_id}". Each entry of `LINKS` is a
 dictionary with one template for each *kind* of link ("code", "logs" and so on). Its "source" and "type" patterns select
-the letters that it applies to. `SUBJECT_LINKS` has one template for each subject type. See `docs/how-to/links.md`.
+the letters that it applies to. For example:
+
+    {"source": "billing", "root": "/app", "code": "https://git.example/billing/blob/{build}/{path}#L{line}"}
+
+A *build* is a deployed version of a service. `SUBJECT_LINKS` has one template for each subject type. See
+`docs/how-to/links.md`.
 
 Templates are trusted, but the values that fill them come from messages and are not. Each `get_*_url()` function returns
 "" if it cannot build a safe link.
@@ -23,6 +28,7 @@ MAX_URL_LENGTH = 4_000
 """About half the length that common servers accept. A sign-in redirect encodes a URL again, which makes it longer."""
 
 LOG_KINDS = ("logs", "trace")
+"""The kinds of link that open a log or trace viewer. Their templates are called *log templates* below."""
 HEADER = "header:"
 """The prefix of a placeholder for a message header, as in `{header:request_id}`."""
 
@@ -36,6 +42,7 @@ _PLACEHOLDERS: dict[str, tuple[list[str], list[str]]] = {
     "trace": ([], _LOG_PLACEHOLDERS),
     "subject": (["id"], []),
 }
+# The keys that an entry of `LINKS` may have.
 _KEYS = ("source", "type", "root", "code", "compare", "issue", *LOG_KINDS)
 _PLACEHOLDER = re.compile(r"\{([^{}]*)\}")
 # A log template can contain JSON. This pattern matches `{trace_id}`, but not `{"a":1}`.
@@ -127,7 +134,7 @@ def get_templates(source: str, message_type: str) -> Mapping[str, str]:
     """
     if any(find_problems()):
         return {}
-    names = (source, SHORT_NAMES.get(source, source))
+    names = (source, SHORT_NAMES.get(source, source))  # A built-in queue has two names, such as "wh_inbox" and "inbox".
     for entry in conf().links:
         is_source = any(fnmatchcase(name, entry.get("source", "*")) for name in names)
         if is_source and fnmatchcase(message_type, entry.get("type", "*")):
@@ -200,7 +207,8 @@ def _fill(template: str, **values: str) -> str:
         value = values[name]
         if not value:
             return ""
-        # Encoding does not help against "..": browsers resolve %2E%2E, and some servers decode %2F first.
+        # Refuse path traversal. Percent-encoding would not prevent it: browsers treat %2E%2E as "..", and some servers
+        # decode %2F to "/" before they resolve the path.
         segments = re.split(r"[/\\]", value)
         if "." in segments or ".." in segments:
             return ""

@@ -193,12 +193,14 @@ class ListFilter:
     def names_secret(self) -> bool:
         """True if the filter searches for an exact value that the pages would mask as a secret.
 
-        The database stores these values unmasked, so a user could confirm a guess at a secret by filtering for it. To
-        prevent that, a query with such a filter must return nothing, without reading any row.
+        The database stores these values unmasked, so a user could confirm a guess at a secret by filtering for it. If
+        this property is True, the list's query must therefore return nothing, without reading any row.
         """
         values = [getattr(self, name, "") for name in EXACT_TERMS]
+        # Some filters have the term `stream`, which selects a sequence of ordered messages. Check its value too, unless
+        # the value is a stream's UUID, which pages never mask.
         stream = getattr(self, "stream", "")
-        if not parse_uuid(stream):  # Pages never mask a stream's ID.
+        if not parse_uuid(stream):
             values.append(stream)
         return any(mask_text(value) != value for value in values if value)
 
@@ -209,7 +211,8 @@ class ListFilter:
         page. Pass a cursor as `after` to select a later page.
         """
         params = {}
-        # `get_form_fields()` includes the terms. Listing them first puts them in display order in `params`.
+        # The loop visits each term twice, because `get_form_fields()` includes the terms. The first visit puts the
+        # terms into `params` in display order.
         for name in (*self.get_term_fields(), *self.get_form_fields(), "size"):
             value, default = getattr(self, name), getattr(type(self), name)
             params[name] = "" if value == default else value

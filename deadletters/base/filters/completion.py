@@ -45,6 +45,7 @@ def get_last_token(search: str) -> PartialToken:
     match = _LAST_TOKEN.search(search)
     if match is None:
         return PartialToken(key="", text="", start=len(search))
+    # An unknown key, as in "error:", is ordinary text.
     if match["key"] and match["key"] not in KEYS:
         return PartialToken(key="", text=match[0], start=match.start())
     text = match["bare"] if match["quoted"] is None else match["quoted"]
@@ -58,6 +59,7 @@ def suggest_keys(search: str, token: PartialToken) -> list[Suggestion]:
     except ValidationError:
         used = set()
     # A parameter can match by its name and by an alias. `dict.fromkeys()` removes such duplicates, keeping the order.
+    # `KEYS` maps each key that a user may type to its parameter. `OFFERED_KEYS` has the key to show for a parameter.
     names = dict.fromkeys(name for key, name in KEYS.items() if key.startswith(token.text) and name not in used)
     return [
         Suggestion(text=f"{OFFERED_KEYS[name]}:", description=str(SEARCH_FIELDS[name].help_text), is_complete=False)

@@ -123,7 +123,10 @@ class SubjectField(PatternField):
 
 
 class StreamField(TextField):
-    """The name or ID of a stream."""
+    """The name or ID of a stream, which is a sequence of messages that are processed in order.
+
+    `ALL_STREAMS` is the ID of the single stream that a perspective uses if it applies all its events in one order.
+    """
 
     def display(self, value: str) -> str:
         return str(_("All streams")) if value == str(ALL_STREAMS) else super().display(value)

@@ -1,4 +1,4 @@
-"""Filter for the list of failure groups."""
+"""Filter for the list of failure groups. A failure group collects the letters that failed with the same error."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -21,6 +21,7 @@ GROUP_SORTS = {
     "total": _("Total letters"),
     "rate": _("Recent failures"),
 }
+# The choices of the `by` parameter. The pages call a message type a "task".
 GROUPED_BY = {"error": _("error"), "type": _("task")}
 TYPE_SORTS = ("last_seen", "open", "total")
 """The sort orders available when letters are grouped by message type."""

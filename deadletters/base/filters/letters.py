@@ -39,6 +39,7 @@ from queues.core.outcomes import Cause, FailureReason
 from queues.masking.text import mask_subject
 
 # These map the values used in URLs and searches to the values stored in `wh_dead_letters`.
+# The pages show the status "redelivered" as "Unconfirmed".
 STATUSES = {"open": 0, "recovering": 1, "held": 2, "recovered": 3, "given_up": 4, "redelivered": 5}
 DISPOSITIONS = {"none": 0, "retry_now": 1, "hold": 2, "give_up": 3}  # The action that an operator has requested.
 SOURCES = {"inbox": "wh_inbox", "outbox": "wh_outbox", "perspectives": "wh_perspective_events", "broker": "broker"}
@@ -144,7 +145,10 @@ def get_source_table(source: str) -> str | None:
 
 @dataclass(frozen=True, kw_only=True)
 class LetterFilter(TimeRangeFilter):
-    """Selects dead letters. `since` and `until` apply to the time at which a letter was dead-lettered."""
+    """Selects dead letters. `since` and `until` apply to the time at which a letter was dead-lettered.
+
+    `reason` says what went wrong, such as "lease_expired". `cause` says why the message got no further attempts.
+    """
 
     after: Cursor | None = None
     status: str = term(CodeField(STATUSES, label=_("Status"), help_text=_("Recovery status")))
@@ -205,6 +209,7 @@ class LetterFilter(TimeRangeFilter):
 
     @property
     def names_secret(self) -> bool:
+        """True if the filter searches for a value that the pages mask as a secret, including a subject's ID."""
         if super().names_secret:
             return True
         subject = self.subject_pair
@@ -258,5 +263,5 @@ class LetterFilter(TimeRangeFilter):
 
     @property
     def exact_id(self) -> UUID | None:
-        """The search text as a UUID, or None if it is ordinary text."""
+        """The search text (`q`) as a UUID, or None if it is ordinary text."""
         return parse_uuid(self.q)

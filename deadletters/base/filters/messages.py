@@ -53,6 +53,7 @@ class MessageFilter(ListFilter):
 
     @property
     def names_secret(self) -> bool:
+        """True if the filter searches for a value that the pages mask as a secret, including a subject's ID."""
         subject_type, _colon, subject_id = self.subject.partition(":")
         return super().names_secret or mask_subject(subject_type, subject_id) != subject_id
 

@@ -90,7 +90,7 @@ class ItemCursor:
 
     Attributes:
         position: The letter's position in the run.
-        rank: Orders the letters by their state, so that a list can show failures first. It is 0 in other lists.
+        rank: The sort order of the letter's state, if the list shows failures first. Otherwise 0 for every letter.
     """
 
     position: int

@@ -33,7 +33,7 @@ OFFERED_KEYS = {
 }
 """Maps a filter parameter to the key that the help and autocomplete show for it, such as "task" for `type`.
 
-The three omitted parameters are not advertised, but a search still accepts them.
+`disposition`, `cause` and `fingerprint` are not shown, but a search still accepts them.
 """
 
 # One token: an optional key and a quoted or bare value, such as `status:open`, `type:"a b"` or `declined`. A key may

@@ -40,8 +40,8 @@ class SubjectFilter(ListFilter):
 class AffectedFilter(LetterFilter):
     """Selects the orders, customers or other subjects that a set of letters affects.
 
-    The terms inherited from `LetterFilter` select the letters. If `unrecovered` is set, a subject is left out once all
-    its selected letters are recovered.
+    The terms inherited from `LetterFilter` select the letters, and `run` limits them to those of one recovery run. If
+    `unrecovered` is set, a subject is left out once all its selected letters are recovered.
     """
 
     after: CountCursor | None = None  # type: ignore[assignment]

@@ -85,6 +85,7 @@ class Context:
         """
         if self.options.yes:
             return
+        # The prefix names the environment, so that the user sees which installation the action affects.
         question = conf().title_prefix + question
         if not sys.stdin.isatty():
             raise UsageError(f"{question} Pass --yes to confirm.")

@@ -34,6 +34,7 @@ def handle_edit(context: Context) -> int:
     options = context.options
     if options.show and (options.row_version is not None or options.comment):
         raise UsageError("--row-version and --comment require --file, --set or --restore.")
+    # The draft is the masked payload with its row version. Only `--show` and `--set` need its text.
     draft = get_draft(dead_letter_id=options.id, user=context.user, needs_text=bool(options.show or options.set))
     if options.show:
         result = {"row_version": draft.row_version, "is_json": draft.is_json, "payload": draft.text}
@@ -44,11 +45,12 @@ def handle_edit(context: Context) -> int:
     if options.set:
         assignments = (item.partition("=") for item in options.set)
         new_arguments = {name: value for name, _equals, value in assignments}
+        # `draft.parameters` has the names of the task's positional arguments, so `--set` can address those too.
         text = set_arguments(draft.text, draft.parameters, new_arguments)
         version = edit_payload(
             dead_letter_id=options.id, user=context.user, row_version=row_version, text=text, reason=options.comment
         )
-    elif options.restore is None:
+    elif options.restore is None:  # --file
         version = edit_from_file(context, options.id, options.file, row_version)
     else:
         version = restore_payload(

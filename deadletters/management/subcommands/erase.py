@@ -48,6 +48,7 @@ def handle_erase(context: Context) -> int:
                 context.write_message(line)
             context.confirm("Permanently erase the subject?")
             # More letters may arrive after the preview. Passing `count` makes the erasure refuse to start in that case.
+            # With `--yes`, nobody has confirmed a number, so there is none to check.
             count = None if options.yes else report.letters
             with tqdm(total=report.letters, unit="letter", disable=None) as progress:
                 # Each call erases for a limited time. The state goes from "preview" through "running" to "finished".
@@ -73,6 +74,7 @@ def _describe(report: ErasureReport) -> Iterator[str]:
     yield f"{verb} {report.letters:,} dead letter{pluralize(report.letters)} and the copies of their contents."
     for label, count in report.labelled_copies:
         yield f"{count:>9,}  {label}"
+    # `released` describes the queued messages that can run once the letters no longer block their streams.
     if report.released:
         yield from f"With --unblock-streams, {report.released.describe_with_urls()}".splitlines()
     if report.other_subjects:

@@ -111,6 +111,7 @@ def _choose_connectors(context: Context) -> list[Connector]:
             # untrusted copy of the connector, so that its records cannot affect the letters of other sources.
             connectors = [copy(connectors[0])]
             connectors[0].kind = connectors[0].kind.without_trust()
+    # A connector `polls` if its failures have to be fetched.
     elif not_polling := [connector.name for connector in connectors if not connector.polls]:
         raise UsageError(f"{not_polling[0]} reports its own failures, so there is nothing to fetch.")
     elif not connectors:

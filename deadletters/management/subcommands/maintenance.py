@@ -94,6 +94,7 @@ def handle_run_scheduled(context: Context) -> int:
         log.authorize(context.user, permission)
     # A process that has crashed may still hold the lease on a job. Wait until such leases have expired.
     runner.wait_for_takeover()
+    # `everything` also starts the jobs that are not due yet. `runs` has a future for each job, by name.
     runs = runner.start_due_jobs(everything=True, patience=runner.get_patience())
     wait(runs.values(), timeout=MAX_RUN_SECONDS)
     exit_code = SUCCESS

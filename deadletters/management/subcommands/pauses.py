@@ -101,6 +101,7 @@ def handle_pause_queue(context: Context) -> int:
         pauses.pause(
             user=context.user,
             source=options.queue,
+            # Pause one message type, destination or perspective, or the whole queue if `name` is empty.
             kind=get_kind(options.queue, name),
             value=name,
             reason=options.comment,

@@ -76,6 +76,7 @@ def handle_purge(context: Context) -> int:
         count = listing.count_capped([letters.filter(sources.as_filter()) for letters in selection], COUNT_CAP)
         results = purge_selection(selection, **arguments)
         context.write_message(matching.filters.describe())
+        # `unresolved` has the letters that match, but are kept because they are open, held or recovering.
         if matching.unresolved and (kept := listing.count_capped(matching.unresolved, COUNT_CAP)):
             advice = "To purge those, use --all with --status=open or --status=held."
             context.write_message(f"Keeping {kept:,} unresolved letter{pluralize(kept)}. {advice}")
@@ -105,6 +106,7 @@ def _announce_released(context: Context, selection: Sequence[QuerySet[DeadLetter
     if not context.options.unblock_streams:
         return None
     is_allowed = get_allowed_sources(context.user, permissions.PURGE).as_filter()
+    # `classify` annotates each letter with a `code`: "purgeable", or the reason why a purge would skip it.
     purgeable = [classify(letters, unblock_streams=True).filter(is_allowed, code="purgeable") for letters in selection]
     if released := find_released_messages(*purgeable):
         context.write_message(released.describe_with_urls())

@@ -119,6 +119,7 @@ def _recover_letter(context: Context, letter_id: UUID) -> int:
         ignore_eta=bool(context.options.ignore_eta),
         acknowledge_warnings=context.options.acknowledge_warnings,
     )
+    # `warnings` has the unacknowledged warnings that kept the letter from being sent.
     if recovery.warnings:
         context.write_message("\n".join([*(f"Warning: {warning}" for warning in recovery.warnings), NOT_ACKNOWLEDGED]))
     if recovery.is_sent:
@@ -153,7 +154,7 @@ def _edit_before_recovery(context: Context, letter_id: UUID) -> None:
 
 
 def _write_notices(context: Context, letter_id: UUID) -> None:
-    """Print the warnings of a letter that has just been sent. If its task is scheduled for later, print the time."""
+    """Print the warnings of a letter that has just been sent. If its task is due later, print that time (the ETA)."""
     letter = DeadLetter.objects.defer("envelope", "envelope_raw").get(pk=letter_id)
     for notice in [*get_masked_warnings(letter), *destinations.get_notices(letter)]:
         context.write_message(f"Warning: {notice}")
@@ -174,6 +175,7 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
         raise UsageError(f"{scope.describe()}: pass --yes to confirm the recovery.")
 
     run_id = services.prepare(user=context.user, scope=scope, reason=options.comment, destination=options.to or "")
+    # The snapshot is the run's list of letters. Once it is complete, the run is READY to be started.
     run = wait_for_snapshot(context, run_id)
     if run.state != RunState.READY:
         write_run(context, run_id)
@@ -181,6 +183,7 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
 
     context.write_message("\n".join(_format_preview(run, plan)))
     if patch:
+        # The permission to edit can be limited to some sources, and the run's sources are known only now.
         if refusal := explain_refusal(context.user, permissions.EDIT_PAYLOAD, run.sources):
             services.stop(user=context.user, run_id=run_id, reason="not permitted to edit")
             raise SourceDenied(refusal)
@@ -200,6 +203,7 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
             run_id=run_id,
             plan=plan,
             reason=options.comment,
+            # `start` requires the number of letters as the confirmation of a large run.
             count=runs.count_waiting(run_id),
             acknowledge_warnings=True,  # `_confirm_or_stop` has dealt with the warnings.
         )

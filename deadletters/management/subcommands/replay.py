@@ -61,14 +61,16 @@ def _run(context: Context, replay: Replay) -> int:
 def _call_in_transaction(replay: Replay, deadline: float | None) -> None:
     """Call the replayed code, and then check the deferred constraints that a real commit would check.
 
+    The caller has opened the transaction.
+
     Raises:
         CannotReplay: The code uses `atomic(durable=True)`, and fails only because a replay runs in a transaction.
     """
     try:
         replay.function(deadline)
     except Exception as exc:
-        # Django rejects a durable block inside a transaction. Usually the replay's transaction is the cause. The error
-        # is a real one if the letter originally failed with it, or if production uses a transaction too (`is_atomic`).
+        # Django rejects a durable block inside a transaction. Blame the replay's transaction, unless the letter
+        # originally failed with that error (`export.error`), or production uses a transaction too (`is_atomic`).
         is_durable = _DURABLE_ERROR in attribution(exc).text and _DURABLE_ERROR not in replay.export.error
         if is_durable and not replay.is_atomic:
             raise CannotReplay(

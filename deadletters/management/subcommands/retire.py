@@ -36,11 +36,12 @@ def handle_retire(context: Context) -> int:
     key = options.perspective or ""
     message_type = options.hook or options.type or ""
     authorize(context.user, permissions.TRIAGE, sources=subscriptions.get_affected_sources(key))
-    # `--perspective` can be a perspective's stored key, or any name that the perspective has had. The two can clash if
-    # a rename was declared late: one perspective's key is then also a name of another. In that case, the key wins.
+    # `--perspective` can be a perspective's stored key, or any name that the perspective has had. Try the key first,
+    # because one perspective's key can also be a name of another. That happens if a rename was declared late.
     perspective = Perspective.objects.exclude(stage=Stage.RETIRED).filter(key=key).first() or find_perspective(key)
     if perspective:
         key = perspective.key
+    # `get_missing` raises ValidationError unless the subscription exists and its code has been removed.
     for effect in subscriptions.describe_effects(subscriptions.get_missing(key, message_type)):
         context.write_message(effect)
     context.confirm("Retire the subscription?")

@@ -158,6 +158,7 @@ def write_run(context: Context, run_id: UUID, cancellation: Cancellation | None 
 
 def describe_progress(run: RecoveryRun, totals: Mapping[str, int]) -> str:
     """Return a one-line summary of a run, given its item counts by state."""
+    # `plan` is None if the stored plan is invalid. `plan.canary` is the number of canaries.
     plan = runs.get_plan(run)
     return Progress.for_run(run, totals, canary=plan.canary if plan else 0).describe()
 
@@ -179,6 +180,7 @@ def _format_run(run: RecoveryRun, totals: Mapping[str, int], wait: Wait | None) 
         f"  {run.scope_label}, by {run.actor}",
         f"  {counts or 'no letters'}",
     ]
+    # A manual run has stopped because its canaries failed.
     if run.offers_policy:
         lines.append("  If a service is down, a policy can keep trying. A Lead can add one on the run's page.")
     if wait:
@@ -189,5 +191,6 @@ def _format_run(run: RecoveryRun, totals: Mapping[str, int], wait: Wait | None) 
             lines.append(f"  Next canary: {wait.next_send_at:%Y-%m-%d %H:%M:%S} UTC")
         if wait.due_at:
             lines.append(f"  Next attempt: {wait.due_at:%Y-%m-%d %H:%M:%S} UTC")
+        # These are the oldest letters that have been sent and have no result yet.
         lines += [f"    {letter_id}" for letter_id in wait.letter_ids]
     return "\n".join(lines)

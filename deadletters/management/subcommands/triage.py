@@ -64,6 +64,8 @@ def handle_action(context: Context, *, action: str) -> int:
     """
     exit_code = SUCCESS
     for letter_id in dict.fromkeys(context.options.ids):
+        # A `ChangeSet` has the changed fields, and any recoveries that were cancelled or messages that were unblocked.
+        # It stays empty if the change fails.
         changed = services.ChangeSet()
         try:
             changed = services.change_letter(
@@ -130,6 +132,7 @@ def _add_field_options(parser: ArgumentParser, columns: Iterable[str]) -> None:
 def _get_changes(options: Namespace) -> dict[str, Any]:
     """Return the new values that the user gave as options, by column name. The services validate them."""
     changes = {column: getattr(options, column) for column in FIELDS if getattr(options, column, None) is not None}
+    # `--decision` takes a name, but its column stores a number.
     if "operator_disposition" in changes:
         name = changes["operator_disposition"] or "none"
         if name not in DISPOSITIONS:

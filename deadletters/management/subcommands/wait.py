@@ -24,6 +24,7 @@ POLL_SECONDS = 1.0
 SNAPSHOT_TIMEOUT_SECONDS = 600
 DEFAULT_TIMEOUT_SECONDS = 86_400
 
+# REDELIVERED means that another system has accepted the message, but has not confirmed a success.
 _OUTCOMES: dict[int, str] = {RecoveryStatus.RECOVERED: "recovered", RecoveryStatus.REDELIVERED: "redelivered"}
 
 
@@ -59,11 +60,12 @@ def wait_for_run(context: Context, run_id: UUID) -> int:
         run = runs.get_run(run_id)
         totals = runs.count_items(run_id)
         progress = describe_progress(run, totals)
-        if wait := get_wait(run):
+        if wait := get_wait(run):  # Say what the run is waiting for.
             progress = f"{progress}. {wait.describe()}"
         if progress != last_progress:
             context.write_message(progress)
             last_progress = progress
+        # Only a run that has paused itself has a `pause_reason`. "sent" counts the letters that await a result.
         if run.pause_reason or (run.has_ended and not totals["sent"]):
             break
     write_run(context, run_id)
@@ -87,7 +89,8 @@ def wait_for_letter(context: Context, letter_id: UUID, prior_failures: int) -> i
             break
     result = {"dead_letter_id": str(letter_id), "outcome": outcome}
     line = f"{letter_id}  {outcome.replace('_', ' ')}"
-    # Add the reason if the recovery was skipped, or if it could not be sent or run (`refusal`).
+    # Add the reason if the recovery was skipped, or if it could not be sent or run (`refusal`). An *occurrence* is one
+    # numbered failure of the letter, and records the outcome of the recovery that followed that failure.
     skipped = letter.occurrences.filter(number=letter.occurrence_count, outcome=RecoveryOutcome.SKIPPED)
     if reason := skipped.values_list("skip_reason", flat=True).first():
         result |= {"outcome": "skipped", "reason": reason}
@@ -106,6 +109,7 @@ def _get_unsuccessful_outcome(letter: DeadLetter, prior_failures: int) -> str:
     """
     if letter.occurrence_count > prior_failures or letter.refusal:
         return "failed"
+    # The letter has not failed again, so its latest failure is still the one that records this recovery's outcome.
     outcomes = letter.occurrences.filter(number=prior_failures).values_list("outcome", flat=True)
     # A recovery that was cancelled before its first attempt has no recorded outcome.
     outcome = outcomes.first() or RecoveryOutcome.WITHDRAWN

@@ -66,6 +66,8 @@ def export_actions(*, filters: AuditFilter, file_format: ExportFormat, user: Any
     action = "account_audit_export" if user.has_perm(permissions.AUDIT_ACCOUNTS) else "export"
     log.record(actor=actor, action=action, after={"format": str(file_format), "filter": description, "actions": total})
     chunks = queries.iter_chunks(filters, MAX_ACTIONS, user=user, now=now)
+    # Filters that have no index search only the newest `SCAN_LIMIT` entries. `is_truncated` tells whether older entries
+    # were skipped.
     caveat = f"Only the newest {queries.SCAN_LIMIT:,} were searched."
     return stream_export(
         ([AUDIT_ENTRY.serialize(entry) for entry in chunk] for chunk in chunks),

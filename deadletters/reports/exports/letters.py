@@ -2,6 +2,8 @@
 
 The first half of the file declares the JSON objects as `Shape`s, which work like serializers (see
 `deadletters.reports.shapes`). `LETTER_ROW` is a letter in a list, and `LETTER` is a letter with all its details.
+Some fields read values that the model does not have, such as `masked_error` or `first_subjects`. Those come from
+`serialize_row`, `serialize_detail` or the queries that load the letters.
 
 `export_payload` returns unmasked data and requires the reveal permission. The other functions mask their output, and
 those that take a `user` require the view permission. A missing permission raises `PermissionDenied`, and an unknown
@@ -183,7 +185,7 @@ LETTER = Shape(
     notes=List(Nested(NOTE), lambda letter: detail.get_notes(dead_letter=letter)),
     call=Text(null=True, help_text="A task as a call with named arguments. Long values are shortened."),
     metadata=JSONText("contents.metadata.text", null=True),
-    payload_version=Integer(lambda letter: letter.edited_version or 1),
+    payload_version=Integer(lambda letter: letter.edited_version or 1),  # An unedited payload is version 1.
     **_PAYLOAD.fields,
 )
 
@@ -250,7 +252,7 @@ def show_letter(*, dead_letter_id: UUID, user: Any) -> Mapping[str, Any]:
 
 
 def export_letter(*, dead_letter_id: UUID, user: Any) -> str:
-    """Return a letter with its history, notes and payload as JSON."""
+    """Return a masked letter with its history, notes and payload as JSON, and audit the export."""
     actor = log.authorize(user, permissions.VIEW)
     letter = detail.get_letter(dead_letter_id)
     log.record(actor=actor, action="export", dead_letter_id=letter.pk, after={"format": "json"})

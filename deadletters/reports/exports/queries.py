@@ -22,7 +22,7 @@ CHUNK_SIZE = 200
 """How many letters have their payloads in memory at once."""
 MAX_SUBJECTS = 10
 MAX_LISTED_PAYLOAD = 64 * 1024
-"""The size of the largest payload that is included in an export of many letters."""
+"""The size in bytes of the largest payload that is included in an export of many letters."""
 DOWNLOAD_CHUNK_BYTES = 4 * 1024 * 1024
 
 _EXPORT_FIELDS = (
@@ -40,7 +40,8 @@ _EXPORT_FIELDS = (
 )
 
 # The prefix of the two queries below. `data` is the payload's original bytes (`envelope_raw`) if they were kept, and
-# otherwise its stored JSON as text.
+# otherwise its stored JSON as text. That JSON is the key `event_data` of the column `envelope`, or the whole column if
+# the key is missing.
 _PAYLOAD = """
 WITH payload AS (
     SELECT row_version, envelope_raw IS NOT NULL AS is_exact,
@@ -68,6 +69,7 @@ def load_chunk(rows: Sequence[LetterRow], *, with_payload: bool) -> list[DeadLet
 
     - `error_line`: The masked first line of its error.
     - `first_subjects` and `subject_count`: Up to `MAX_SUBJECTS` of its subjects, and their full number.
+    - `own_stream_id`: The stream to which its message was originally sent.
     - `has_exact_bytes`: True if the payload's original bytes were kept.
     - `contents`: The input for `mask_listed_payload`. None if `with_payload` is False or the payload is too large.
     """

@@ -45,8 +45,8 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]  # allauth is
     def get_reauthentication_methods(self, user: Any) -> list[dict[str, Any]]:
         """Return the ways in which a signed-in user can confirm their identity before a sensitive action.
 
-        The password is left out for a user who has a second factor. Otherwise the password alone would be enough to
-        remove the second factor or to see the recovery codes.
+        The password is left out for a user who has a second factor. If it were offered, the password alone would be
+        enough to remove the second factor or to see the recovery codes.
         """
         methods: list[dict[str, Any]] = super().get_reauthentication_methods(user)
         # "reauthenticate" is allauth's ID for the password method.
@@ -74,8 +74,8 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]  # allauth is
     def pre_login(self, request: HttpRequest, user: Any, **kwargs: Any) -> Any:
         """Store the user's factor version (a count of second-factor changes) in the session as a sign-in begins.
 
-        allauth may then ask for an authenticator code. Finally, `login` compares the stored version with the current
-        version, to detect a second factor that was added or removed in the meantime.
+        A second factor may be added or removed before the sign-in completes, for example while allauth waits for an
+        authenticator code. `login` detects that by comparing the stored version with the current version.
         """
         request.session[sessions.FACTOR_VERSION] = sessions.get_factor_version(user.pk)
         return super().pre_login(request, user, **kwargs)

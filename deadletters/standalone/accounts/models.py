@@ -11,7 +11,7 @@ class FactorVersion(models.Model):
     number 0.
 
     `user` has no foreign key constraint, so that users can be deleted. Deleting a user also deletes the user's
-    authenticators. That counts as a change and writes this row, which a constraint would then reject.
+    authenticators. That counts as a change, so this row is written for the deleted user. A constraint would reject it.
     """
 
     user = models.OneToOneField(

@@ -44,7 +44,8 @@ def handle_factor_change(instance: Authenticator, created: bool = True, raw: boo
     This listens to model signals, so it also covers changes by an administrator or a script. `post_delete` does not
     send `created`, so the default of True makes a deletion count as a change.
     """
-    if not created or raw:  # An update is not a change of factors: allauth saves the row whenever a code is used.
+    # Ignore updates, because allauth saves the row whenever a code is used. Also ignore `loaddata`, which sets `raw`.
+    if not created or raw:
         return
     if instance.type == Authenticator.Type.TOTP:  # Any existing recovery codes belong to the previous app.
         Authenticator.objects.filter(user_id=instance.user_id, type=Authenticator.Type.RECOVERY_CODES).delete()
@@ -58,7 +59,7 @@ def record_event(signal: Signal, request: HttpRequest, user: Any, authenticator:
     log.info(event, username=user.get_username(), ip=get_client_address(request))
     actor = Actor(name=user.get_username(), id=str(user.pk))
     if signal is mfa_signals.authentication_failed:
-        record_refusal(actor=actor, action=action)
+        record_refusal(actor=actor, action=action)  # Unlike `record`, this limits the number of entries.
         return
     if signal is mfa_signals.authenticator_added and authenticator.type != Authenticator.Type.TOTP:
         return  # Setting up an authenticator app also adds recovery codes, which need no audit entry of their own.

@@ -29,9 +29,9 @@ from deadletters.web.common.errors import timed_out
 from deadletters.web.common.http import wants_fragment
 
 FACTOR_VERSION = "deadletters_factor_version"
-"""The session key for the user's `FactorVersion` number at the start of the sign-in."""
+"""The session entry that holds the user's factor version, as it was at the start of the sign-in."""
 ACTIVE_AT = "deadletters_active_at"
-"""The session key for the Unix time of the user's latest activity. It is unused if `IDLE_MINUTES` is 0."""
+"""The session entry that holds the Unix time of the user's latest activity. It is unused if `IDLE_MINUTES` is 0."""
 
 ENROLMENT_URL_NAMES = {"mfa_index", "mfa_activate_totp", "account_reauthenticate", "logout"}
 """The only pages that a user can open until they have set up a required second factor."""
@@ -41,6 +41,8 @@ class SessionPolicyMiddleware:
     """Signs out idle and outdated sessions, and redirects users who lack a required second factor to its set-up page.
 
     A session is outdated if the user's second factors have changed since the sign-in.
+
+    The middleware sets `request.needs_second_factor`, which is True if the user still has to set up a second factor.
     """
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
@@ -50,6 +52,7 @@ class SessionPolicyMiddleware:
         request.needs_second_factor = False
         if settings.SESSION_COOKIE_NAME in request.COOKIES:
             try:
+                # Loading the session and the user queries the database, so apply the same timeout as for a page.
                 with statement_timeout(conf().page_timeout_seconds):
                     _check_session(request)
             except DatabaseError as error:
@@ -63,11 +66,10 @@ class SessionPolicyMiddleware:
     def process_view(self, request: Any, *_view: Any) -> HttpResponseBase | None:
         """Redirect a user who still has to set up a second factor to the page for that."""
         match = request.resolver_match
-        # The API accepts only tokens, so a session makes no difference to it.
         if (
             not request.needs_second_factor
             or match.view_name in ENROLMENT_URL_NAMES
-            or match.app_name == "deadletters_api"
+            or match.app_name == "deadletters_api"  # The API accepts only tokens, and ignores the session.
         ):
             return None
         return HttpResponseClientRedirect(reverse("mfa_index")) if wants_fragment(request) else redirect("mfa_index")
@@ -116,7 +118,10 @@ def end_other_sessions(user_id: int, request: HttpRequest | None) -> None:
 
 
 def _check_session(request: Any) -> None:
-    """Sign the user out if the session has expired. Otherwise record activity and set `request.needs_second_factor`."""
+    """Sign the user out if the session is idle or outdated.
+
+    For a valid session, record any activity, and set `request.needs_second_factor`.
+    """
     if not request.user.is_authenticated:
         return
     if message := _explain_expiry(request):
@@ -142,7 +147,7 @@ def _explain_expiry(request: Any) -> str:
 def _is_activity(request: HttpRequest) -> bool:
     """Return True if the user caused the request, as opposed to a page that refreshes itself.
 
-    Pages refresh themselves with htmx GET requests. When the user causes an htmx GET request, `polling.js` marks it
-    with the `X-User-Activity` header. All other kinds of request count as activity.
+    A POST or a request for a whole page always counts. An htmx GET request for a part of a page may be an automatic
+    refresh. It counts only with the `X-User-Activity` header, which `polling.js` adds when the user caused the request.
     """
     return request.method == "POST" or not wants_fragment(request) or "X-User-Activity" in request.headers

@@ -5,6 +5,10 @@ are still retrying. `INCIDENTS` and the constants after it describe the failures
 
 The errors come from the demo's real handlers and tasks. The letters are dead-lettered and recovered by the same SQL
 functions as in production. Those functions accept the current time as an argument, so the history can be backdated.
+
+An *incident* here is a series of failures with one cause. A *group* (`FailureGroup`) collects the letters with the same
+error, as identified by a hash called the *fingerprint*. A *build* is a deployed version of the shop, which the tables
+and settings call a *generation*.
 """
 
 import json
@@ -238,6 +242,8 @@ def create_history() -> int:
             defaults=dict.fromkeys(["first_seen_at", "last_seen_at", "deployed_at"], now - age),
         )
 
+    # Automatically recover the task that fails during the loyalty service's outages while the demo runs.
+    # `Cause.IMPORTED` is for letters that come from a connector, here the Celery connector.
     RecoveryPolicy.objects.get_or_create(
         source="celery",
         message_type=award_loyalty_points.name,
@@ -246,16 +252,18 @@ def create_history() -> int:
     )
 
     random = Random(1)  # noqa: S311 - sample data
+    # Create each incident's letters, and then record what the operators did about them.
     for incident in INCIDENTS:
         failures = list(_generate_failures(incident, random, now))
         letter_ids = []
         for order, failed_at in failures:
-            # Without its scenario, the message succeeds when it is recovered.
+            # Store the payload without its scenario, so that a recovery succeeds. `_dead_letter` gets the error from
+            # `order`, which keeps the scenario.
             payload = {name: value for name, value in order.items() if name != "scenario"}
             receipt = send(incident.message_type, payload, stream=get_stream(order))
             InboxMessage.objects.filter(pk=receipt.message_id).update(received_at=failed_at - timedelta(minutes=1))
             letter_ids.append(_dead_letter(receipt.message_id, incident, order, failed_at, now))
-        update_groups()
+        update_groups()  # Creates the group of the new letters.
 
         fingerprint = DeadLetter.objects.get(pk=letter_ids[0]).error_fingerprint
         group = FailureGroup.objects.get(fingerprints__fingerprint=fingerprint)
@@ -263,13 +271,15 @@ def create_history() -> int:
         if incident.recovered_after:
             _recover(group, incident, letter_ids, [order for order, _ in failures], now)
 
+    # Add the failures of plain Celery tasks, if the Celery connector is enabled.
     if connector := get_connectors().get("celery"):
+        # `book_revenue` does not name its subjects, so this rule reads the order's ID from the task's arguments.
         SubjectRule.objects.get_or_create(
             subject_type="order", expression="arguments.order_id", message_type=book_revenue.name
         )
         store_records(connector, Batch(messages=list(_generate_task_failures(random, now))))
-    # The worker crashes above were stored with the current time, which may be in a later hour than `now`. Read the
-    # clock again, so that the counts include that hour.
+    # The letters for `KILLED_REPORTS` were stored with the current time, which may be in a later hour than `now`.
+    # Read the clock again, so that the hourly counts include them.
     _add_task_counts(database_now())
 
     for order, _ in _generate_failures(RETRYING, random, now):
@@ -354,6 +364,7 @@ def _add_task_counts(now: datetime) -> None:
             failed = failures[source, task, hour]
             counts[source][task] = {"failed": failed, "succeeded": max(runs - failed, 0)}
         for source, batch in counts.items():
+            # The last argument is the age of the counts in seconds, which backdates them to `hour`.
             add_counts(source, batch, (database_now() - hour).total_seconds())
 
 
@@ -404,6 +415,7 @@ def _dead_letter(
     else:
         raise ValueError(f"The scenario {incident.scenario!r} does not fail in {incident.message_type}.")
 
+    # Describe and classify the error. A terminal error fails after one attempt, and any other uses all its attempts.
     failure = attribution(error)
     handling = classify_error(error, classifiers())
     is_terminal = handling.action is ErrorAction.TERMINAL
@@ -453,6 +465,7 @@ def _dead_letter(
 def _triage(group: FailureGroup, incident: Incident, now: datetime) -> None:
     """Give the group its owner, ticket and note, as an operator would have during the incident."""
     triaged_at = now - incident.age + incident.duration / 2
+    # A group that began over a day ago is no longer shown as "New".
     if incident.age > timedelta(days=1):
         FailureGroup.objects.filter(pk=group.pk).update(state=GroupState.ONGOING, state_at=triaged_at)
     if not incident.owner:
@@ -478,7 +491,7 @@ def _recover(
     """Record a finished recovery run of the incident's letters. The last `incident.failed_again` letters fail again."""
     started_at = now - incident.age + incident.duration + (incident.recovered_after or timedelta(0))
     finished_at = started_at + timedelta(seconds=40)
-    plan = Plan()
+    plan = Plan()  # The default options of a run.
     scope = Matching(filters=LetterFilter.parse({"group": str(group.pk)}))
     run = RecoveryRun.objects.create(
         run_id=uuid4(),
@@ -497,6 +510,7 @@ def _recover(
     entry = {"at": started_at, "run_id": run.pk, "group_id": group.pk, "after": after}
     record_many([entry], actor=Actor(name=run.actor), action="run_start")
     letters = DeadLetter.objects.in_bulk(letter_ids)
+    # A run has one item for each letter, with a copy of the letter's values at the time it was selected.
     items = RecoveryItem.objects.bulk_create(
         RecoveryItem(
             item_id=uuid4(),
@@ -513,13 +527,15 @@ def _recover(
     )
 
     recovered_count = len(letter_ids) - incident.failed_again
-    # Queue the letters' messages again. Then simulate success by deleting the messages, as a worker would.
+    # Put the letters' messages back in the inbox (the table `wh_inbox`).
     execute(
         "SELECT deadletters_send_recovery_items(%s, %s, %s, NULL, interval '1 hour', false, %s)",
         [[item.pk for item in items], run.actor, run.kind, started_at],
     )
+    # Simulate success as a worker would: delete the messages, and mark their letters as recovered.
     execute("DELETE FROM wh_inbox WHERE dead_letter_id = ANY (%s)", [letter_ids[:recovered_count]])
     execute("SELECT deadletters_settle_recovered(%s, p_now => %s)", [letter_ids[:recovered_count], finished_at])
+    # The remaining messages fail again. A letter's `source_id` is the ID of its message.
     for letter_id, order in zip(letter_ids[recovered_count:], orders[recovered_count:], strict=True):
         _dead_letter(letters[letter_id].source_id, incident, order, finished_at, now, cycle=2)
     if not incident.failed_again:

@@ -21,9 +21,10 @@ The payload of "exact bytes" is valid JSON, but PostgreSQL's jsonb type cannot s
 def send_bytes(scenario: str, order_id: str) -> None:
     """Insert a scenario's malformed payload into the inbox table, bypassing the validation in `queues.send`."""
     raw = RAW_PAYLOADS[scenario] % order_id.encode()
+    # `envelope_raw` holds a payload that jsonb cannot represent, so the jsonb column `event_data` gets an empty object.
     execute(
         "INSERT INTO wh_inbox (message_id, message_type, event_data, envelope_raw, envelope_bytes)"
         " VALUES (%s, 'shop.ImportOrder', '{}', %s, %s)",
         [uuid4(), raw, len(raw)],
     )
-    wake(INBOX)
+    wake(INBOX)  # Tell a worker that the inbox has a new message.

@@ -44,8 +44,8 @@ class ServerUser:
 def get_server_user(paths: DataPaths) -> ServerUser | None:
     """Return the user that should run the servers, or None for the current user.
 
-    Only root needs another user. If an ordinary user owns the existing data, that user is chosen. Otherwise the
-    `deadletters` system account is chosen, and is created if necessary.
+    Only root needs another user. If a user other than root or `nobody` owns the existing data, that user is chosen.
+    Otherwise the `deadletters` system account is chosen, and is created if necessary.
 
     Raises:
         StartupError: The account does not exist and cannot be created.
@@ -58,7 +58,7 @@ def get_server_user(paths: DataPaths) -> ServerUser | None:
             if stat.st_uid not in (0, NOBODY):
                 return ServerUser(uid=stat.st_uid, gid=stat.st_gid)
     account = _get_or_create_account()
-    # Take over data that belongs to `nobody`. Unrelated services also run as that user, and could read the data.
+    # Give any data that `nobody` owns to the account. Unrelated services also run as `nobody`, and could read it.
     for directory in (paths.postgres, paths.valkey, paths.sockets):
         if directory.exists() and directory.lstat().st_uid == NOBODY:
             subprocess.run(["chown", "-RPh", f"{account.pw_uid}:{account.pw_gid}", directory], check=True)  # noqa: S607

@@ -116,7 +116,9 @@ def find_program(packages: Sequence[Package], version: int | None, server_user: 
     version = version or package.default_version
     if program := _find_downloaded(package, version, server_user):
         return program
-    errors = []  # The result of each download. None means that the download succeeded, but its program does not run.
+    # Each download returns the reason for its failure, or None. A None reaches the error message below only if the
+    # downloaded program does not run.
+    errors = []
     with lock_cache_dir():
         for download in downloads:
             # Another process, or the previous pass of this loop, may have downloaded the program by now.
@@ -185,11 +187,12 @@ def _wheel_target(package: Package, version: int) -> Path:
 
 def _find_downloaded(package: Package, version: int, server_user: ServerUser | None) -> Program | None:
     """Return the program from the cache directory if it was downloaded completely and can be run, or else None."""
+    # Each place is a directory, a glob pattern for the subdirectory with the program, and a label for the user.
     places = [(_conda_prefix(package, version), "bin", "conda-forge")]
     if _allows_wheels():
         places.append((_wheel_target(package, version), "*/*/*", f"the third-party wheel {package.wheel}"))
     for directory, pattern, origin in places:
-        if (directory / ".complete").exists():
+        if (directory / ".complete").exists():  # `_install` creates this file last.
             for path in directory.glob(f"{pattern}/{package.executable}"):
                 if _read_version(path, server_user) == version:
                     return Program(package=package, path=path, version=version, origin=origin)

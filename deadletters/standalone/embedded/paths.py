@@ -99,8 +99,8 @@ class DataPaths:
     def sockets(self) -> Path:
         """The directory for Unix sockets.
 
-        It is normally inside the data directory. A directory in /tmp is used if that path is too long for a socket.
-        The same applies to a path with a comma, which PostgreSQL clients would read as a list of hosts.
+        It is normally inside the data directory. A directory in /tmp is used instead if the normal path is too long for
+        a socket, or contains a comma. PostgreSQL clients would read a path with a comma as a list of hosts.
         """
         default = self.data / "sockets"
         if len(os.fsencode(default / LONGEST_SOCKET_NAME)) <= MAX_SOCKET_PATH_BYTES and "," not in str(default):

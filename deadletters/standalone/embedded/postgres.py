@@ -49,6 +49,7 @@ class Postgres:
     paths: DataPaths
     server_user: ServerUser | None
     durable: bool = True
+    """If False, the server runs with `NON_DURABLE_SETTINGS`, so a crash of the machine can corrupt its data."""
     program: Program = field(init=False)
     process: subprocess.Popen[bytes] | None = field(default=None, init=False)
 
@@ -143,7 +144,7 @@ class Postgres:
             raise server_error("PostgreSQL", result.stderr, self.log, self.paths.data)
 
     def _try_start(self, deadline: float) -> bool:
-        """Start the server once, and return True when it accepts connections.
+        """Make one attempt to start the server, and return True when it accepts connections.
 
         After a server is killed, its remaining processes can hold its shared memory for a while. A new server cannot
         start until they exit. In that case, return False so that the caller tries again.

@@ -23,7 +23,7 @@ PR_SET_PDEATHSIG = 1
 """The option of Linux's `prctl()` that sets the signal which a process receives when its parent exits."""
 POLL_SECONDS = 0.02
 CHILD_MARKER_ENV = "_DEADLETTERS_CHILD_OF"
-"""An environment variable that marks a child with the path of its data directory, so that `find_orphans` finds it."""
+"""An environment variable by which `find_orphans` recognises a child. The launcher sets it to the data directory."""
 
 StopSignals = Sequence[tuple[signal.Signals, float]]
 """`(signal, seconds)` pairs for stopping a process. If it is still running after `seconds`, the next signal is sent."""

@@ -54,6 +54,7 @@ def lock_data_dir(paths: DataPaths) -> Iterator[DataDirLock]:
     try:
         _lock(descriptor, paths)
         lock = DataDirLock(descriptor=descriptor)
+        # The dashboard's URL is not known yet.
         lock.record_owner("")
         for pid in processes.find_orphans(paths.data):
             processes.stop_pid(pid, ORPHAN_STOP_SIGNALS)
@@ -73,7 +74,7 @@ def _lock(descriptor: int, paths: DataPaths) -> None:
 
 @dataclass(kw_only=True)
 class Services:
-    """The embedded servers of a data directory. A server is None if an external one is used."""
+    """The embedded servers of a data directory. `postgres` or `valkey` is None if that server is not embedded."""
 
     paths: DataPaths
     postgres: Postgres | None = None

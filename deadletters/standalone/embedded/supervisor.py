@@ -22,7 +22,7 @@ BACKOFF_RESET_SECONDS = 60.0
 
 @dataclass(kw_only=True)
 class Child:
-    """A supervised command and its current process. Times are `time.monotonic()` values."""
+    """A supervised command, such as the web server, and its current process. Times are `time.monotonic()` values."""
 
     name: str
     command: processes.Command
@@ -76,7 +76,13 @@ class Supervisor:
             time.sleep(CHECK_INTERVAL_SECONDS)
 
     def check(self) -> None:
-        """Restart any process that has exited, and rotate the logs. Raises StartupError if the disk is full."""
+        """Restart any process that has exited, and rotate the logs.
+
+        A server is restarted at once, and a child after its backoff delay.
+
+        Raises:
+            StartupError: A process has exited and the disk is full.
+        """
         self._check_servers()
         for child in self.children:
             self._check_child(child)

@@ -50,7 +50,7 @@ class Valkey:
             self.program = find_program([VALKEY, REDIS], None, self.server_user)
             write_private(version_file, f"{self.program.package.name} {self.program.version}")
             return
-        # Data directories without the file were always created by Valkey 9.
+        # Data that has no `broker-version` file was always written by Valkey 9.
         previous_program = version_file.read_text() if version_file.exists() else "Valkey 9"
         name, version = previous_program.split()
         package = REDIS if name == REDIS.name else VALKEY
@@ -66,6 +66,7 @@ class Valkey:
         log_offset = self.log.stat().st_size if self.log.exists() else 0
         deadline = time.monotonic() + START_TIMEOUT_SECONDS
         self.process = processes.start(self.command())
+        # Compare the pids, so that a reply from another server on this socket does not count as a successful start.
         while self._server_pid() != self.process.pid:
             if self.process.poll() is not None:
                 raise server_error("Valkey", tail(self.log, since=log_offset), self.log, self.paths.data)

@@ -3,8 +3,8 @@
 On Linux the kernel does this, so the watchdog only runs on other systems.
 
 The command writes a `PID SIGNAL` line to the watchdog's standard input for each child. To cancel a request, it writes
-the same pid with signal 0, which has no effect. When the command exits, the input closes, and the watchdog sends each
-pid its latest signal.
+the same pid with signal 0, because sending that signal does nothing. When the command exits, the input closes, and the
+watchdog sends each pid the last signal that was written for it.
 """
 
 import os

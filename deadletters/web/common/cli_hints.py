@@ -39,8 +39,8 @@ def build_command(subcommand: str, *args: object, filters: ListFilter | None = N
     Args:
         subcommand: For example "recover" or "runs stop".
         args: Positional arguments.
-        filters: Each term becomes an option, such as `--status=open`. "recover" and "purge" also get the flag `--all`.
-            With an empty filter, they get `--everything` instead.
+        filters: Each term becomes an option, such as `--status=open`. "recover" and "purge" also get the flag `--all`,
+            which selects all matching letters. If the filter is empty, that flag is `--everything` instead.
         options: Further options. True becomes a flag; None and False are omitted.
     """
     parts = [*PROGRAM, *subcommand.split(), *map(str, args)]
@@ -58,7 +58,7 @@ def build_command(subcommand: str, *args: object, filters: ListFilter | None = N
 def for_letter(request: HttpRequest, letter: DeadLetter) -> Sequence[str]:
     """Return the commands that the user may run on a letter."""
     letter_id = letter.dead_letter_id
-    # The commands of these triage actions need no input except the letter's ID.
+    # A triage action without `fields` for the user to fill in, such as hold, needs only the letter's ID.
     simple_commands = {
         action.name: [build_command(action.name.replace("_", "-"), letter_id)]
         for action in get_buttons(letter)
@@ -104,10 +104,14 @@ def for_replay(letter: DeadLetter, contents: MaskedLetter) -> ReplayHint | None:
 
     Letters from the inbox, a perspective or a Celery task can be replayed. The result is None for other letters, and
     for a task whose arguments cannot be read safely.
+
+    A replay normally reads the masked payload in the letter's JSON file. It needs a download of the raw payload if
+    masking hides the whole payload. For a pickled task, the raw payload is used only if the task is this project's own.
     """
     needs_payload = contents.payload.is_hidden
     if letter.source_table in (INBOX, PERSPECTIVES):
         return _build_replay_hint(letter, is_own=True, needs_payload=needs_payload, is_pickle=False)
+    # Any other letter must be a Celery task that was imported. Only imported letters have an `origin`.
     if letter.origin is None or not is_task(contents.headers, contents.payload.value):
         return None
 
@@ -118,10 +122,13 @@ def for_replay(letter: DeadLetter, contents: MaskedLetter) -> ReplayHint | None:
     if is_pickle:
         # Loading a pickle can run any code, so suggest the raw payload only for this project's own tasks. Other tasks
         # are replayed with the decoded arguments in the letter's JSON file.
-        # `is_own` is not enough if a worker reported arguments that could not be read (`is_unchecked`). The report may
-        # have come from a remote source that has since been removed, and whose name a local source now has.
+        #
+        # `is_own` can be wrong, because it goes by the source's name. Suppose that another service's worker reported
+        # the letter, and one of this project's sources later took over that source's name. To be safe, distrust every
+        # letter from a worker whose arguments the import could not read (`is_unchecked`).
         may_be_from_remote_worker = letter.origin.get("side") == "worker" and letter.origin.get("is_unchecked")
         needs_payload = is_own and not may_be_from_remote_worker
+    # Without the raw payload, the task's arguments must be readable from the masked payload.
     if not needs_payload and read_arguments(contents.payload.value, "") is None:
         return None
     return _build_replay_hint(letter, is_own=is_own, needs_payload=needs_payload, is_pickle=is_pickle)
@@ -145,8 +152,11 @@ def _build_replay_hint(letter: DeadLetter, *, is_own: bool, needs_payload: bool,
 def _is_own_task(letter: DeadLetter) -> bool:
     """Return True if the letter's Celery task belongs to this Django project.
 
-    A task that one of the project's workers reported always does. A broker's queue can also hold the tasks of other
-    services, so a task from a broker counts only if the project's Celery app has registered it.
+    The answer depends on where the letter came from:
+
+    - One of the project's workers: True.
+    - A broker: True if the project's Celery app has registered the task. The queue can also hold other services' tasks.
+    - Anywhere else, such as an HTTP report or a file: False. `is_trusted` is False for those connectors.
     """
     connector = get_connectors().get(letter.source_table)
     if connector is None or not connector.kind.is_trusted or letter.has_remote_source():
@@ -177,9 +187,10 @@ def for_group(request: HttpRequest, row: GroupRow, source: str = "") -> Sequence
 def for_run(request: HttpRequest, run: RecoveryRun) -> Sequence[str]:
     """Return the commands that apply to a recovery run in its current state."""
     commands = [build_command("runs show", run.run_id), build_command("runs items", run.run_id, state="failed_again")]
+    # The remaining commands control the run. A run with a `stop_reason` is already stopping or has stopped.
     if not get_allowed_sources(request.user, permissions.RECOVER).covers(run.sources) or run.stop_reason:
         return commands
-    if run.state == RunState.READY and run.starts_at is None:
+    if run.state == RunState.READY and run.starts_at is None:  # Nobody has started or scheduled the run yet.
         commands.append(build_command("runs start", run.run_id, count=runs.count_waiting(run.run_id)))
     verbs_by_state = {
         RunState.RUNNING: ["pause", "stop"],

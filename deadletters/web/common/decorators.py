@@ -88,7 +88,7 @@ def require_permission(*permissions: str) -> Callable[[View[P]], View[P]]:
                     # An action needs the view permission too, because its response shows the record.
                     if not (request.user.has_perm(VIEW) and any(request.user.has_perm(name) for name in permissions)):
                         raise PermissionDenied
-                    with attribute_to(request):
+                    with attribute_to(request):  # Audit entries get the request's IP address.
                         response = view(request, *args, **kwargs)
             except PermissionDenied as exc:
                 return errors.permission_denied(request, exc)
@@ -137,7 +137,7 @@ def _login_redirect(request: HttpRequest) -> HttpResponse:
         return HttpResponseClientRedirect(redirect_to_login(get_referring_page(request), login_url).url)
     if request.resolver_match and request.resolver_match.url_name in PAGE_URL_NAMES:
         url = request.get_full_path()
-        if request.method == "POST":
+        if request.method == "POST":  # The form data is lost in the redirect, so prefer the page with the form.
             url = get_referring_page(request, default=url)
         return redirect_to_login(url, login_url)
     return redirect_to_login(get_referring_page(request), login_url)

@@ -19,7 +19,7 @@ from deadletters.base.exceptions import add_service_error
 from deadletters.models import Note
 
 NOTES_NOT_LOADED = -1
-"""The value of `latest_note` if the query for the notes has failed."""
+"""The value that a subclass of `NoteCheckingForm` gives `latest_note` if its query for the notes has failed."""
 
 
 class ActionForm(forms.Form):
@@ -96,6 +96,7 @@ class NoteCheckingForm(ActionForm):
         Adds a conflict to the form's errors if there is a newer note, or if the current notes could not be loaded.
         """
         self.is_valid()
+        # Both are note IDs: the newest that the user's page showed, and the newest that exists now.
         seen = self.cleaned_data.get("latest_note")
         latest = self.initial["latest_note"]
         if seen is None or seen == latest:

@@ -135,7 +135,7 @@ def get_parent_page(request: HttpRequest) -> str:
         match = _resolve_dashboard_url(path)
         if match and match.url_name in PAGE_URL_NAMES:
             # Keep the query string only for a detail page, which takes the same parameters as its actions. A list
-            # page would read them as filters.
+            # page would read them as filters. A detail page has an ID in its path, except for `subject_detail`.
             is_detail = match.kwargs or match.url_name == "subject_detail"
             query = request.GET.urlencode() if is_detail else ""
             return f"{path}?{query}" if query else path
@@ -177,5 +177,6 @@ def report_cancellation(request: HttpRequest, cancellation: Cancellation) -> Non
     action affected no recovery.
     """
     if cancellation:
+        # `too_late` has the recoveries that may still run. `has_more` means that there were too many to examine all.
         level = messages.WARNING if cancellation.too_late or cancellation.has_more else messages.SUCCESS
         messages.add_message(request, level, cancellation.describe())

@@ -21,7 +21,7 @@ def bind_filter_form(request: HttpRequest, filter_class: type[ListFilter], *hidd
     `hidden` are kept when the form is submitted, but have no visible field.
     """
     form = FilterForm(filter_class, request.GET)
-    for name in ("size", "after", *hidden):
+    for name in ("size", "after", *hidden):  # `size` is the page size, and `after` is the pagination cursor.
         form.fields[name].widget = forms.HiddenInput()
     try:
         return {"filter_form": form, "filters": form.get_filter()}

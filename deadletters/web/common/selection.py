@@ -48,7 +48,7 @@ def measure_growth(request: HttpRequest, scope: Letters | Matching) -> dict[str,
     The previous page sends the count that it displayed in the parameter `shown`. The result has the keys `shown`,
     `total` and `added`, for `components/growth.html`. It is None if the count has not grown or is unknown.
     """
-    # If several rows of a page share one form, each row sends its count in the query string.
+    # `shown` is normally a form field. If several rows of a page share one form, each row puts it in the query string.
     shown_text = request.POST.get("shown") or request.GET.get("shown", "")
     if not isinstance(scope, Matching) or not re.fullmatch("[0-9]{1,12}", shown_text):
         return None

@@ -1,13 +1,15 @@
 """The page of one failure group, and the actions on it.
 
 `group_detail` shows the page, and `triage` and `add_note` handle its forms. `_render_page` assembles the page from the
-`_get_*_context` functions.
+`_get_*_context` functions. Throughout, `group` is the model instance, and `row` is a `GroupRow`: the group together
+with its letter counts.
 
 A group can have letters from several sources, which matters in two ways:
 
-- The `source` query parameter narrows the page's letters and statistics to one source.
+- The `source` query parameter narrows the page's letters and statistics to one source. `row.all_sources` still
+  counts the letters of the whole group.
 - A user's permissions can be limited to some sources. A hold or mute by such a user covers only those sources, which
-  the group stores in `held_sources` or `muted_sources`.
+  the group stores in `held_sources` or `muted_sources`. None in those fields means every source.
 """
 
 from datetime import datetime
@@ -98,9 +100,8 @@ def triage(request: HttpRequest, group_id: UUID) -> HttpResponse:
         return invalid_request(request, _("Unknown action. Reload the page and try again."))
     form = form_class(request.POST, group=group, user=request.user)
     is_valid = form.is_valid()
-    # If the submitted group has been merged into another, `group` is that other group. Its `row_version` cannot be
-    # compared with the submitted one, so a merge always counts as a conflict. A missing `row_version` (None) is a
-    # validation error rather than a conflict.
+    # There is a conflict if the group has been merged into another (so the IDs differ), or if its `row_version` has
+    # changed. A submission without a `row_version` is only invalid.
     if group.pk != group_id or form.cleaned_data.get("row_version") not in (None, group.row_version):
         form.reject_as_stale(group)
     elif is_valid:
@@ -178,7 +179,7 @@ def _get_header_context(
     forms = _build_action_forms(request, group, row, rejected_form, is_muted=is_muted)
     if "release" in forms and not _may_release(request, group):
         del forms["release"]
-    # A (label, sources) pair for a hold or mute that covers only some sources.
+    # If the hold or mute covers only some sources, the page names those sources. Each entry is (label, sources).
     limited_decisions: list[tuple[str, list[str]]] = []
     if group.is_held and group.held_sources:
         limited_decisions.append((_("Held only for"), group.held_sources))
@@ -187,7 +188,7 @@ def _get_header_context(
     filters = LetterFilter(group=str(group.pk), source=source_filter.source)
     return {
         **_get_activity_context(request, row, filters, now),
-        "group": described(group),
+        "group": described(group),  # With an up-to-date title and sample message.
         "row": row,
         # The other groups whose holds also apply to this group.
         "holders": lookup.get_groups_by_id(group.held_with).values(),
@@ -233,13 +234,13 @@ def _build_action_forms(
     if not allowed.covers(row.all_sources.sources):
         if not allowed:
             return {}
-        # The user may triage only some of the group's sources. Offer to end a mute or hold that covers no others.
+        # `ends_own_decision` is True if there is a mute or hold to end, and the user may triage all of its sources.
         undo_forms = (ACTION_FORMS[name](group=group, user=request.user) for name in ("unmute", "release"))
         return {form.name: form for form in undo_forms if ends_own_decision(request.user, group, form.get_changes())}
 
     names = _list_actions(group, row, is_muted=is_muted)
     forms = {name: ACTION_FORMS[name](group=group, user=request.user) for name in names}
-    if "resolve" in forms:
+    if "resolve" in forms:  # `ResolveForm` submits this count to detect letters that arrive after the page has loaded.
         forms["resolve"].initial["open_count"] = row.open_in_all_sources
     if rejected_form:
         forms[rejected_form.name] = rejected_form
@@ -273,12 +274,12 @@ def _get_activity_context(
     # too coarse for a shorter span.
     rates_start = min(span.axis(now).start for span in (trend.span, trends.LAST_DAY))
     newest = recent.get_recent_letters(filters)
-    # Each step has the unfinished letters that wait for the same reason. Its `waits` split those letters by source and
-    # message type.
+    # The page says what happens next to the group's unfinished letters. Letters that wait for the same reason, such as
+    # a hold, form one *step*. A step is divided into *waits*, one for each combination of source and message type.
     steps = load_section("next_steps", lambda: list_next_steps(row.group.pk, source=row.source, now=now))
     waits = [wait for step in steps.value or () for wait in step.waits]
-    # `coverage` says which policies recover the group's tasks, judging by a sample of letters. The newest letters may
-    # not include every task, so the sample also has one letter from each wait.
+    # `coverage` says which policies recover the group's message types, judging by a sample of letters. The newest
+    # letters may not include every type, so the sample also has one letter from each wait.
     letter_ids = [*(letter.pk for letter in newest.letters), *(wait.letter_id for wait in waits)]
     has_automatic_step = any(wait.is_automatic for wait in waits)
     return {
@@ -287,6 +288,7 @@ def _get_activity_context(
         **trend._asdict(),
         "steps": steps,
         "has_automatic_step": has_automatic_step,
+        # Warn if automatic recovery is taking so long that the group needs attention, unless the group is muted.
         "is_overdue": has_automatic_step and not row.is_muted and is_overdue(row.group.pk, source=row.source, now=now),
         "coverage": coverage.get_coverage(letter_ids),
         "waiting_runs": list_waiting_runs(row.group.pk, row.source, now),
@@ -297,7 +299,8 @@ def _get_notes_context(request: HttpRequest, group: FailureGroup) -> dict[str, A
     return {
         "notes": get_notes(group=group),
         "note_url": add_source(reverse("deadletters:group_add_note", args=[group.pk]), get_source_filter(request)),
-        "note_key": group.pk,
+        "note_key": group.pk,  # The key under which the browser saves a draft of the note.
+        # Show the note form unless the user's source limits exclude every letter of the group.
         "can_triage": request.user.has_perm(permissions.TRIAGE)
         and not explain_selection_refusal(request.user, permissions.TRIAGE, select_group_letters(group.pk)),
         "max_note": services.MAX_NOTE,
@@ -313,6 +316,7 @@ def _render_page(
     status: int = HTTPStatus.OK,
     **extra_context: Any,
 ) -> HttpResponse:
+    """Render the group's page. `rejected_form` is a submitted form to show again with its errors."""
     header = _get_header_context(request, group, rejected_form)
     source = header["filters"].source_table
     newest = header["newest"]
@@ -322,13 +326,14 @@ def _render_page(
     sample = lookup.get_sample_letter(sample_id)
     base_url = conf().base_url or request.build_absolute_uri("/")
     group_url = base_url.rstrip("/") + group.get_absolute_url()
-    all_ids = lookup.list_ids(group)
+    all_ids = lookup.list_ids(group)  # Includes the IDs of the groups that were merged into this one.
     context = {
         **header,
         **_get_notes_context(request, group),
         "poll_url": f"{group.get_absolute_url()}?{request.GET.urlencode()}",
         "sample_letter": sample,
         "issue_url": sample and links.get_issue_url(group, sample, group_url),
+        # Links to the code changes that may have introduced the error.
         "comparisons": links.list_comparisons(header["row"]),
         "fingerprints": lookup.get_fingerprints(group),
         "letter_rows": with_subjects(newest.letters[:MAX_LETTERS]),

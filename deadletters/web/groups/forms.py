@@ -5,6 +5,9 @@ that are selected in the list.
 
 Every form submits the `row_version` that the user saw, so that an action is rejected as *stale* if the group has
 changed in the meantime.
+
+Two fields of a group have names that differ from the page's: `operator_disposition` stores whether the group is held,
+and `fixed_in_generation` is the build in which its error was fixed.
 """
 
 from collections.abc import Mapping, Sequence
@@ -195,7 +198,7 @@ class ReleaseForm(GroupActionForm):
 
 
 class ResolveForm(GroupActionForm):
-    """Mark a group's error as fixed, optionally in a particular build.
+    """Mark a group's error as fixed. The group's state becomes `FIXED` if the user names a build, or else `RESOLVED`.
 
     The group may have gained failures since the user loaded the page. The usual `row_version` check misses those,
     because a new failure does not change the version. The form therefore also submits `open_count`, the number of open
@@ -333,6 +336,7 @@ class MergeForm(ActionForm):
     reason = ReasonField()
 
     def __init__(self, data: Any = None, *, groups: Sequence[FailureGroup]) -> None:
+        # The format of `SeenGroupsField`.
         seen = [f"{group.pk}:{group.row_version}:{group.open_letters}" for group in groups]
         super().__init__(data, initial={"groups": seen, "target": groups[0].pk if groups else None})
         field: Any = self.fields["target"]

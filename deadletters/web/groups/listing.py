@@ -56,7 +56,11 @@ _HEX_ID = re.compile("[0-9a-f]{32}")
 @require_permission(permissions.VIEW)
 @require_safe
 def group_list(request: HttpRequest) -> HttpResponse:
-    """Show a page of groups, or of letter counts by message type. Respond with 400 if the filter is invalid."""
+    """Show a page of groups. Respond with 400 if the filter is invalid.
+
+    The user can choose to group the letters by message type instead of by error. The rows are then message types with
+    their letter counts.
+    """
     is_fragment = wants_fragment(request)
     template = "deadletters/groups/_results.html" if is_fragment else "deadletters/groups/list.html"
     now = timezone.now()
@@ -75,12 +79,13 @@ def group_list(request: HttpRequest) -> HttpResponse:
         context["sorts"] = {name: GROUP_SORTS[name] for name in TYPE_SORTS}
     else:
         if not is_fragment:
-            # The list marks the groups that have appeared or regressed since the previous visit as unread.
+            # The list marks a group as unread if, since the previous visit, it has appeared or regressed (failed again
+            # after it was resolved).
             visits.record_visit(request.session)
             context["suggestions"] = listing.get_suggestions()
         page = listing.get_page(filters, now=now, previous_visit=visits.get_previous_visit(request.session))
-        # `add_shares` adds to each row the most urgent part of its unfinished letters, such as those that need
-        # attention.
+        # A *share* is a part of a group's unfinished letters: those that need attention, are being recovered, or are
+        # suspended. `add_shares` gives each row its most urgent share.
         context["page"] = replace(page, rows=group_rows.add_shares(page.rows, now=now, source=filters.source_table))
     query = filters.query(after=str(filters.after or ""))
     page_url = f"{request.path}?{query}" if query else request.path
@@ -159,10 +164,10 @@ def bulk_triage(request: HttpRequest) -> HttpResponse:
     stale_ids: list[UUID] = []
     cancellation = Cancellation()  # Collects the queued recoveries that holding the groups cancels.
     with transaction.atomic():
-        regrouping.lock_grouping()
-        # Change the newest group first, because holding an older group can also hold a newer one (see `shared_holds`).
-        # In the opposite order, that shared hold would change the newer group's `row_version`, and this loop would then
-        # reject the newer group as stale.
+        regrouping.lock_grouping()  # No fingerprint can move to another group until the transaction ends.
+        # Change the newest group first. Holding a group can also hold a newer group with nearly the same error (see
+        # `triage.groups.shared_holds`), which changes the newer group's `row_version`. If the newer group came later in
+        # this loop, it would be rejected as stale.
         groups = FailureGroup.objects.filter(pk__in=[seen.id for seen in selection]).order_by("-first_seen_at")
         positions = {pk: position for position, pk in enumerate(groups.values_list("pk", flat=True))}
         for seen in sorted(selection, key=lambda seen: positions.get(seen.id, 0)):

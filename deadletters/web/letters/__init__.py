@@ -10,6 +10,8 @@ Terms:
   changes columns of the letter, such as its status or owner.
 - A form's *digest* is a hash of the letter's state when the page was rendered. The form submits it in a hidden field,
   so that the view can reject an action on a letter that has changed since.
-- A letter can block its stream, so that the stream's later messages wait. Giving up or purging the letter can remove
-  the block. The messages that will then run are the *released* messages.
+- A *stream* is a sequence of messages that run in order. A letter can block its stream, so that the later messages
+  wait. Giving up or purging the letter can remove the block. The messages that will then run are the *released*
+  messages.
+- A letter's *warnings* are reasons for caution that a user should read before recovering it.
 """

@@ -2,7 +2,7 @@
 
 A letter can change while a user is looking at its page. Each `LetterActionForm` therefore has a hidden `digest`, a hash
 of the values that its action depends on. If the submitted digest is no longer current, the form reports a conflict
-(status 409) and shows what has changed.
+(status 409). A second hidden field, `seen`, has the values that the page showed, so that the form can list the changes.
 """
 
 from collections.abc import Iterable
@@ -35,25 +35,26 @@ from queues.masking.text import mask_text
 
 STATE_COLUMNS = (
     "recovery_status",
-    "operator_disposition",
-    "decided_at",
-    "occurrence_count",
-    "edited_version",
+    "operator_disposition",  # What an operator has requested, such as a hold.
+    "decided_at",  # When an operator last released or reopened the letter.
+    "occurrence_count",  # The number of failures.
+    "edited_version",  # The payload's version, or None if the payload is still the original (version 1).
     "destination",
 )
 """The columns that describe a letter's state. For most actions, a change to any of them is a conflict."""
 
 
 def get_action_digest(action: Action, letters: Iterable[DeadLetter]) -> str:
-    """Return a hash of the columns of `letters` that are relevant to `action`.
+    """Return a hash with which a form detects that `letters` changed after the page was loaded.
 
-    A form uses the hash to detect that the letters changed after the page was loaded. Other columns are ignored. For
-    example, a user can still assign a letter whose automatic recovery has started in the meantime.
+    The hash covers only the columns that are relevant to `action`. For example, a user can still assign a letter whose
+    automatic recovery has started in the meantime.
     """
     # `action.fields` are the columns that the user fills in, and `action.values` are those that the action sets itself.
     if action.name == "note":
         columns = []  # A note can be added in any state.
     elif action.fields and not action.values:  # The action only saves user input, such as an owner.
+        # The only conflicts are a new failure, and another change to the same fields.
         columns = ["occurrence_count", *action.fields]
     else:
         columns = [*STATE_COLUMNS, *action.values, *action.fields]
@@ -133,10 +134,13 @@ class RecoverForm(SendingForm):
     The letter's page must submit the hidden `digest` field, which detects that the letter has changed. A script can
     instead send a POST with no fields, which recovers the letter in its current state.
 
+    A worker refuses to recover a Celery task if a deploy has changed the task's signature, for example from
+    `charge(order, amount)` to `charge(amount, order)`. The user can then choose `by_name` or `by_position`.
+
     Attributes:
-        by_name: Let the worker reorder a task's arguments to match their stored parameter names.
+        by_name: Let the worker reorder the arguments, so that each goes to the parameter with its original name.
+        by_position: Pass the arguments in their original order. The worker does not check the signature.
         ignore_eta: Send a task now, even if it is scheduled for later.
-        by_position: Send a task without its parameter names, so that the worker does not check its signature.
     """
 
     action = ACTIONS["recover"]
@@ -151,8 +155,9 @@ class RecoverForm(SendingForm):
         self.fields["digest"].required = bool(submitted_fields)
 
     def clean_by_name(self) -> bool:
-        """Return True if the user asked to match the task's arguments by parameter name, and that is still possible.
+        """Return True if the user asked to match the task's arguments by parameter name, and that option applies.
 
+        The option applies if a worker has refused the task, and matching by name would fix that (`fits_by_name`).
         Choosing both `by_name` and `by_position` is an error.
         """
         # `by_position` is cleaned after this field, so it is not in `cleaned_data` yet.
@@ -178,7 +183,7 @@ class TriageActionForm(LetterActionForm):
     run. If their message types change before the user submits the form, the submission is a conflict.
     """
 
-    decision = forms.CharField(widget=forms.HiddenInput, required=False)
+    decision = forms.CharField(widget=forms.HiddenInput, required=False)  # The action's name, for the view.
     reason = ReasonField()
 
     def __init__(self, letter: DeadLetter, action: Action, data: Any = None) -> None:
@@ -199,7 +204,7 @@ class TriageActionForm(LetterActionForm):
         return reverse(f"deadletters:letter_{name}", args=[self.letter.pk])
 
     def clean(self) -> None:
-        """Reject empty input if the letter has no value to clear, such as an empty owner for an unassigned letter."""
+        """Reject empty input if there is no value to clear, such as an empty owner for an unassigned letter."""
         names = self.action.fields
         submitted_values = [self.cleaned_data.get(name) for name in names]
         current_values = [self.initial.get(name) for name in names]
@@ -212,6 +217,8 @@ class EditForm(SendingForm):
 
     In the text, each secret is replaced by a numbered mask that refers to its value in the stored payload. For a task,
     the form also has a field for each named argument. A value in such a field replaces that argument in the payload.
+
+    The following hidden fields remember what the page showed. The last two affect which values were masked.
 
     Attributes:
         previewed: A hash of the text whose diff the page showed.
@@ -270,12 +277,13 @@ class EditForm(SendingForm):
     def masking_has_changed(self) -> bool:
         """Return True if the payload may be masked differently now than when the page was loaded.
 
-        The editor shows each secret as a numbered mask. While the user is editing, a worker may report the task's
-        parameter names, or report that it does not know the task. Either report can change which arguments count as
-        secrets. The numbers in the submitted text may then refer to the wrong values.
+        Which arguments count as secrets depends on what workers have reported about the task. A new report can arrive
+        while the user is editing. The numbered masks in the submitted text may then refer to the wrong secrets.
         """
+        # `initial` describes the letter now, and `cleaned_data` describes it when the page was loaded.
         if self.initial["was_unregistered"] and not self.cleaned_data.get("was_unregistered"):
-            return True
+            return True  # A worker has since reported that it does not know the task.
+        # True if the parameter names were unknown then, and are known now.
         return bool(self.cleaned_data.get("lacks_names") and self.parameters)
 
     def payload_has_changed(self) -> bool:
@@ -288,10 +296,10 @@ class EditForm(SendingForm):
         self.data = {**dict(self.data.items()), **current}
 
     def mark_previewed(self) -> bool:
-        """Return True if the user has already seen the diff of the submitted text.
+        """Mark the submitted text as previewed, and return True if the user had already seen its diff.
 
-        Also store the text's hash in the hidden `previewed` field, so that the next submission of the same text gives
-        True.
+        The mark is the text's hash in the hidden `previewed` field. The result is therefore False for the first
+        submission of a text, and True if the user submits the same text again.
         """
         digest = get_digest(self.cleaned_data["payload"])
         self.data = {**dict(self.data.items()), "previewed": digest}

@@ -65,8 +65,8 @@ def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Send a letter back to its queue. If it cannot be sent, show the letter's page with the reason."""
     letter = get_permitted_letter(request, dead_letter_id, ACTIONS["recover"])
     form = RecoverForm(letter, request.POST)
-    # If the status forbids a recovery, skip the check for changes. The service then refuses with a better explanation,
-    # and audits the attempt.
+    # If the letter's status forbids a recovery, do not check whether the letter has changed. The service then refuses,
+    # audits the attempt, and gives a more specific reason than "changed", such as "the letter was given up".
     blocking_status = form.action.get_blocking_status(letter)
     is_valid = form.is_valid() if blocking_status else form.is_valid_and_current()
     if not is_valid:
@@ -154,13 +154,13 @@ def _render_rejected_note(request: HttpRequest, letter: DeadLetter, form: NoteFo
 def _render_added_note(request: HttpRequest, letter: DeadLetter, note: Note) -> HttpResponse:
     """Render the notes section for htmx after the user has added `note`."""
     context = get_notes_context(request, letter)
-    # `RecoverForm` rejects a recovery if the user has not seen the newest note. `added_note` makes the page mark all
-    # notes up to the user's own as seen. Set it only if no other note has arrived since the page was loaded.
+    # `RecoverForm` rejects a recovery if there is a note that the user has not seen. Its hidden field `latest_note` has
+    # the ID of the newest seen note. Setting `added_note` makes the template mark the user's own note as seen.
     if "latest_note" in request.POST:
         other_notes = [other for other in get_related_notes([letter.pk]) if other != note]
         form = NoteCheckingForm(request.POST)
         form.set_notes(other_notes)
-        if form.is_valid_without_new_notes():
+        if form.is_valid_without_new_notes():  # No other note has arrived, so no unread note gets marked as seen.
             context["added_note"] = note
     return render(request, "deadletters/components/notes.html", context)
 
@@ -198,12 +198,14 @@ def describe_triage(action: Action, letter: DeadLetter, changed: services.Change
     """
     if not changed:
         return _("Nothing was changed.")
-    if changed.cancellation.withdrawn:
+    if changed.cancellation.withdrawn:  # The action has cancelled the letter's recovery in time.
         return f"{action.past_label} {letter_count(1)}. {changed.cancellation.describe()}"
     if changed.cancellation:  # It was too late to cancel the letter's recovery.
         return " ".join([changed.cancellation.describe(), _("Your change applies unless the recovery succeeds.")])
+    # If the letter is still recovering, a request such as a hold is only stored in `operator_disposition` for now.
     if letter.recovery_status == RecoveryStatus.RECOVERING and "operator_disposition" in changed.after:
         return _("Saved. It applies if the task fails again.")
+    # The user has emptied the action's fields, for example to remove the owner.
     if action.fields and all(value in EMPTY_VALUES for value in changed.after.values()):
         return _("Cleared.")
     return f"{action.past_label} {letter_count(1)}."

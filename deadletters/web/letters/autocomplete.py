@@ -35,8 +35,9 @@ def suggest(request: HttpRequest) -> HttpResponse:
     search = request.GET.get("search", "")[:MAX_SEARCH].replace("\x00", "")
     token = get_last_token(search)
     suggestions = _suggest_values(token, request.user.get_username()) if token.key else suggest_keys(search, token)
-    # Hide suggestions for built-in queues that the project does not use. If the dashboard does not show the inbox,
-    # those are the `perspective:` key and each built-in source without letters.
+    # If the dashboard does not show the inbox, assume that the project does not use the built-in queues (`SOURCES`).
+    # Then do not suggest the `perspective:` key, or a built-in queue that has no letters. `token.key` is "" while the
+    # user is still typing a key.
     if token.key in ("", "source") and Source.INBOX not in list_shown_queues():
         sources_with_letters = list_sources()
         unused = {"perspective:", *(f"source:{name}" for name in SOURCES if name not in sources_with_letters)}

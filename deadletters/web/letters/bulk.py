@@ -59,8 +59,8 @@ MAX_UNDO_LETTERS = 50
 class SelectionForm(forms.Form):
     """A bulk action and the letters to apply it to. The confirmation page resubmits these values in hidden fields.
 
-    The field `requested_at` is the time when the confirmation page was first shown. A filter ignores letters that
-    failed after that time, so the action does not include letters that arrive while the user is reading.
+    The user selects letters either by ID or with a filter. A filter ignores letters that failed after `requested_at`,
+    the time when the confirmation page was first shown. This leaves out letters that arrive while the user is reading.
 
     Validation sets the following attributes.
 
@@ -68,8 +68,9 @@ class SelectionForm(forms.Form):
         submitted_scope: The selected IDs (`Letters`) or the filter (`Matching`), for display and for the audit log.
         ids: The IDs of the selected letters.
         list_filter: The filter and cursor of the list page to which the user returns.
-        with_recovering: True if recovering letters were added to the selection. That happens when the filter selects
-            open letters and the action can cancel a recovery, as hold does.
+        with_recovering: True if a filter for open letters was widened to include recovering letters. That is done for
+            an action that cancels recoveries, such as hold, because a letter may have started recovering since the user
+            saw the list.
     """
 
     action = forms.TypedChoiceField(
@@ -92,7 +93,9 @@ class SelectionForm(forms.Form):
         self.submitted_scope = scope
         now = database_now()
         if isinstance(scope, Matching):
-            # Both filters turn relative times such as "24h" into timestamps. `frozen_at` also excludes newer letters.
+            # Make two copies of the filter: `submitted_scope` to describe the selection, and `scope` to find its
+            # letters. Both turn relative times such as "24h" into timestamps. Only `scope` also excludes the letters
+            # that failed after `requested_at`.
             requested_at = min(self.cleaned_data["requested_at"], now)
             self.submitted_scope = Matching(filters=scope.filters.with_absolute_times(requested_at))
             scope = Matching(filters=scope.filters.frozen_at(requested_at))
@@ -130,7 +133,7 @@ class ConfirmationForm(ActionForm):
 
     Attributes:
         applicable: The number of letters to which the action applies now.
-        count: A hidden field with the number that the page showed.
+        count: A hidden field with the value of `applicable` when the page was shown.
         digest: A hidden field with a hash of the letters' state when the page was shown.
     """
 
@@ -262,7 +265,8 @@ def _render_confirmation(
     action = selection.cleaned_data["action"]
     filters = selection.submitted_scope.filters if isinstance(selection.submitted_scope, Matching) else None
     label = _("Add a note to") if action.name == "note" else action.label
-    # The action can skip a letter although its status is suitable. Count those letters by reason.
+    # The page counts two kinds of letter that the action leaves out. "skipped" letters have the wrong status.
+    # "restrictions" counts the letters with a suitable status but some other obstacle, such as "without a destination".
     obstacles = [action.get_obstacle(letter) for letter in letters if not action.get_blocking_status(letter)]
     obstacle_counts = Counter(obstacle for obstacle in obstacles if obstacle)
     statuses = Counter(letter.recovery_status for letter in letters)
@@ -275,10 +279,10 @@ def _render_confirmation(
         "growth": measure_growth(request, selection.submitted_scope),
         "filter_objects": get_filter_objects(filters) if filters else None,
         "total": len(letters),
-        # The letters that are skipped because of their status.
         "skipped": len(letters) - form.applicable - obstacle_counts.total(),
         "restrictions": obstacle_counts.most_common(),
         "statuses": dict(statuses),
+        # The number of recoveries that the action will try to cancel.
         "cancelled": statuses[RECOVERING] if action.cancels_recovery else 0,
         "rows": get_newest_rows(selection.permitted_ids, SAMPLE_SIZE),
         "now": timezone.now(),
@@ -304,9 +308,12 @@ def _add_result_message(request: HttpRequest, selection: SelectionForm, result: 
     # The undo link covers the changed letters, except those that the reverse action cannot restore.
     undo_ids = set(result.ids) if action.undo else set()
     if action.undo and RECOVERING not in BULK_ACTIONS[action.undo].statuses:
-        undo_ids -= result.cancellation.too_late  # These letters are still recovering.
+        # The reverse action does not apply to recovering letters. A letter is still recovering if it was too late to
+        # cancel its recovery.
+        undo_ids -= result.cancellation.too_late
     if action.undo == "release":
-        # Some letters were already held automatically. Undoing the user's hold would release those holds too.
+        # A letter with a `hold_reason` was already held automatically. Releasing it would end that hold as well as the
+        # user's.
         held_by_system = DeadLetter.objects.filter(pk__in=undo_ids, hold_reason__isnull=False)
         undo_ids -= set(held_by_system.values_list("pk", flat=True))
     if 0 < len(undo_ids) <= MAX_UNDO_LETTERS and request.user.has_perm(BULK_ACTIONS[action.undo].permission):

@@ -5,6 +5,13 @@ views that act on it. `_get_context` assembles the template context.
 
 If the user came from a list, the URL has that list's filter in `LIST_PARAM`, so that the page can link to the previous
 and the next letter.
+
+Names in this module:
+
+- `contents` is the letter's payload, headers and error, with secrets masked.
+- An `occurrence` is one failure of the letter. A failed recovery adds another.
+- A `generation` is a build of the code that failed.
+- `wait` says why the letter is waiting for recovery, and until when.
 """
 
 from collections.abc import Sequence
@@ -95,7 +102,7 @@ def _get_poll_state(_request: HttpRequest, dead_letter_id: UUID) -> object:
     row = letters.values_list("row_version", "next_recovery_at").first()
     if row is None:
         return None
-    return row, get_actions_state()
+    return row, get_actions_state()  # The second value changes with each audited action and each note, on any letter.
 
 
 @require_permission(permissions.VIEW)
@@ -105,7 +112,7 @@ def _get_poll_state(_request: HttpRequest, dead_letter_id: UUID) -> object:
 def poll(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Refresh a letter's page for htmx, or return 204 if nothing has changed.
 
-    The `seen` query parameter is a hash of the data that the page currently shows.
+    The `seen` query parameter is the page's `_get_poll_token`, a hash of the data that the page currently shows.
     """
     if not wants_fragment(request):
         return redirect("deadletters:letter_detail", dead_letter_id)
@@ -161,7 +168,7 @@ def render_letter(
         letter: The letter, loaded with its payload.
         status: The HTTP status of the response.
         triage_form: A submitted form with errors, to show in place of the blank form for the same action. If the page
-            has no such form, the template gets it as `rejected_form`.
+            has no blank form for that action, the template gets `triage_form` as `rejected_form`.
         extra: Additional template context.
     """
     context = _get_context(request, letter) | extra
@@ -169,7 +176,7 @@ def render_letter(
         action = triage_form.action
         if action.name in context["triage_forms"] and action.has_form:
             context["triage_forms"][action.name] = triage_form
-            context["opens_menu"] = action.is_in_menu
+            context["opens_menu"] = action.is_in_menu  # Open the More menu if the form is inside it.
         else:
             context["rejected_form"] = triage_form
     if wants_fragment(request):
@@ -217,6 +224,7 @@ def get_reveal_choices(contents: MaskedLetter, occurrences: Sequence[Occurrence]
 
     arguments = read_arguments(contents.payload.value, contents.parameters) or ()
     argument_names = {argument.pointer: argument.name for argument in arguments}
+    # A pointer is a JSON pointer, such as "/0/1". Label it with the name of the task's argument, if it has one.
     for pointer in _list_secret_pointers(contents.payload):
         name = argument_names.get(pointer) or pointer or "/"
         choices.append((f"payload:{pointer}", display_name(name)))
@@ -234,7 +242,7 @@ def get_reveal_choices(contents: MaskedLetter, occurrences: Sequence[Occurrence]
 
     for index, occurrence in enumerate(occurrences):
         # The choice "error" already covers the latest failure. That failure needs its own choice only if one of its
-        # earlier attempts reported a different error.
+        # earlier attempts reported a different error, which is stored in `last_reported_error`.
         is_latest = index == 0
         if is_latest and not occurrence.last_reported_error:
             continue
@@ -315,14 +323,18 @@ def _get_actions_context(
     request: HttpRequest, letter: DeadLetter, contents: MaskedLetter, wait: LetterWait | None
 ) -> dict[str, Any]:
     """Return the template context for the actions and shell commands that the page offers."""
-    # The page of an imported letter may show a decoded view of bytes that are not JSON. That view cannot be edited.
+    # An imported letter (one with an `origin`) may have a payload that is not JSON. If a decoder has converted that
+    # payload for display, it cannot be edited.
     is_decoded = letter.origin is not None and contents.payload.is_decoded
     return {
         "actions": ACTIONS,
         "is_recoverable": is_recoverable(letter),
         "eta": get_eta(letter) if is_recoverable(letter) else None,
+        # `is_routable` is True for an imported letter that can be sent once it has a destination.
         "shows_destination": letter.is_routable and ACTIONS["recover"].applies_to(letter),
+        # Previews of the ways to pass the arguments, for a task that a worker refused because its signature changed.
         "call_choices": queries.get_call_choices(letter),
+        # Shown if the names of some of the task's arguments were not recorded.
         "unnamed_notice": _(destinations.UNNAMED_NOTICE),
         "is_editable": not get_edit_restriction(letter) and not letter.unrecoverable_reason and not is_decoded,
         "triage_forms": _get_triage_forms(request, letter, wait),
@@ -348,8 +360,8 @@ def _get_triage_forms(request: HttpRequest, letter: DeadLetter, wait: LetterWait
     actions = get_buttons(letter)
     waits_for_recovery = wait is not None and wait.decision in (Decision.IN_RUN, Decision.RECOVERY_PAUSED)
     if letter.recovery_status == RecoveryStatus.HELD and waits_for_recovery:
-        # Offer Hold although the letter is held. A run can include a held letter, and holding it again makes the run
-        # skip it.
+        # A recovery run is going to send this held letter, when its turn comes or when a pause of all recovery ends.
+        # Offer Hold anyway, because holding the letter again makes the run skip it.
         actions.insert(0, ACTIONS["hold"])
     forms = {}
     for action in actions:
@@ -365,8 +377,7 @@ def _get_poll_token(
 ) -> str:
     """Return a hash of the page's changing data, so that `poll` can detect that a loaded page is out of date.
 
-    `history` is the newest page of the letter's timeline. `wait` says why the letter is waiting for recovery, and until
-    when.
+    `history` must be the newest page of the letter's timeline.
     """
     newest_event_at = history.events[0].at.timestamp() if history.events else 0
     decision = wait.decision if wait else None

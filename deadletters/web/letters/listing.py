@@ -77,7 +77,8 @@ def poll(request: HttpRequest) -> HttpResponse:
 
     Rows are updated in place, and are never added, removed or reordered. Besides the page's filter, the request has:
 
-    - `newest`, a query parameter with the position of the newest letter. Letters newer than that are counted.
+    - `newest`, a query parameter with the cursor of the newest letter when the page was loaded. The response says how
+      many matching letters have arrived since.
     - `seen`, a query parameter with a hash of the statuses and the total that the page shows.
     - `X-Rows`, a header with the "id:row_version" of each row on the page.
     """
@@ -99,6 +100,7 @@ def poll(request: HttpRequest) -> HttpResponse:
     context = {
         "filters": filters,
         "now": now,
+        # Only the first page reports new letters. Later pages have the pagination cursor `after`.
         "count": 0 if filters.after else listing.count_newer(filters, cursor, now=now),
         "is_outdated": seen_digest != _get_page_digest(letters, counts.read_counters(filters)),
         "rows": get_newest_rows(changed_ids, len(changed_ids)) if changed_ids else (),
@@ -180,8 +182,8 @@ def _render_list(
         return counts.count_letters(filters, now=now, exactly=count_exactly, querysets=page.querysets)
 
     count = load_section("letters_count", count_letters)
-    # `poll` must be able to compute the same digest. It reads a total only from the cheap counter tables, so leave the
-    # total out if those tables cannot answer this filter.
+    # `poll` must be able to compute the same digest. It never counts the letters for a total, but reads precomputed
+    # counters. Those exist only for some filters, so leave the total out of the digest for any other filter.
     polled_count = count.value if counts.has_counters(filters) else None
     digest = _get_page_digest((row.letter for row in page.rows), polled_count)
     poll_params = urlencode({"newest": page.newest or "", "seen": digest})

@@ -57,8 +57,9 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     context["draft"] = draft
     form.initial["payload"] = draft.text
     if form.has_conflict and form.payload_has_changed():
-        # The editor shows secrets as numbered masks, and those in the submitted text refer to the earlier payload.
-        # The text therefore cannot be saved. Show it separately, and reset the editor to the current payload.
+        # The stored payload changed while the user was editing. The editor shows secrets as numbered masks, and the
+        # numbers in the submitted text refer to the old payload, so that text cannot be saved. Show it separately, and
+        # reset the editor to the current payload.
         context["unsaved_text"] = request.POST.get("payload")
         form.discard_submitted_payload()
     if is_valid:
@@ -90,6 +91,7 @@ def _render_restriction(
     context = {**context, "restriction": error_message(error), "unsaved_text": request.POST.get("payload")}
     if error.error_dict["payload"][0].code == "too_large":
         context["replace_command"] = build_command("edit", letter.pk, file="payload.json", comment="…")
+        # `edit --show` prints the payload, but only up to its own size limit.
         can_show = (letter.envelope_bytes or 0) <= editing.MAX_PAYLOAD_BYTES
         context["command"] = build_command("edit", letter.pk, show=True) if can_show else ""
     status = HTTPStatus.CONFLICT if request.method == "POST" else HTTPStatus.OK
@@ -103,6 +105,7 @@ def _save_edit(request: HttpRequest, letter: DeadLetter, text: str, reason: str,
     )
     messages.success(request, _("Saved as version %(number)s.") % {"number": number})
     if should_recover:
+        # The edit page has already shown the letter's warnings.
         response = services.recover(dead_letter_id=letter.pk, user=request.user, acknowledge_warnings=True)
         level = messages.SUCCESS if response.is_sent else messages.ERROR
         messages.add_message(request, level, describe_recovery(response))
@@ -188,6 +191,7 @@ def _render_version(
 
     A letter that was never edited has no versions, which gives a 404.
     """
+    # Versions are numbered from 1, the original payload. `edited_version` is the number of the current version.
     latest = letter.edited_version or 0
     if not 1 <= number <= latest:
         raise Http404

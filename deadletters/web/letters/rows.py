@@ -117,6 +117,7 @@ def _render_row(request: HttpRequest, row: LetterRow, *, message: str = "", is_e
         "rows": [row],
         "now": timezone.now(),
         "filters": _get_list_filter(request),
+        # The HTML id of the bulk-action form that the row's checkbox belongs to. With "", the row has no checkbox.
         "selection_form": "selection" if can_act(request.user) else "",
         "show_actions": True,
         "row_message": message,

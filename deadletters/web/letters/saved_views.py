@@ -1,6 +1,7 @@
 """Named filters for the letter list, which the dashboard calls *views*.
 
-Some views are built in, such as "Held". Users can save others under a name, and share them.
+Some views are built in, such as "Held". Users can save others under a name, and share them. The `filters` of a saved
+view is None if its stored query string is no longer valid.
 """
 
 from typing import Any
@@ -39,7 +40,8 @@ class SavedViewForm(ActionForm):
             self.fields["is_shared"].widget = forms.HiddenInput()
 
     def add_service_error(self, error: ValidationError) -> None:
-        """Show a service's error at the name field if its code is "invalid_view", and otherwise at the filter field."""
+        """Show a service's error at the field that it concerns."""
+        # "invalid_view" means that the name is invalid or taken, or that the user has too many views.
         field = "name" if getattr(error, "code", "") == "invalid_view" else "query"
         self.add_error(field, error.messages)
 
@@ -62,6 +64,7 @@ def get_views_context(request: HttpRequest, filters: LetterFilter) -> dict[str, 
     form = None
     is_built_in = any(view_filter.terms == filters.terms for _label, view_filter in built_in)
     if current is None and not is_built_in:
+        # `size=""` leaves the page size out of the saved filter.
         form = SavedViewForm(request, initial={"query": filters.query(size="")})
         form.fields["query"].widget = forms.HiddenInput()
     return {"built_in_views": built_in, "saved_views": saved, "current_view": current, "view_form": form}

@@ -3,6 +3,13 @@
 `confirm` determines the selected messages, and shows a confirmation page. The page submits them to `apply` as a signed
 token (a `bulk.Selection`). Each request to `apply` processes one batch, and responds with a new token for the remaining
 messages, until none are left.
+
+The token also counts the results so far:
+
+- `changed`: The action was applied to the message.
+- `held`: The message failed and became a letter before Dead-letter reached it, so the action held that letter instead.
+- `running`, `stopped`, `gone`: The message was skipped. A worker had claimed it, an operator had stopped it since the
+  selection, or it had left the queue.
 """
 
 from datetime import datetime
@@ -146,8 +153,7 @@ def _get_result_url(selection: bulk.Selection) -> str:
     has_letters = selection.action == bulk.DEAD_LETTER and (selection.changed or selection.held)
     if not has_letters:
         return reverse("deadletters:message_list", args=[source])
-    # The letters that the action has created have the cause "operator". But a selected message may have failed by
-    # itself first, and the action has then only held its letter (`held`). That letter has another cause, so a filter by
-    # cause would hide it.
+    # Filter by the cause "operator", which the action gives to the letters that it creates. Omit that filter if the
+    # action has also held existing letters (`held`), because those have other causes and would be hidden.
     cause = "" if selection.held else "operator"
     return get_list_url(LetterFilter(status="held", cause=cause, source=source, since=selection.selected_at))

@@ -63,6 +63,7 @@ class PauseForm(ActionForm):
                 # The permission depends on the destination's name, so the service checks it on submission.
                 may_pause = bool(allowed)
             else:
+                # The user needs the permission for this queue. For the whole outbox, they need it for every source.
                 may_pause = allowed.covers(get_affected_sources(source, ""))
             if may_pause:
                 choices.append((value, label))
@@ -82,8 +83,8 @@ class PauseForm(ActionForm):
 class UnblockForm(forms.Form):
     """Let a stream continue without the dead letter that blocks it.
 
-    `letter` is the blocking letter that the user saw. `confirmed` is set once the user has seen the queued messages
-    that would then run.
+    `letter` is the blocking letter that the user saw. `confirmed` is set once the user has seen which queued messages
+    will run when the stream is unblocked.
     """
 
     queue = forms.CharField(required=False, strip=False)

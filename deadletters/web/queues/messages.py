@@ -119,13 +119,14 @@ def _apply(
 ) -> HttpResponse:
     """Validate the form of `action`, call `service` for the message, and respond with the result.
 
-    Respond with 409 if the message has left the queue. Also respond with 409 if the message has been stopped, restarted
-    or recovered since the page was loaded. The form's `digest` field, a hash of the message's state, detects this.
+    Respond with 409 if the message has left the queue, or has been stopped, restarted or recovered since the page was
+    loaded. The form's `digest` field, a hash of the message's state, detects the last three cases.
     """
     form = FORMS[action](request.POST, auto_id=f"{action}_%s")
     try:
         message = get_message(SOURCES[source], message_id).message
         if form.is_valid() and form.cleaned_data["digest"] != message.digest:
+            # The digest has changed, so a message that is not stopped now has been restarted or recovered.
             state = _("Stopped") if message.is_stopped else _("Queued again")
             form.add_conflict([FieldChange(_("State"), None, state)], digest=message.digest)
         if form.is_valid():  # Checked again, because a conflict makes the form invalid.
@@ -177,14 +178,15 @@ def _render_message(
         }
         if request.method == "POST":
             status = HTTPStatus.CONFLICT
-        elif not is_poll:
+        elif not is_poll:  # A poll keeps status 200, and updates the open page to say that the message has left.
             status = HTTPStatus.NOT_FOUND
     else:
         message = details.message
-        # `progress` and `obstacles` are values that the page shows. They are hashed into `version` below, so that a
-        # poll can skip an unchanged page. The lease expiry is left out, because a worker keeps renewing its lease while
-        # nothing else changes.
+        # Collect the values that the page shows, and hash them into `version`, so that a poll can skip an unchanged
+        # page. The lease expiry is left out, because a worker keeps renewing its lease while nothing else changes.
         progress = (message.state, message.due_at, message.attempt, message.delays, details.error, len(history.events))
+        # Why the message cannot start: a worker has claimed it, a letter blocks its stream, an earlier message of its
+        # stream is still queued, its destination is unreachable, or a pause covers it.
         obstacles = (message.worker_id, message.held_by, message.is_behind, message.is_unreachable, message.pause)
         # `effects` says what dead-lettering this message would do: which dead-letter hooks would be called, and which
         # messages of its stream would be blocked or released.
@@ -195,6 +197,8 @@ def _render_message(
             return HttpResponse(status=HTTPStatus.NO_CONTENT)
         initial = {"digest": message.digest}
         forms = {action: form_class(initial=initial, auto_id=f"{action}_%s") for action, form_class in FORMS.items()}
+        # The sources that the user's permission must cover. This is usually just the queue, but an outbox message that
+        # recovers a connector's letter needs the permission for that connector's source.
         sources = get_affected_sources(SOURCES[source], message.destination or None)
         context |= {
             "affected_sources": sources,

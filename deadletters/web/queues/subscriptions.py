@@ -30,7 +30,7 @@ def retire(request: HttpRequest) -> HttpResponse:
 
     Respond with 409 if the submitted subscription is no longer missing.
     """
-    # The names of a subscription may contain a secret, so its form identifies it by a salted hash instead.
+    # A subscription's perspective (`key`) or event type may contain a secret, so its form submits a salted hash.
     missing = {
         get_digest(get_sort_salt(), subscription.key, subscription.type): subscription
         for subscription in find_missing_everywhere()

@@ -82,10 +82,12 @@ def pause(request: HttpRequest) -> HttpResponse:
 @require_permission(permissions.TRIAGE)
 @require_POST
 def resume(request: HttpRequest, pause_id: int) -> HttpResponse:
-    """End the pause `pause_id` of a queue, message type, destination or perspective. Respond with 409 if it has ended.
+    """Resume a paused queue, message type, destination or perspective.
 
-    Several users can pause the same thing. Their earlier pauses end too, but later pauses remain, because the user has
-    not seen them.
+    Several users can pause the same thing. `pause_id` is the newest such pause that the page showed. This view ends
+    that pause and the older ones. Later pauses remain, because the user has not seen them.
+
+    Respond with 409 if the pause had already ended.
     """
     try:
         message = pauses.resume_shown(newest_id=pause_id, user=request.user, reason=request.POST.get("reason", ""))
@@ -110,11 +112,14 @@ def _render_overview(
     cards = []
     for source in list_shown_queues():
         depth_section = load_section(f"depth of {source}", partial(depth.get_depth, source, now=now))
+        # `depth_section` counts the messages by state, but stops at a limit. If it reaches that limit, the card's total
+        # falls back on `total`, which comes from the queue's stored counter.
         total = totals.value[source] if totals.value else None
         source_pauses = active_pauses.value.by_source.get(source, ()) if active_pauses.value else ()
         cards.append(
             {
                 "source": source,
+                # The sources that a user's permission must cover to pause or resume this whole queue.
                 "affected_sources": pauses.get_affected_sources(source, ""),
                 "depth": depth_section,
                 "lanes": load_section(f"lanes of {source}", partial(lanes.list_lanes, source, depth=total, now=now)),
@@ -129,6 +134,7 @@ def _render_overview(
     allowed = get_allowed_sources(request.user, permissions.TRIAGE)
     form.limit_scopes(allowed)
     summary = load_section("perspectives", partial(perspectives.summarize, now))
+    # Subscriptions that are stored in the database, but that the running code no longer has.
     missing_subscriptions = summary.value.missing if summary.value else ()
     context = {
         "cards": cards,

@@ -94,8 +94,8 @@ def start(request: HttpRequest, run_id: UUID) -> HttpResponse:
 def change_state(request: HttpRequest, run_id: UUID) -> HttpResponse:
     """Handle a button that changes a run's state. Respond with 409 if the state no longer allows the action.
 
-    The POST field `action` is "pause", "resume", "stop", "discard" or "end_wait". The last of these makes a waiting run
-    continue now.
+    The POST field `action` is "pause", "resume", "stop", "discard" or "end_wait". "discard" stops a run that has not
+    been started. "end_wait" makes a waiting run continue now.
     """
     form = RunActionForm(request.POST)
     if not form.is_valid():

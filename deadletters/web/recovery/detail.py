@@ -126,5 +126,6 @@ def get_group(run: RecoveryRun) -> FailureGroup | None:
     """Return the failure group whose letters the run recovers, or None if the run was not created for one group."""
     if run.group_id:
         return lookup.get_groups_by_id([run.group_id]).get(run.group_id)
+    # `scope` is the run's stored selection. If it filters by an error fingerprint, use the group of that error.
     fingerprint = get_scope_fingerprint(run.scope)
     return lookup.get_by_fingerprint(fingerprint) if fingerprint else None

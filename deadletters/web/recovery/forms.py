@@ -70,6 +70,8 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
         ),
         required=False,
     )
+    # A worker refuses a letter if its task's parameters have changed since the failure. These two options say how the
+    # worker should pass the stored arguments of such a letter: by parameter name, or in their stored order.
     by_name = forms.BooleanField(
         label=_("Recover by name"),
         help_text=_("Choose this if the sender had the old signature. “Before you start” shows both calls."),
@@ -83,6 +85,7 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
         ),
         required=False,
     )
+    # The number of letters that the user confirms. For a large run, `__init__` makes the user type it.
     count = forms.IntegerField(widget=forms.HiddenInput, required=False)
     reason = ReasonField()
 
@@ -139,9 +142,9 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
         super().__init__(*args, **kwargs)
         sources = run.sources or ()
         connectors = load_all_connectors()
-        # The template reads these two attributes. `has_workers` is true if a source reports from its own workers, which
-        # can refuse a task's arguments. `is_routable` is true if the user can choose another destination.
+        # With `has_workers`, the template may offer `by_position`: the run has tasks that a worker could refuse.
         self.has_workers = any(connectors[name].kind.is_worker for name in sources if name in connectors)
+        # With `is_routable`, the template offers to change the letters' destination, which counts as an edit.
         self.is_routable = len(sources) == 1 and sources[0] in connectors and connectors[sources[0]].supports_edits
         self.fields["count"].initial = letter_count
         if letter_count > TYPE_COUNT_ABOVE:
@@ -149,7 +152,7 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
             self.fields["count"] = forms.IntegerField(label=label)
 
     def set_run_notes(self, notes: RunNotes | None) -> None:
-        """Tell the form which of the operators' notes the review page shows. `notes` is None if loading them failed.
+        """Record which notes the review page shows for the run's letters. `notes` is None if they failed to load.
 
         The form remembers the ID of the newest note. If another note is added before the user submits, the submission
         is rejected, so that the user can read that note first.

@@ -2,6 +2,13 @@
 
 An *item* is one letter in the run. The page polls for changes, so the context is built in two steps. `load_status`
 makes the few queries that tell whether anything has changed, and `get_run_context` loads the rest.
+
+Terms:
+
+- A *waiting* item has not been sent yet. An item *in flight* has been sent, and has no outcome yet.
+- A *wait* is the reason why the run as a whole is not sending, such as a pause of all recovery.
+- A *build* is a deployed version of the code. A *build retry* is a run that retries letters after a deploy, and
+  `run.generation` is the name of the deployed build.
 """
 
 from datetime import datetime
@@ -101,14 +108,15 @@ def get_run_context(
         "can_triage": get_allowed_sources(request.user, permissions.TRIAGE).covers(run.sources),
         "can_edit": get_allowed_sources(request.user, permissions.EDIT_PAYLOAD).covers(run.sources),
     }
+    # The progress page always lists the items. The review lists them only if the user has filtered by item state.
     if filters.state or not run.awaits_start:
         context |= _get_items_context(run, filters)
     context |= _get_results_context(run, progress, now)
-    if run.offers_policy:
+    if run.offers_policy:  # A manual run has stopped because its trial letters (canaries) failed.
         context["policy_url"] = _get_policy_url(request, run)
     if run.started_at and _can_estimate_end(status):
         plan = status["plan"]
-        # An automatic run may wait for a trial letter to succeed. If it did, measure from that success, `opened_at`.
+        # An automatic run may first wait for a trial letter to succeed, at `opened_at`. Leave out that waiting time.
         elapsed = (now - (run.opened_at or run.started_at)).total_seconds()
         context["seconds_left"] = progress.seconds_left(rate=plan.rate if plan else None, elapsed=elapsed)
     if not progress.is_active:
@@ -123,7 +131,7 @@ def _can_estimate_end(status: dict[str, Any]) -> bool:
 
     - The run needs a build that no worker runs.
     - Recovery is paused.
-    - The run has no letters left to send, but is still waiting.
+    - The run is waiting for some other reason, and has already sent all its letters.
     """
     if status["is_build_missing"]:
         return False
@@ -158,7 +166,7 @@ def _get_policy_url(request: HttpRequest, run: RecoveryRun) -> str:
     canaries = run.items.filter(state__in=[*FAILED, ItemState.TIMED_OUT]).values("dead_letter_id")
     letters = DeadLetter.objects.filter(allowed.as_filter(), pk__in=canaries)
     letter = letters.only("source_table", "message_type", "error_fingerprint").first()
-    if letter is None:
+    if letter is None:  # No failed canary is in a source that the user may add a policy for.
         return reverse("deadletters:policy_add") if allowed.covers(run.sources) else ""
     group = lookup.get_by_fingerprint(letter.error_fingerprint or "")
     if group is None or mask_text(letter.message_type) != letter.message_type:  # A URL must not contain a secret.
@@ -193,6 +201,7 @@ def _get_results_context(run: RecoveryRun, progress: Progress, now: datetime) ->
     is_stopping_or_ended = run.stop_reason or run.has_ended
     lacks_outcomes = progress.in_flight or progress.counts.get(ItemState.TIMED_OUT)
     if is_stopping_or_ended and lacks_outcomes:
+        # Recoveries that the run has already sent may still be queued. If so, the page offers to cancel them.
         context["has_queued_messages"] = runs.has_queued_messages(run)
     if progress.counts.get(ItemState.RECOVERED):
         # The recovered letters whose task logged a warning during this run.

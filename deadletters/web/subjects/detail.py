@@ -102,13 +102,14 @@ def get_page_context(
         "erase_url": erase_url,
         "by_status": by_status,
         "total": total,
-        "open_total": by_status.get(RecoveryStatus.PENDING, 0),
-        "open_count": open_count,
-        "cancel_count": open_count + recovering_count,
+        "open_total": by_status.get(RecoveryStatus.PENDING, 0),  # All open letters.
+        "open_count": open_count,  # Only the open letters that the user may triage.
+        "cancel_count": open_count + recovering_count,  # For actions that also cancel recoveries, such as Hold.
         "recoverable": counts.sum_statuses(recover_counts).recoverable,
         "summary": subject_detail.get_summary(subject_type, subject_id),
         "page": page,
         "queued": load_section("queued messages", lambda: _list_queued(subject_type, subject_id)),
+        # Other notes that concern the listed letters. The subject's own notes are already in `notes_context`.
         "related_notes": get_related_notes(letter_ids, ~Q(subject_key=subject_key)),
         "timeline": subject_detail.get_timeline(page.rows, notes_context["notes"]),
         "streams": subject_detail.get_streams(page.rows),
@@ -122,6 +123,7 @@ def get_notes_context(request: HttpRequest, subject_type: str, subject_id: str) 
     subject_key = get_subject_key(subject_type, subject_id)
     refusal = explain_subject_refusal(request.user, subject_type, subject_id)
     return {
+        # The reason why the user may not add a note, or "" if they may.
         "refusal": refusal,
         "notes": get_notes(subject_key=subject_key),
         "note_url": build_subject_url("subject_add_note", subject_type, subject_id),
@@ -164,6 +166,6 @@ def _get_letter_filter(subject_type: str, subject_id: str) -> LetterFilter | Non
         filters = LetterFilter.parse({"subject": f"{subject_type}:{subject_id}"})
     except ValidationError:
         return None
-    if filters.subject_pair != (subject_type, subject_id):
+    if filters.subject_pair != (subject_type, subject_id):  # For example, the type contains a colon.
         return None
     return filters

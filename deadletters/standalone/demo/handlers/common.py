@@ -12,5 +12,5 @@ def get_subjects(payload: Mapping[str, Any]) -> tuple[Subject, ...]:
 
 
 def get_stream(payload: Mapping[str, Any]) -> str:
-    """Return the order's stream name, so that its messages are handled in sequence."""
+    """Return the name of the order's stream. Messages that share a stream are handled in sequence."""
     return f"order-{payload['order_id']}"

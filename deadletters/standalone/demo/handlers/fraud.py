@@ -38,7 +38,8 @@ async def check_fraud(message: Message) -> None:
 
 async def _call_model(order: dict[str, Any], attempt: int) -> None:
     await asyncio.sleep(0.005)  # Stands in for an HTTP request.
-    needs_check = order["order_id"].endswith(("3", "6"))  # Other orders are treated as from known customers.
+    # An outage affects only one order in five. The demo pretends that the rest are from known customers.
+    needs_check = order["order_id"].endswith(("3", "6"))
     if (needs_check and is_down("fraud model")) or (order.get("scenario") == "flaky model" and attempt == 1):
         raise ModelUnavailable("POST https://fraud.example/score?api_key=sk-live-9f3 returned 503")
 

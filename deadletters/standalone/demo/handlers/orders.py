@@ -50,6 +50,7 @@ def _start_fulfilment(order: dict[str, Any]) -> None:
     if order.get("scenario") == "unknown field":
         event["lines"] = 0  # This violates a check constraint of the `OrderTotal` model.
     append_event(stream, "shop.OrderPlaced", event)
+    # The misspelt destination matches the route "shop.*" in the settings, instead of the route to the inbox.
     destination = "shop.warehosue" if order.get("scenario") == "misspelt destination" else "shop.warehouse"
     publish("shop.PickOrder", order, destination=destination, stream=stream, max_attempts=3)
     send("shop.CheckFraud", order, stream=stream)
@@ -72,4 +73,4 @@ def _send_scenario_messages(order: dict[str, Any]) -> None:
 def import_order(message: Message) -> None:
     """Import a partner's order. The demo sends this type with malformed payloads."""
     with attributed(*get_subjects(message.payload)):
-        _ = message.payload["cents"] + 0
+        _ = message.payload["cents"] + 0  # Fails unless the payload has a numeric amount.

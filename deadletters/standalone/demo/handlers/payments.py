@@ -66,6 +66,7 @@ def _authorize(payment: dict[str, Any]) -> None:
 
 
 def _await_bank(payment: dict[str, Any], delays: int) -> None:
+    """Postpone the message: twice for "bank pending", and until it exceeds `max_delays` for "bank undecided"."""
     if payment.get("scenario") == "bank undecided" or (payment.get("scenario") == "bank pending" and delays < 2):
         raise Delay(timedelta(seconds=4), "the bank has not decided yet")
 

@@ -1,4 +1,7 @@
-"""The demo shop's *perspectives*: handlers, declared with `@projects`, that update a table from stored events."""
+"""The demo shop's *perspectives*: handlers, declared with `@projects`, that update a table from stored events.
+
+The `reset` function of a perspective empties its table before the perspective is rebuilt.
+"""
 
 from django.db.models import F
 
@@ -9,7 +12,7 @@ from queues import Message, Subject, attributed, projects
 @projects(
     "order_totals",
     "shop.OrderPlaced",
-    independent_streams=True,
+    independent_streams=True,  # Each order's events change only that order's row, so orders can run in parallel.
     reset=lambda: OrderTotal.objects.all().delete(),
     max_attempts=3,
 )
@@ -26,7 +29,7 @@ def order_totals(message: Message) -> None:
 @projects(
     "customer_balances",
     "shop.PaymentReceived",
-    independent_streams=False,
+    independent_streams=False,  # Payments for different orders can change the same row, so apply one at a time.
     after_death="continue",  # Later events do not wait for an event that has become a dead letter.
     commutative=True,  # Payments can be added in any order.
     reset=lambda: CustomerBalance.objects.all().delete(),
