@@ -3,7 +3,7 @@
 The worker's main process writes an entry for each message, and erases it when the task ends. Another worker calls
 `read_abandoned` to get the entries that a crashed worker has left.
 
-The main process holds a POSIX lock on the file, so an unlocked journal belongs to a dead worker. Forks do not inherit
+The main process holds a POSIX lock on the file, so an unlocked journal belongs to a lost worker. Forks do not inherit
 the lock, and the kernel releases it when the process dies. The lock involves no process ID, so it also works between
 containers.
 
@@ -177,7 +177,7 @@ class Entry(NamedTuple):
 
 @contextmanager
 def read_abandoned(path: Path) -> Iterator[Iterator[Entry | None]]:
-    """Lock the journal of a dead worker, and provide an iterator over its entries. A damaged entry is None.
+    """Lock the journal of a lost worker, and provide an iterator over its entries. A damaged entry is None.
 
     The file is deleted when the `with` block ends without an exception. If the worker is still alive, the iterator is
     empty and the file is kept. Only one thread of a process may call this at a time.
