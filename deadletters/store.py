@@ -194,11 +194,14 @@ class Store:
         return set(perspectives.values_list("key", flat=True))
 
     def count_given_up_events(self, limit: int) -> dict[str, int]:
-        """Count, for each perspective, the events that it never applied and whose letters are now closed or deleted.
+        """Count the events that each perspective lacks because their letters were given up or deleted.
+
+        Args:
+            limit: The bound on the work for each perspective. A count stops at this number, and a perspective that has
+                more unresolved letters than this is left out.
 
         Returns:
-            The count by perspective key, capped at `limit`. A perspective is left out if it has no dead events. To keep
-            the query cheap, it is also left out if it has more than `limit` unresolved letters.
+            The count by perspective key. A perspective is left out if it lacks no dead-lettered event.
         """
         first_status, last_status = _UNRESOLVED_RANGE
         rows = fetch_all(_GIVEN_UP_SQL, {"limit": limit, "first": first_status, "last": last_status})

@@ -28,11 +28,11 @@ class LetterSearchEntry(models.Model):
             this time reveals that the worker's result is outdated, and the result is discarded.
         error_line: The one-line summary of the error that lists show.
         has_secrets: The message may contain secrets, which the letter's error texts could quote.
-        errors: Used only if `has_secrets` is True. Maps the hash of each error text to a copy with the message's
-            secrets hidden, or to None if the text quotes no secret. The whole field is None if masking has failed. See
-            `contents.payloads.page_errors`.
-        text: The error lines and the message type, normalised for searching, and a word for each identifier in the
-            headers.
+        errors: A cache of the letter's error texts with the message's secrets hidden, used if `has_secrets` is True.
+            The key is a hash of the original text. A text that quotes no secret is stored as None. If masking has
+            failed, there is no cache, and the field is NULL. See `contents.payloads.page_errors`.
+        text: The searchable text: the error lines, the message type, and the identifiers in the headers, such as a
+            request ID. All are normalised for searching.
         payload: The payload as JSON text, normalised for searching.
         hidden_reason: Why all or part of the payload is hidden, or "" if `payload` is complete.
         attributes: The message's fields as strings for filtering, such as `payload.address.country=CH`. See

@@ -75,6 +75,7 @@ def drain(
         on_backlog: Called with a source, at most once a second, if more messages are due than this process can start.
         only: Drain only this queue, such as one perspective, instead of all queues of `sources`.
         max_memory_kb: Start no more handlers once the process's peak resident memory exceeds this many kilobytes.
+            Alert notifications and messages that must run alone are exempt.
 
     Raises:
         ValueError: A source is unknown.
@@ -203,8 +204,8 @@ class ThreadedDrain(Drain):
         """Return True if the remaining messages of a job must be released instead of started."""
         if self.is_stopping():
             return True
-        # The memory limit does not stop alerts. Nor does it stop a job that runs alone: that job starts after all
-        # others, when the limit may already be exceeded, so it might never get to run.
+        # Two jobs continue beyond the memory limit: one that sends alert notifications, and one that runs alone. The
+        # second starts after all other jobs, when the limit may already be exceeded, so it might never get to run.
         return self.must_replace_process() and not job.run_alone and not job.claim.lane.sends_alerts
 
     def run(self) -> DrainReport:
@@ -293,8 +294,8 @@ class ThreadedDrain(Drain):
             connection.ensure_connection()
         except Error:
             # The database is still down, so close the pool to wake the workers that are waiting for a connection.
-            # Delay that, because a worker may be sleeping after a failed health check. It would miss the closing, and
-            # then wait on the closed pool until its timeout.
+            # Wait a few seconds first. The pool makes a worker sleep after it has found a broken connection. If the
+            # pool closed during that sleep, the worker would then wait on the closed pool until its timeout.
             if time.monotonic() >= self.failed_at + POOL_CLOSE_DELAY_SECONDS:
                 self.threads.disconnect()
 
@@ -333,7 +334,8 @@ class ThreadedDrain(Drain):
     def schedule_lane(self, lane: Lane) -> None:
         """Claim messages for a lane if `may_claim` allows that, and start workers for its ready jobs."""
         new_workers = count_startable_workers(lane, self.lanes.values(), self.pool_size)
-        # Each request is an event on which an idle worker waits for a job, so that job needs no new worker.
+        # `job_requests` has a `threading.Event` for each idle worker that is waiting for a job. These workers take the
+        # first jobs, so new workers are started only for the remaining jobs.
         job_requests = [lane.job_requests.popleft() for _ in range(len(lane.job_requests))]
         if self.may_claim(lane) and (limit := lane.get_claim_limit(new_workers + len(job_requests))):
             self.fill_lane(lane, limit)

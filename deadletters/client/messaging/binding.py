@@ -249,8 +249,9 @@ def bind_workflow(app: Celery, parameters: str, workflow: Mapping[str, Any], *, 
 def update_parameters(task: Task, parameters: str) -> str:
     """Return a new version of the stored parameter names, taken from the tasks' current signatures.
 
-    `parameters` has the names for `task` and for the other tasks in its workflow, as in "order_id; shop.login(user,
-    password)". A task that this app does not have keeps its stored names.
+    `parameters` first lists the parameters of `task`, and then the other tasks of its workflow. For example, in
+    "order_id; shop.login(user, password)", `task` takes `order_id`, and the linked task `shop.login` takes two
+    arguments. A task that this app does not have keeps its stored names.
     """
     tasks = task.app.tasks
     return describe_parameters(task.run) + "".join(

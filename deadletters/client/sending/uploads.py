@@ -42,7 +42,8 @@ class Uploader:
     """Sends records in batches, and shrinks the batches to find a record that makes requests fail.
 
     Before blaming any record, it sends an empty request. If that fails too, the dashboard or the network is at fault.
-    Otherwise, the next step depends on the error:
+    (If the dashboard has asked for a wait, the empty request is sent only after that wait.) If the empty request
+    succeeds, the next step depends on the error:
 
     - A status such as 413 or 500 points to the request's content. The batch is halved and resent until a single record
       is left. That record counts as refused.

@@ -305,7 +305,10 @@ def _lock_letters(letter_ids: Collection[UUID]) -> list[DeadLetter]:
 
 
 def _skip_sent_items(letter_ids: Collection[UUID], now: datetime) -> None:
-    """Mark the letters as skipped in the recovery runs that have sent them and still wait for an outcome."""
+    """Stop recovery runs from waiting for the outcomes of letters that an earlier delivery has settled.
+
+    A run's items for these letters change from sent to skipped, with the reason `RECOVERED_EARLIER`.
+    """
     items = RecoveryItem.objects.filter(dead_letter_id__in=letter_ids, state=ItemState.SENT)
     if items.update(state=ItemState.SKIPPED, reason=ItemReason.RECOVERED_EARLIER, ended_at=now, delayed_until=None):
         wakeups.wake_dispatcher()

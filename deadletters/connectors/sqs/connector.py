@@ -265,7 +265,8 @@ class SQSConnector(BrokerConnector):
         warnings = route.warnings
         # A "parked" message may have been sent here by hand or by custom code, so a failed recovery may not return.
         is_parked = not self._was_moved(message["Attributes"], contents.report)
-        # Without a destination, an operator must choose one. Warn only if a second failure may not return to `queue`.
+        # Without a destination, an operator must choose one. Warn that a failed recovery may not come back to `queue`
+        # if the message is parked, or if no queue is known to dead-letter into `queue`.
         if destination is None:
             return route, [PARKED_WARNING] if is_parked or not sources else []
         # With several source queues and only one `destinations` rule, the rule may name the wrong queue.
@@ -564,7 +565,7 @@ def _convert_task(
 ) -> ImportedMessage:
     """Return `imported` with the body, headers and properties of the Celery task that its SQS body wraps.
 
-    kombu, Celery's messaging library, wraps tasks because SQS has no headers. `open_envelope` extracts the three parts.
+    kombu, Celery's messaging library, puts all three parts into the SQS body. `open_envelope` extracts them.
     """
     routing = properties["envelope"]["properties"].get("delivery_info")
     return replace(

@@ -19,14 +19,16 @@ END $$;
 CREATE TRIGGER deadletters_record_dead_event AFTER INSERT OR UPDATE OF occurrence_count ON wh_dead_letters FOR EACH ROW
     WHEN (length(NEW.perspective_name) <= 200 AND NEW.source_table = 'wh_perspective_events'
           AND NEW.recovery_status <> {{RecoveryStatus.RECOVERED}}
-          AND current_setting('deadletters.counted', true) IS DISTINCT FROM 'on')  -- A fixture has these rows.
+          AND current_setting('deadletters.counted', true) IS DISTINCT FROM 'on')  -- Skipped during loaddata.
     EXECUTE FUNCTION deadletters_record_dead_event();
 
 -- Trigger: when a perspective's letter is given up, records that the perspective lacks the letter's event.
 --
--- The row usually exists already. It is missing after this sequence: the perspective is retired, which deletes its
--- rows, and an operator then reopens the letter and gives it up again. If the perspective is back in use and has since
--- queued the event (is_queued) or moved its cursor past the event (is_passed), no row is added.
+-- The row in queues_dead_events usually exists already. But retiring a perspective deletes its rows, and an operator
+-- can later reopen the letter and give it up again. This trigger then restores the row.
+--
+-- No row is added if the perspective is back in use, and has since queued the event (is_queued) or has applied the
+-- event's stream up to that event or beyond it (is_passed).
 CREATE FUNCTION deadletters_record_given_up_event() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO queues_dead_events (perspective_name, event_id)
@@ -62,9 +64,11 @@ BEGIN
         SELECT deadletters_get_event_id(l) FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter)), p_stream);
 END $$;
 
--- Moves up to p_limit unrecovered letters of the perspective p_key, and their stream blocks, to a new place in the
--- queue. The new stream and position are those that a *catch-up*, which queues the stored events for a perspective,
--- would choose. queues_reorder_events does the same for the events that are still queued.
+-- Repositions up to p_limit unrecovered letters of the perspective p_key in its queue, along with their stream blocks.
+--
+-- This is a step of a *catch-up*, which queues the stored events that a perspective lacks. A letter's event must run in
+-- order with those events, so the letter gets the stream and the position that the catch-up would have given its event.
+-- queues_reorder_events does the same for the events that are still queued.
 --
 -- Returns true if more letters may remain.
 -- Locks: the letters in id order, then their streams. The caller has locked the perspective.

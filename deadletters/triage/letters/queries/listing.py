@@ -258,7 +258,8 @@ def select_newest(
 
     Returns:
         A tuple (disjoint querysets, whether `limit` has cut off older letters). Each queryset has at most `limit`
-        letters. It can have fewer, because terms without an index are applied after the cut. None means no limit.
+        letters. It can have fewer, because filters that no database index supports are applied after the cut. If
+        `limit` is None, nothing is cut off.
     """
     candidates = [letters.filter(condition) for letters in _apply_indexed_filters(filters, now)]
     end = _find_cursor(candidates, offset=limit) if limit else None
