@@ -45,8 +45,8 @@ def test_pause_form_stays_open_after_an_error(open_page, handled):
     page.get_by_text("New pause").click()
     page.get_by_label("Comment").fill("the bank is down")
     submit.click()
-    expect(page.get_by_label("Name")).to_have_attribute("aria-invalid", "true")
-    page.get_by_label("Name").fill("shop.Pack")
+    expect(page.get_by_role("textbox", name="Name")).to_have_attribute("aria-invalid", "true")
+    page.get_by_role("textbox", name="Name").fill("shop.Pack")
     submit.click()
 
     expect(page.locator("#pauses")).to_contain_text("the bank is down")
