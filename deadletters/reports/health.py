@@ -83,7 +83,8 @@ class Problem:
 
     Attributes:
         detail: Depends on `cause`:
-            - FAILING and STALLED: The masked error.
+            - FAILING: The masked error.
+            - STALLED: A sentence that says what is stuck.
             - TICK_DISABLED: The name of the Celery beat entry.
             - HANGING, INTERRUPTED and NO_BROKER: An empty string.
             - Any other cause: The name of the job's Celery queue.
@@ -117,8 +118,8 @@ def _get_oldest_success(states: Sequence[periodic.PeriodicJobState]) -> datetime
 class Health:
     """A snapshot of whether the periodic jobs run on time, and whether recovery is paused or disabled.
 
-    Creating an instance reads the jobs' due times and the recovery schedule. The properties make further queries only
-    if there is something to report.
+    Creating an instance reads the jobs' due times and the recovery schedule. Further queries are made only if there may
+    be something to report.
 
     Attributes:
         now: The time of the snapshot, normally from the database clock.
@@ -158,7 +159,11 @@ class Health:
         self.has_ever_run = any(state.row.started_at or state.row.succeeded_at for state in states)
         # If no job has ever run, there is no sign that the installation works, so it gets no grace period.
         grace = get_grace() if self.has_ever_run else timedelta(0)
-        self.overdue = [state for state in states if state.overdue > grace]
+        late = [state for state in states if state.overdue > grace]
+        # A job in `progress.JOBS` keeps its error until its next run, although the problem may have ended. So repeat
+        # those checks now. This maps the name of each such job to its current problem, or to "" if there is none.
+        self._stalls = {state.job.name: progress.recheck(state.job) for state in late if self._has_found_stall(state)}
+        self.overdue = [state for state in late if self._stalls.get(state.job.name) != ""]
 
     def get_delay(self, activity: Activity) -> timedelta:
         """Return how late the activity's most overdue job is. Return zero if none of its jobs is in `overdue`."""
@@ -202,21 +207,33 @@ class Health:
 
     def _find_cause(self, state: periodic.PeriodicJobState) -> tuple[OverdueCause, str]:
         """Return why a job is overdue, and the text for `Problem.detail`."""
-        row = state.row
-        cutoff = self.now - get_grace()  # The start of the grace period.
-        if state.is_running and row.started_at and row.started_at < cutoff:
+        if self._is_hanging(state):
             return OverdueCause.HANGING, ""
-        # A job can start again once its lease has expired and it is due. `max(...)` is that time.
-        # - If it is after `cutoff`, the workers are not late yet, so look for a problem in the last run.
-        # - If it is earlier, a worker should have started the job again by now, so find out why none has.
-        if row.started_at and max(row.lease_expiry or cutoff, state.due_at or cutoff) > cutoff:
+        if state.job.name in self._stalls:
+            return OverdueCause.STALLED, self._stalls[state.job.name]
+        if self._is_started_on_time(state):
             if state.interruptions:
                 return OverdueCause.INTERRUPTED, ""
-            if row.error:
-                # The jobs in `progress.JOBS` are checks, which report that something is stuck by raising an error.
-                cause = OverdueCause.STALLED if state.job in progress.JOBS else OverdueCause.FAILING
-                return cause, row.error
+            if state.row.error:
+                return OverdueCause.FAILING, state.row.error
         return self._explain_not_started(state)
+
+    def _is_hanging(self, state: periodic.PeriodicJobState) -> bool:
+        started_at = state.row.started_at
+        return state.is_running and started_at is not None and started_at < self.now - get_grace()
+
+    def _is_started_on_time(self, state: periodic.PeriodicJobState) -> bool:
+        """Return True if the workers are not late with starting a job, so that any problem lies in its last run."""
+        cutoff = self.now - get_grace()  # The start of the grace period.
+        # A job can start again once its lease has expired and it is due.
+        can_start_at = max(state.row.lease_expiry or cutoff, state.due_at or cutoff)
+        return state.row.started_at is not None and can_start_at > cutoff
+
+    def _has_found_stall(self, state: periodic.PeriodicJobState) -> bool:
+        """Return True if a job is a check that runs normally, and whose last run found that something was stuck."""
+        if state.job not in progress.JOBS or self._is_hanging(state) or state.interruptions:
+            return False
+        return progress.is_stall(state.row.error) and self._is_started_on_time(state)
 
     def _explain_not_started(self, state: periodic.PeriodicJobState) -> tuple[OverdueCause, str]:
         """Return why no worker has started a job, and the text for `Problem.detail`."""

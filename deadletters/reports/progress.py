@@ -1,7 +1,7 @@
 """Periodic checks that detect a stuck recovery run, a queue that nobody drains, or a stopped Celery beat.
 
 Each check is a periodic job that raises `NoProgress` while its problem lasts. A job that keeps failing becomes overdue,
-so `health` then shows the exception's message to operators.
+so `health` then repeats its check, and shows the exception's message to operators if the problem still exists.
 """
 
 from datetime import timedelta
@@ -65,6 +65,20 @@ def check_beat() -> None:
     """
     if ticks.is_beat_stopped():
         raise NoProgress("Celery beat has stopped. Workers run the periodic jobs until you start it again.")
+
+
+def is_stall(error: str) -> bool:
+    """Return True if the stored error of a periodic job is a `NoProgress`, and not a failure of the check itself."""
+    return error.startswith(f"{NoProgress.__name__}: ")
+
+
+def recheck(job: periodic.PeriodicJob) -> str:
+    """Run one of the `JOBS` without recording the result. Return what is stuck, or "" if nothing is."""
+    try:
+        job.function()
+    except NoProgress as problem:
+        return str(problem)
+    return ""
 
 
 JOBS = (

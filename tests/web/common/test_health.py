@@ -165,6 +165,39 @@ def test_backlog_is_overdue_only_while_nothing_drains_its_source(page, old_messa
     assert watch(page) == (["stalled"], {"delivery"})
 
 
+def test_stall_is_described_without_a_class_name(page, old_message):
+    assert watch(page) == (["stalled"], {"delivery"})
+
+    assert "inbox" in get_text(page.get("/runs/"), "#overdue")
+    assert "NoProgress" not in get_text(page.get("/runs/"), "#overdue")
+
+
+def test_stall_is_no_longer_reported_once_a_worker_drains_the_queue(page, old_message):
+    assert watch(page) == (["stalled"], {"delivery"})
+
+    drain_inline("wh_inbox", should_stop=lambda: True)
+
+    assert (get_causes(page), get_overdue_metrics(page)) == ON_TIME
+
+
+def test_check_that_fails_for_another_reason_is_reported(page, old_message):
+    watch(page)
+    DueWork.objects.filter(name="watch queues").update(error="OperationalError: no connection")
+
+    drain_inline("wh_inbox", should_stop=lambda: True)
+
+    assert get_causes(page) == ["failing"]
+
+
+def test_check_that_has_stopped_running_is_reported_after_its_stall_has_ended(page, old_message):
+    watch(page)
+    pass_time(LATE, "watch queues")
+
+    drain_inline("wh_inbox", should_stop=lambda: True)
+
+    assert get_overdue_metrics(page) == {"delivery"}
+
+
 def test_paused_and_new_messages_are_not_overdue(page, old_message):
     create_pause("test.N")
     handles("test.Other")(lambda message: None)
