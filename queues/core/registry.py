@@ -587,7 +587,12 @@ def _check_name(label: str, value: object, max_length: int) -> None:
 
 
 def _to_timedelta(seconds: float | None) -> timedelta | None:
-    return None if seconds is None else timedelta(seconds=seconds)
+    if seconds is None:
+        return None
+    try:
+        return timedelta(seconds=seconds)
+    except (TypeError, ValueError, OverflowError):
+        raise InvalidSetting("time_limit", seconds, "a number of seconds") from None
 
 
 def _parse_after_death(value: str) -> AfterDeath:

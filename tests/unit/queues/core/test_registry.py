@@ -82,7 +82,18 @@ def test_callable_object_is_named_after_its_class() -> None:
     assert Handler(type="a", function=partial(first)).name == "functools.partial"
 
 
-@pytest.mark.parametrize("options", [{"max_attempts": 0}, {"max_attempts": -1}, {"max_delays": -1}, {"time_limit": 0}])
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"max_attempts": 0},
+        {"max_attempts": -1},
+        {"max_delays": -1},
+        {"time_limit": 0},
+        {"time_limit": "60"},
+        {"time_limit": timedelta(minutes=1)},
+        {"time_limit": float("inf")},
+    ],
+)
 def test_invalid_limit_is_rejected(options: dict[str, Any]) -> None:
     with pytest.raises(InvalidSetting):
         handles("shop.Place", **options)(first)
