@@ -43,6 +43,7 @@ from deadletters.shortcuts import get_subject_url
 from deadletters.triage.letters.actions import BULK_ACTIONS, Action
 from deadletters.triage.letters.descriptions import described, group_title
 from deadletters.triage.queues.queries.usage import list_shown_queues
+from deadletters.web.common.language import use_host_language
 from queues.core.outcomes import FailureReason
 from queues.masking.text import mask_and_truncate, mask_subject, mask_text
 
@@ -293,7 +294,9 @@ def object_link(context: template.Context, subject_type: str, subject_id: str, c
 
     The URL comes from the `SUBJECT_LINKS` setting. If the setting has none, the link goes to the Django admin.
     """
-    url = links.get_object_url(subject_type, subject_id) or get_admin_url(context["request"], subject_type, subject_id)
+    request = context["request"]
+    with use_host_language(request):
+        url = links.get_object_url(subject_type, subject_id) or get_admin_url(request, subject_type, subject_id)
     return {"url": url, "type": subject_type, "css_class": css_class}
 
 

@@ -14,7 +14,7 @@ from django.core.exceptions import PermissionDenied
 from django.db import DatabaseError
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase
 from django.templatetags.static import static
-from django.utils import timezone
+from django.utils import timezone, translation
 from django.utils.cache import add_never_cache_headers, patch_vary_headers
 from django.views.decorators.csrf import csrf_exempt, csrf_protect
 from django_htmx.http import HttpResponseClientRedirect
@@ -34,6 +34,7 @@ from deadletters.web.common.http import (
     get_viewer_timezone,
     wants_fragment,
 )
+from deadletters.web.common.language import get_page_language, use_host_language
 from queues.logs import get_logger
 
 log = get_logger(__name__)
@@ -48,16 +49,19 @@ CONTENT_SECURITY_POLICY = (
 
 
 def dashboard_page(view: View[P]) -> View[P]:
-    """Make a view set `request.htmx` and send a Content-Security-Policy header.
+    """Make a view set `request.htmx`, render in one language and send a Content-Security-Policy header.
 
-    A project that installs the dashboard therefore needs no middleware for either. If the project does use the CSP
+    A project that installs the dashboard therefore needs no middleware for these. If the project does use the CSP
     middleware of Django or django-csp, that middleware leaves the header unchanged.
     """
 
     @wraps(view)
     def wrapper(request: HttpRequest, /, *args: P.args, **kwargs: P.kwargs) -> HttpResponseBase:
         request.htmx = HtmxDetails(request)  # type: ignore[attr-defined]
-        response = view(request, *args, **kwargs)
+        language = get_page_language()
+        with translation.override(language):
+            response = view(request, *args, **kwargs)
+        response.setdefault("Content-Language", language or "en")
         if conf().send_content_security_policy:
             static_host = urlsplit(static("deadletters/img/favicon.svg")).netloc  # Empty unless a CDN serves the files.
             assets = f"'self' {static_host}".strip()
@@ -132,7 +136,8 @@ def _require_readable_body(view: View[P]) -> View[P]:
 
 def _login_redirect(request: HttpRequest) -> HttpResponse:
     """Redirect to the login page, with `next` pointing to a page rather than to an action or a fragment."""
-    login_url = get_login_url()
+    with use_host_language(request):
+        login_url = get_login_url()
     if wants_fragment(request):
         return HttpResponseClientRedirect(redirect_to_login(get_referring_page(request), login_url).url)
     if request.resolver_match and request.resolver_match.url_name in PAGE_URL_NAMES:
