@@ -12,9 +12,11 @@ from http import HTTPStatus
 from typing import Any
 
 from django import forms
+from django.apps import apps
 from django.contrib import messages
 from django.http import Http404, HttpRequest, HttpResponse
 from django.shortcuts import get_object_or_404, redirect, render
+from django.urls import NoReverseMatch, reverse
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_http_methods, require_POST, require_safe
 
@@ -24,17 +26,20 @@ from deadletters.base.labels import display_name
 from deadletters.base.permissions import ADD_POLICY, CHANGE_POLICY, DELETE_POLICY, RECOVER, VIEW
 from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.lifecycle.rules import ORDINARY_CAUSES
-from deadletters.lifecycle.schedule import is_recovery_enabled
+from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE, is_recovery_enabled
 from deadletters.models import RecoveryPolicy
 from deadletters.recovery.policies import activity, known, order, services
 from deadletters.recovery.policies.forms import STALE_MESSAGE, PolicyForm, describe_reason
 from deadletters.recovery.policies.preview import describe_deletion, format_error
 from deadletters.recovery.progress import format_duration
 from deadletters.recovery.queries.build_retries import get_deploy_retries
+from deadletters.reports.schedule import get_recovery_schedule
 from deadletters.triage.groups.queries.examples import find_example
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.http import report_cancellation
+from deadletters.web.common.http import report_cancellation, wants_fragment
+from deadletters.web.common.language import use_host_language
 from deadletters.web.common.params import allow_params
+from queues.workers.schedule import find_row
 
 require_form_methods = require_http_methods(["GET", "HEAD", "POST"])
 
@@ -54,6 +59,14 @@ class MoveForm(forms.Form):
 @require_safe
 @allow_params()
 def policy_list(request: HttpRequest) -> HttpResponse:
+    """Show the recovery schedule and the policies. For htmx, which keeps the schedule up to date, return only that."""
+    schedule_context = {
+        "schedule": load_section("recovery schedule", get_recovery_schedule),
+        "schedule_url": load_section("recovery schedule's entry", lambda: _get_schedule_url(request)).value,
+        "has_beat_admin": apps.is_installed("django_celery_beat"),
+    }
+    if wants_fragment(request):
+        return render(request, "deadletters/policies/_schedule.html", schedule_context)
     policies = list(RecoveryPolicy.objects.all())
     rows = _build_rows(request.user, policies)
     context = {
@@ -65,7 +78,23 @@ def policy_list(request: HttpRequest) -> HttpResponse:
         "is_enabled": is_recovery_enabled(),
         "days": activity.DAYS,
     }
-    return render(request, "deadletters/policies/list.html", context)
+    return render(request, "deadletters/policies/list.html", context | schedule_context)
+
+
+def _get_schedule_url(request: HttpRequest) -> str:
+    """Return the URL of the admin page that edits the recovery schedule, or "" if this user has no such page."""
+    if not apps.is_installed("django_celery_beat"):
+        return ""
+    if not (request.user.is_staff and request.user.has_perm("django_celery_beat.change_periodictask")):
+        return ""
+    row = find_row(RECOVERY_SCHEDULE)
+    if row is None:
+        return ""
+    try:
+        with use_host_language(request):
+            return reverse("admin:django_celery_beat_periodictask_change", args=[row.pk])
+    except NoReverseMatch:  # The project does not serve django-celery-beat's admin pages.
+        return ""
 
 
 def _build_rows(user: Any, policies: Sequence[RecoveryPolicy]) -> list[dict[str, Any]]:

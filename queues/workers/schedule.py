@@ -217,7 +217,7 @@ def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
         app_label, _, _ = entry.task.partition(".")
         if app_label in exclude_apps:
             continue
-        if row := _find_row(entry):
+        if row := find_row(entry):
             _update_row(row, entry)
             continue
         seconds = max(round(entry.interval_seconds), 1)
@@ -237,8 +237,8 @@ def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
         )
 
 
-def _find_row(entry: Entry) -> Any:
-    """Return an entry's django-celery-beat `PeriodicTask`, or None.
+def find_row(entry: Entry) -> Any:
+    """Return an entry's django-celery-beat `PeriodicTask`, or None. That app must be installed.
 
     An administrator may have edited the row, so three searches are tried in order:
 

@@ -56,7 +56,7 @@ def send_due():
     dispatch_runs(AMPLE_SECONDS)
 
 
-def test_viewer_sees_the_list_in_order_with_the_defaults_folded_away(signed_in, viewer):
+def test_viewer_sees_the_list_in_order_followed_by_the_defaults(signed_in, viewer):
     second, first = create("second", position=2), create("first", position=1)
 
     response = signed_in(viewer).get(get_url("policy_list"))
@@ -65,7 +65,8 @@ def test_viewer_sees_the_list_in_order_with_the_defaults_folded_away(signed_in, 
         f"policy-{first.pk}",
         f"policy-{second.pk}",
     ]
-    assert select(response, "details#default-policies:not([open]) tbody tr")
+    assert len(select(response, "#default-policies tbody tr")) == RecoveryPolicy.objects.filter(is_default=True).count()
+    assert not select(response, "details .policy-table")
     assert not select(response, "[data-hidden]")
     assert not select(response, ".policy-actions > *")
 

@@ -1,0 +1,102 @@
+"""The Policies page shows the recovery schedule that the workers follow."""
+
+from datetime import datetime, timedelta
+
+import pytest
+from django.core.management import call_command
+from django.db.models import F
+from django.db.models.functions import Now
+from django_celery_beat.models import CrontabSchedule, IntervalSchedule, PeriodicTask
+
+from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
+from queues.models import DueWork
+from tests.support.html import HTMX, get_links, get_text, select, select_one
+from tests.support.urls import get_url
+
+pytestmark = pytest.mark.django_db
+
+POLICIES = get_url("policy_list")
+
+
+def select_entry():
+    return PeriodicTask.objects.filter(task=RECOVERY_SCHEDULE.task)
+
+
+def select_job():
+    return DueWork.objects.filter(name="recover due letters")
+
+
+def scan():
+    call_command("dead_letters", "run-scheduled")
+
+
+def get_time(response, element):
+    return datetime.fromisoformat(select_one(response, f"{element} time")["datetime"])
+
+
+@pytest.mark.parametrize(
+    ("seconds", "text"),
+    [(60, "Every minute"), (150, "Every 150 s"), (600, "Every 10 minutes"), (7200, "Every 2 hours")],
+)
+def test_next_scan_follows_the_edited_interval(page, seconds, text):
+    select_entry().update(interval=IntervalSchedule.objects.create(every=seconds, period="seconds"))
+    scan()
+
+    response = page.get(POLICIES)
+
+    job = select_job().get()
+    assert get_text(response, "#schedule-interval dd") == text
+    assert get_time(response, "#last-scan") == job.succeeded_at
+    assert get_time(response, "#next-scan") == job.started_at + timedelta(seconds=seconds)
+
+
+def test_next_scan_follows_a_crontab(page):
+    select_entry().update(interval=None, crontab=CrontabSchedule.objects.create(minute="0", hour="3"))
+
+    response = page.get(POLICIES)
+
+    assert "crontab" in get_text(response, "#schedule-interval")
+    # Celery's estimate is relative to its own clock, which is a moment ahead of the database's snapshot.
+    assert f"{get_time(response, '#next-scan') + timedelta(seconds=30):%H:%M}" == "03:00"
+
+
+def test_disabled_schedule_has_no_next_scan(page):
+    scan()
+    select_entry().update(enabled=False)
+
+    response = page.get(POLICIES)
+
+    assert get_text(response, "#schedule-interval dd") == "Disabled"
+    assert select(response, "#last-scan time")
+    assert not select(response, "#next-scan time")
+
+
+def test_failed_scan_is_not_shown_as_the_last_success(page):
+    select_job().update(started_at=Now(), succeeded_at=None, error="ValueError: broken")
+
+    assert not select(page.get(POLICIES), "#last-scan time")
+
+
+def test_scan_that_no_worker_has_started_is_shown_as_due(page):
+    scan()
+    assert "Due" not in get_text(page.get(POLICIES), "#next-scan")
+
+    select_job().update(started_at=F("started_at") - timedelta(hours=1))
+
+    assert "Due" in get_text(page.get(POLICIES), "#next-scan")
+
+
+def test_only_a_user_who_may_edit_the_schedule_gets_a_link(page, admin_client):
+    select_entry().update(name="Renamed by an administrator")
+
+    (link,) = get_links(admin_client.get(POLICIES), "#schedule a")
+
+    assert admin_client.get(link).context["original"] == select_entry().get()
+    assert get_links(page.get(POLICIES), "#schedule a") == []
+
+
+def test_poll_returns_only_the_schedule(page):
+    response = page.get(POLICIES, headers=HTMX)
+
+    assert select(response, "#schedule")
+    assert not select(response, ".policy-table")
