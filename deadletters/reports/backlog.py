@@ -1,9 +1,9 @@
-"""Queries for the overview page's three lists of groups.
+"""Queries for the overview's two lists of groups, and for the list of recovered groups on the page of runs.
 
 `get_backlog` returns the groups that need attention, and the groups that are being recovered automatically.
 `get_recoveries` returns the groups whose letters were recently recovered.
 
-The first two lists are made of shares. A *share* (`Share`) is the part of a group's unfinished (open, held or
+The overview's lists are made of shares. A *share* (`Share`) is the part of a group's unfinished (open, held or
 recovering) letters that has one `DecisionKind`. For example, if 3 letters of a group need attention and 40 will be
 recovered automatically, the group has two shares and appears in both lists.
 """

@@ -14,34 +14,26 @@ from typing import Any
 from django.db.models import Count, Max, Q, QuerySet
 
 from deadletters.alerts.failures import ChannelFailure, list_failing_channels
-from deadletters.base.filters import CursorPage, SubjectFilter
-from deadletters.contents.subjects import listing as subjects
+from deadletters.base.filters import CursorPage
 from deadletters.models import (
     DeadLetter,
-    DeadLetterSubject,
     FailureGroup,
     GroupState,
     RecoveryStatus,
     RunState,
-    SourceWorker,
 )
-from deadletters.recovery.queries import build_retries, runs
+from deadletters.recovery.queries import runs
 from deadletters.reports.sources import get_sources
 from deadletters.triage.groups.queries import counts, sources, trends
 from deadletters.triage.letters.queries.counts import count_by_source
 from deadletters.triage.letters.queries.listing import COUNT_CAP
 from queues.models import ServiceInstance
-from queues.workers import heartbeat
 
 TOP_RETRYING = 3
-TOP_SUBJECTS = 5
 UNFINISHED_RUNS = 5
-LAST_BUILDS = 3
 LAST_ACTIONS = 10
 RECENT_PERIOD = timedelta(days=7)
 RECENT_SAMPLE_SIZE = 1_000
-SUBJECT_SAMPLE_SIZE = 1_000
-"""The number of a source's newest open letters from which its top subjects are chosen."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -149,15 +141,6 @@ def get_changes_since(since: datetime, source: str | None = None) -> dict[str, i
     return {"letters": letters, **group_counts}
 
 
-def get_top_subjects(source: str | None = None) -> Sequence[Any]:
-    """Return the subjects with the most open letters, each with its `type`, `id` and number of `open` letters."""
-    if source is None:
-        return subjects.get_page(SubjectFilter(size=25)).rows[:TOP_SUBJECTS]  # 25 is the smallest page size.
-    sample = _get_letters(source).filter(recovery_status=RecoveryStatus.PENDING).values("pk")[:SUBJECT_SAMPLE_SIZE]
-    rows = DeadLetterSubject.objects.filter(dead_letter__in=sample).values("type", "id")
-    return list(rows.annotate(open=Count("dead_letter", distinct=True)).order_by("-open", "type", "id")[:TOP_SUBJECTS])
-
-
 def get_unfinished_runs(source: str | None = None) -> CursorPage[runs.RunRow]:
     """Return the newest runs that are in progress or scheduled, and the total number of such runs.
 
@@ -167,14 +150,3 @@ def get_unfinished_runs(source: str | None = None) -> CursorPage[runs.RunRow]:
     unfinished = sources.get_runs(source).filter(state__in=states).exclude(state=RunState.READY, starts_at=None)
     newest = list(unfinished.order_by("-created_at", "-run_id")[:UNFINISHED_RUNS])
     return CursorPage(rows=runs.build_rows(newest), total=unfinished.values("pk")[: COUNT_CAP + 1].count())
-
-
-def get_latest_builds(source: str | None = None) -> Sequence[tuple[build_retries.BuildRetrySummary, bool]]:
-    """Return the most recent builds (versions of the code), newest first, each with whether a worker is running it."""
-    # A build is identified by (source, service, build). The source is "" for the workers of the built-in queues. For
-    # other workers, the source name is also the service name. `row.generation` is the build that a row describes.
-    live = {("", build.service, build.name) for build in heartbeat.get_live_builds()}
-    rows = build_retries.summarize_recent_builds(LAST_BUILDS, source)
-    workers = SourceWorker.objects.live().filter(build__in=[row.generation.build for row in rows])
-    live |= {(name, name, build) for name, build in workers.values_list("source", "build").distinct()}
-    return [(row, (row.generation.source, row.generation.service, row.generation.build) in live) for row in rows]

@@ -1,7 +1,8 @@
 """The overview page, which is the dashboard's home page.
 
-The page consists of the sections in `SECTIONS`. Each is loaded and refreshed separately, so a slow query affects only
-its own section. The `overview` view renders the whole page, and the `section` view loads or refreshes one section.
+The page consists of the sections in `SECTIONS`, apart from "recovered", which is on the list of runs. Each is loaded
+and refreshed separately, so a slow query affects only its own section. The `overview` view renders the whole page, and
+the `section` view loads or refreshes one section. A section that has nothing to report is hidden, but keeps refreshing.
 """
 
 from collections.abc import Callable
@@ -27,7 +28,7 @@ from deadletters.reports.setup import get_setup
 from deadletters.triage.groups.queries import trends
 from deadletters.triage.letters.queries.sources import list_sources
 from deadletters.triage.queues.pauses import name_authors
-from deadletters.triage.queues.queries import depth, lanes, pauses, perspectives, streams
+from deadletters.triage.queues.queries import lanes, pauses, perspectives, streams
 from deadletters.triage.queues.queries.usage import list_shown_queues
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
@@ -35,7 +36,6 @@ from deadletters.web.common.params import allow_params, one_of
 from deadletters.web.common.polling import skip_unchanged
 from deadletters.web.common.sources import check_source_param, get_source_filter
 from queues.core.sources import OUTBOX, PERSPECTIVES, SOURCES
-from queues.maintenance import stats
 
 
 class SectionDefinition(NamedTuple):
@@ -68,7 +68,7 @@ def _wants_all_groups(request: HttpRequest) -> bool:
 
 
 def _load_activity(request: HttpRequest, _now: datetime, source: str | None) -> dict[str, Any]:
-    """Return the data of the section "Since your last visit", or {} on a first visit.
+    """Return the data of the section "Since your last visit", or {} on a first visit or if nothing has changed.
 
     The section shows how the letters have changed, and what other users have done. A page that is filtered by source
     omits the users' actions.
@@ -77,7 +77,10 @@ def _load_activity(request: HttpRequest, _now: datetime, source: str | None) -> 
     if since is None:
         return {}
     actions = () if source else get_actions_by_others(since, queries.LAST_ACTIONS, user=request.user)
-    return {"since": since, "changes": queries.get_changes_since(since, source), "actions": actions}
+    changes = queries.get_changes_since(since, source)
+    if not actions and not any(changes.values()):
+        return {}
+    return {"since": since, "changes": changes, "actions": actions}
 
 
 def _load_retrying(_request: HttpRequest, now: datetime, source: str | None) -> dict[str, Any]:
@@ -90,21 +93,18 @@ def _load_retrying(_request: HttpRequest, now: datetime, source: str | None) -> 
     }
 
 
-def _load_queues(_request: HttpRequest, now: datetime, source: str | None) -> Any:
-    """Return a row for each built-in queue that the page shows, with its message count and the users who paused it."""
-    depths = stats.get_depths()
+def _load_queue_notices(_request: HttpRequest, now: datetime, source: str | None) -> dict[str, Any]:
+    """Return the problems of the built-in queues that cause neither a retry nor a letter.
+
+    `paused` maps each paused queue to the users who paused it. `perspectives` is None if the page is filtered to
+    another source.
+    """
+    queues = [queue for queue in list_shown_queues() if source in (None, queue)]
     pauses_by_queue = pauses.summarize(now).by_source
-    return [
-        {
-            "source": queue,
-            "depth": depths[queue],
-            "oldest_due_at": depth.get_depth(queue, now=now, due_only=True).oldest_due_at,
-            "paused_by": name_authors(pauses_by_queue.get(queue, ())),
-            "perspectives": perspectives.summarize(now) if queue == PERSPECTIVES else None,
-        }
-        for queue in list_shown_queues()
-        if source in (None, queue)
-    ]
+    return {
+        "paused": {queue: name_authors(pauses_by_queue[queue]) for queue in queues if queue in pauses_by_queue},
+        "perspectives": perspectives.summarize(now) if PERSPECTIVES in queues else None,
+    }
 
 
 def _load_setup(request: HttpRequest, now: datetime, _source: str | None) -> dict[str, Any]:
@@ -130,20 +130,11 @@ SECTIONS = {
     "runs": SectionDefinition(
         gettext_noop("Active runs"), lambda _request, _now, source: queries.get_unfinished_runs(source)
     ),
-    "queues": SectionDefinition(gettext_noop("Queues"), _load_queues),
-    "subjects": SectionDefinition(
-        gettext_noop("Most affected subjects"), lambda _request, _now, source: queries.get_top_subjects(source)
-    ),
-    "builds": SectionDefinition(
-        gettext_noop("Latest builds"), lambda _request, _now, source: queries.get_latest_builds(source)
-    ),
+    "queues": SectionDefinition(gettext_noop("Notices about the queues"), _load_queue_notices),
 }
 """The sections by name. Each is rendered by `overview/_<name>.html`."""
 
-INLINE_SECTIONS = ("setup", "summary", "retrying", "failures", "groups", "recovered")
-"""The sections that are sent with the page. The browser requests the others afterwards."""
-
-LETTER_SECTIONS = ("failures", "groups", "recovered", "activity", "subjects")
+LETTER_SECTIONS = ("failures", "groups", "recovered", "activity")
 """The sections that depend only on letters, audited actions and the time. Polls skip them while nothing changes.
 
 The other sections also depend on workers or queues, and are rendered for every poll.
@@ -166,8 +157,12 @@ def overview(request: HttpRequest) -> HttpResponse:
     has_letters = load_section("has_letters", DeadLetter.objects.exists)
     is_empty = has_letters.value is False  # The value is None if the query has failed.
     # Without any letters, do not load the sections that only show letters.
-    inline = ("setup", "summary", "retrying") if is_empty else INLINE_SECTIONS
-    sections = {name: _get_section_context(request, name, now, load=name in inline) for name in SECTIONS}
+    names = ["setup", "summary", "retrying"]
+    if not is_empty:
+        names += ["groups", "failures", "runs", "activity"]
+    sections = {name: get_section_context(request, name, now) for name in names}
+    # The browser requests this section afterwards, because finding the state of every perspective can be slow.
+    sections["queues"] = get_section_context(request, "queues", now, load=False)
     setup_data = sections["setup"]["result"].value
     # Show the unfinished "First steps" checklist. Once there are letters, only a user who can add alert rules sees it.
     has_steps = setup_data and setup_data["setup"].is_unfinished and (is_empty or setup_data["can_add_rule"])
@@ -194,7 +189,7 @@ def section(request: HttpRequest, name: str) -> HttpResponse:
     now = timezone.now()
     template = "_section.html" if wants_fragment(request) else "section.html"
     context = {
-        "section": _get_section_context(request, name, now, load=True),
+        "section": get_section_context(request, name, now),
         "source": get_source_filter(request).source,
         "now": now,
     }
@@ -211,17 +206,20 @@ def health_notice(request: HttpRequest) -> HttpResponse:
     return render(request, "deadletters/components/health.html")
 
 
-def _get_section_context(request: HttpRequest, name: str, now: datetime, *, load: bool) -> dict[str, Any]:
+def get_section_context(request: HttpRequest, name: str, now: datetime, *, load: bool = True) -> dict[str, Any]:
     """Return the template context of a section.
 
     If `load` is true, the key `result` holds the section's data. Otherwise `result` is None, and the browser requests
     the section later.
     """
     definition = SECTIONS[name]
-    source = get_source_filter(request).source_table
+    result = None
+    if load:
+        source = get_source_filter(request).source_table
+        result = load_section(name, lambda: definition.load(request, now, source))
     return {
         "name": name,
         "title": definition.title,
         "template": f"deadletters/overview/_{name}.html",
-        "result": load_section(name, lambda: definition.load(request, now, source)) if load else None,
+        "result": result,
     }

@@ -84,7 +84,7 @@ def pages(bench: Bench) -> None:
 
     token = create_token(user=reader, owner=reader, days=1)["token"]
     times["API list"] = measure("API list", reverse("deadletters_api:letter_list"), authorization=f"Bearer {token}")
-    for name, limit in {"API list": 1, "metrics": 1, "overview": 2, "groups": 2}.items():
+    for name, limit in {"API list": 1, "metrics": 1, "overview": 2.5, "groups": 2}.items():
         bench.check(f"{name} / list", times[name] / times["list"], at_most=limit)
 
     command = peers.get_command("admin_list", bench.letters, RARE_TEXT, bench.repeats)

@@ -2,13 +2,15 @@
 
 import pytest
 from django.db.models.functions import Now
+from django.utils import timezone
 from playwright.sync_api import expect
 
-from deadletters.models import RecoveryRun
-from queues.models import DueWork
+from deadletters.models import RecoveryRun, RunState
+from queues.models import DueWork, SourcePause
 from tests.support.browser import PHONE, sign_in
-from tests.support.factories import create_build
+from tests.support.factories import create_build, create_run
 from tests.support.grouping import add_letter, create_group
+from tests.support.queued import create_message
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
@@ -28,23 +30,55 @@ def test_group_is_recovered_in_two_clicks(open_page, javascript):
 
 
 @pytest.mark.slow
-def test_deferred_sections_load_themselves(open_page):
+def test_notice_about_a_paused_queue_loads_itself(open_page):
     create_group()
+    SourcePause.objects.create(source="wh_inbox", kind="source", paused_by="lea")
     page = open_page()
     sign_in(page, "olga", "/")
 
-    expect(page.locator("#overview-queues li")).to_have_count(3)
+    expect(page.locator("#paused-queues")).to_be_visible()
 
 
 @pytest.mark.slow
-def test_deferred_sections_are_linked_without_javascript(open_page):
+def test_notice_about_a_paused_queue_is_linked_without_javascript(open_page):
     create_group()
+    SourcePause.objects.create(source="wh_inbox", kind="source", paused_by="lea")
     page = open_page(java_script_enabled=False)
     sign_in(page, "olga", "/")
 
     page.locator("#overview-queues a").click()
 
-    expect(page.locator("#overview-queues li")).to_have_count(3)
+    expect(page.locator("#paused-queues")).to_be_visible()
+    expect(page.locator(".nothing-to-show")).to_be_hidden()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("javascript", [True, False])
+def test_quiet_day_shows_no_empty_cards(open_page, javascript):
+    create_group()
+    page = open_page(java_script_enabled=javascript)
+    sign_in(page, "olga", "/")
+
+    cards = [card.get_attribute("id") for card in page.locator("main .card:visible").all()]
+
+    assert cards == ["overview-summary", "overview-groups", "overview-failures"]
+
+
+@pytest.mark.slow
+def test_first_screen_of_a_busy_day_has_the_chart_and_the_groups(open_page, lead):
+    for number in range(8):
+        group = create_group(2)
+        letter = add_letter(group, generation=f"2026.{number % 3}", dead_lettered_at=timezone.now())
+        create_run([letter], state=RunState.RUNNING)
+        create_message(message_type=f"shop.Type{number}", attempts=1, failing_since=timezone.now())
+    DueWork.objects.update(succeeded_at=Now())
+    page = open_page(viewport={"width": 1400, "height": 900})
+    sign_in(page, "lea", "/")
+
+    expect(page.locator(".retrying-lanes li")).to_have_count(3)
+    expect(page.locator("#overview-failures svg.chart")).to_be_in_viewport(ratio=1)
+    expect(page.locator("#needs-attention .group-title").nth(4)).to_be_in_viewport(ratio=1)
+    assert page.locator("main .card:visible:not(.card .card)").count() <= 7
 
 
 @pytest.mark.slow

@@ -19,7 +19,6 @@ from deadletters.conf import conf
 from deadletters.lifecycle.policies.decisions import serialize_policies
 from deadletters.models import DeadLetter, Generation, ItemState, RecoveryItem, RecoveryPolicy, RecoveryRun, RunKind
 from deadletters.models.recovery import DeployRetry
-from deadletters.triage.groups.queries.sources import get_builds
 from queues.conf import UNVERSIONED
 from queues.conf import conf as queues_conf
 from queues.core.sources import SOURCES
@@ -132,14 +131,12 @@ class BuildRetrySummary:
         return sum(self.totals.values())
 
 
-def summarize_recent_builds(limit: int = 10, source: str | None = None) -> Sequence[BuildRetrySummary]:
+def summarize_recent_builds(limit: int = 10) -> Sequence[BuildRetrySummary]:
     """Summarise the retries after each of the latest `limit` deploys, newest first.
-
-    With `source`, include only the builds that can have handled that source's tasks.
 
     A build that several services of this project run is listed once for each service, with the same counts.
     """
-    generations = get_builds(source).order_by("-first_seen_at", "-id")[:limit]
+    generations = Generation.objects.order_by("-first_seen_at", "-id")[:limit]
     builds = {generation.build for generation in generations}
     runs = RecoveryRun.objects.filter(kind=RunKind.BUILD_RETRY, generation__in=builds).order_by()
     # A run identifies its build by `generation_source` and `generation` (the build's name).

@@ -13,6 +13,7 @@ from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.lists import bind_filter_form, render_list
 from deadletters.web.common.polling import skip_unchanged
+from deadletters.web.overview import get_section_context
 
 
 def _get_poll_state(_request: HttpRequest) -> object:
@@ -24,7 +25,7 @@ def _get_poll_state(_request: HttpRequest) -> object:
 @require_safe
 @skip_unchanged(_get_poll_state)
 def run_list(request: HttpRequest) -> HttpResponse:
-    """List the runs, newest first."""
+    """List the runs, newest first. Unless the list is filtered, also show what was recovered in the last 24 hours."""
     context = bind_filter_form(request, RunFilter, "group")
     filters = context.get("filters")
     if filters:
@@ -33,4 +34,7 @@ def run_list(request: HttpRequest) -> HttpResponse:
         context["now"] = timezone.now()
     if wants_fragment(request):
         return render_list(request, "deadletters/recovery/_list_results.html", context)
+    if not request.GET:
+        context["recovered"] = get_section_context(request, "recovered", timezone.now())
+        context["source"] = ""  # The section's links then cover all sources.
     return render_list(request, "deadletters/recovery/list.html", context)

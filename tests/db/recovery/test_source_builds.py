@@ -23,7 +23,6 @@ from deadletters.models import (
 )
 from deadletters.recovery import builds
 from deadletters.recovery.dispatcher import dispatch_runs
-from deadletters.reports.overview import get_latest_builds
 from deadletters.triage.groups.queries import trends
 from deadletters.triage.groups.services import change_group
 from queues.db import fetch_value
@@ -195,7 +194,6 @@ def test_charts_mark_the_deploys_of_the_sources_that_they_show():
     assert get_labels(trends.get_group_trend(group, span, now=now).chart) == ["1.1 (billing)"]
     partners = FailureGroup.objects.exclude(pk=group.pk).get()
     assert get_labels(trends.get_group_trend(partners, span, now=now).chart) == ["p1"]
-    assert [is_live for _build, is_live in get_latest_builds("shop")] == [True]
 
 
 @pytest.mark.parametrize(("source", "deployed"), [("partner", ["1.1"]), ("billing", [])])

@@ -96,9 +96,8 @@ def test_overview_counts_only_the_source(client, shared):
     assert [(row.group, row.open) for row in values["groups"].needing_attention] == [(shared, 1)]
     assert values["activity"]["changes"]["letters"] == 2
     assert [row.run.sources for row in values["runs"].rows] == [["billing"]]
-    assert values["subjects"] == [{"type": "order", "id": "42", "open": 1}]
     assert values["recovered"].rows == []
-    assert values["queues"] == []
+    assert values["queues"] == {"paused": {}, "perspectives": None}
     assert get_section_value(client, "summary", source="shipping").recovered == 1
     for trend, count in [("1h", 1), ("24h", 2)]:
         assert get_section_value(client, "failures", trend=trend, **BILLING).chart.total == count

@@ -101,7 +101,7 @@ def test_more_recoveries_are_counted_on_request(page, monkeypatch):
     for _ in range(3):
         create_letter(status=RECOVERED, dead_lettered_at=timezone.now() - timedelta(hours=5))
     refingerprint.update_groups()
-    response = page.get(OVERVIEW)
+    response = page.get("/runs/")
     assert get_text(response, ".recovered-total b") == "2+"
 
     response = page.get(*get_links(response, "#overview-recovered .backlog-more"))
@@ -134,5 +134,5 @@ def test_only_recent_successes_count_as_recovered(page):
     recoveries = get_section_value(page, "recovered")
 
     assert (recoveries.recovered, recoveries.redelivered, recoveries.is_partial) == (1, 1, False)
-    links = get_links(page.get(OVERVIEW), "#overview-recovered li > span a")
+    links = get_links(page.get("/runs/"), "#overview-recovered li > span a")
     assert [count_listed_letters(page, link) for link in links] == [1, 1]

@@ -8,7 +8,7 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from deadletters.models import DeadLetter, ItemState, OperatorAction, RecoveryStatus, RunState
+from deadletters.models import DeadLetter, OperatorAction, RecoveryStatus, RunState
 from deadletters.reports import overview as queries
 from deadletters.triage.groups import refingerprint, rollup
 from deadletters.web import overview
@@ -155,35 +155,28 @@ def test_only_active_runs_are_listed(page):
     assert get_links(get_section(page, "runs"), "li a") == [get_url("run_detail", run) for run in (paused, running)]
 
 
-def test_builds_show_their_status_and_build_retries(page):
-    create_build(service="shop", build="build-1", first_seen_at=NOON - timedelta(days=1))
-    create_build(service="shop", build="build-2", first_seen_at=NOON)
-    create_worker(timezone.now(), "build-2")
-    fields = {"kind": "build_retry", "generation": "build-2", "state": RunState.FINISHED, "group_id": uuid4()}
-    create_run([create_letter()], states=[ItemState.RECOVERED], **fields)
-
-    response = get_section(page, "builds")
-
-    assert [get_text(name) for name in select(response, "li > b")] == ["build-2", "build-1"]
-    assert get_text(response, "li:has(.chip):has(a) > b") == "build-2"
-
-
-def test_queues_show_depth_and_pauses(page):
+def test_paused_queue_is_announced_until_it_is_resumed(page):
     insert_row("wh_inbox")
-    SourcePause.objects.create(source="wh_outbox", kind="source", paused_by="lea")
+    pause = SourcePause.objects.create(source="wh_outbox", kind="source", paused_by="lea")
 
-    inbox, outbox, _perspectives = select(get_section(page, "queues"), "li")
+    assert get_text(get_section(page, "queues"), "#paused-queues p") == "Outbox: paused by lea."
+    assert not select(get_section(page, "queues", source="inbox"), "section > *")
 
-    assert get_text(inbox, "b") == "1"
-    assert "lea" in get_text(outbox)
+    pause.delete()
+    assert not select(get_section(page, "queues"), "section > *")
 
 
-def test_subjects_are_ranked_by_open_letters(page):
-    for subject_type in ("customer", "order", "order"):
-        create_letter(subjects=[(subject_type, "7")])
-    rollup.roll_up()
+@pytest.mark.parametrize("name", ["retrying", "runs", "activity", "queues", "recovered"])
+def test_section_with_nothing_to_report_is_empty_and_keeps_refreshing(page, name):
+    create_letter_aged(3 * 24 * 60)
+    refingerprint.update_groups()
+    create_visit(page)
+    page.get(OVERVIEW)
 
-    assert [(row.type, row.open) for row in get_section_value(page, "subjects")] == [("order", 2), ("customer", 1)]
+    section = select_one(get_section(page, name), "section")
+
+    assert not select(section, "*")
+    assert "every" in section["hx-trigger"]
 
 
 @pytest.mark.parametrize("name", overview.SECTIONS)
@@ -231,7 +224,7 @@ def test_query_counts_do_not_grow_with_rows(page, operator):
     assert query_counts[0] == query_counts[1]
 
 
-@pytest.mark.parametrize("name", ["summary", "failures", "groups", "recovered", "runs", "subjects", "builds"])
+@pytest.mark.parametrize("name", ["summary", "failures", "groups", "recovered", "runs"])
 def test_hostile_text_is_escaped_and_masked(page, name):
     text = "<script>alert(1)</script> password=hunter2"
     letter = create_letter_aged(1, error=f"X: {text}", message_type=text, subjects=[(text, text)], generation=text)

@@ -43,8 +43,9 @@ class PerspectiveSummary:
         return [status.perspective.name for status in self.statuses if status.state in ATTENTION_STATES]
 
     @property
-    def missing_hooks(self) -> list[MissingSubscription]:
-        return [subscription for subscription in self.missing if subscription.kind is SubscriptionKind.HOOK]
+    def missing_hooks(self) -> list[str]:
+        """The message types whose dead-letter hook is `missing`."""
+        return [subscription.type for subscription in self.missing if subscription.kind is SubscriptionKind.HOOK]
 
 
 def summarize(now: datetime) -> PerspectiveSummary:
