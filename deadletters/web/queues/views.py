@@ -7,6 +7,8 @@ In this module, a *source* is one of the built-in queues, and its *depth* is its
 part of a queue that has one message type, destination or perspective.
 """
 
+from collections.abc import Sequence
+from datetime import datetime
 from functools import partial
 from http import HTTPStatus
 from typing import Any
@@ -19,9 +21,9 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.base import permissions
-from deadletters.base.display.sections import load_section
+from deadletters.base.display.sections import Section, load_section
 from deadletters.base.exceptions import AlreadyPaused
-from deadletters.base.filters import StreamFilter
+from deadletters.base.filters import CursorPage, StreamFilter
 from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.recovery.queries import build_retries
 from deadletters.triage.letters.queries.released import StreamKey, find_released_messages
@@ -35,8 +37,10 @@ from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.lists import bind_filter_form
 from deadletters.web.common.params import allow_params
 from deadletters.web.queues.forms import PAUSE_SCOPES, PauseForm, RetryDestinationForm, UnblockForm
+from queues.core.sources import PERSPECTIVES
 from queues.maintenance import stats, stranded
 from queues.models import Destination, SourcePause
+from queues.perspectives.status import Status
 from queues.store.controls import database_now
 
 
@@ -109,6 +113,9 @@ def _render_overview(
     now = database_now()
     totals = load_section("queue totals", stats.get_depths)
     active_pauses = load_section("pauses", partial(pause_queries.summarize, now))
+    summary = load_section("perspectives", partial(perspectives.summarize, now))
+    statuses = summary.value.statuses if summary.value else ()
+    perspective_lanes: dict[str | None, lanes.Lane] = {}
     cards = []
     for source in list_shown_queues():
         depth_section = load_section(f"depth of {source}", partial(depth.get_depth, source, now=now))
@@ -116,13 +123,16 @@ def _render_overview(
         # falls back on `total`, which comes from the queue's stored counter.
         total = totals.value[source] if totals.value else None
         source_pauses = active_pauses.value.by_source.get(source, ()) if active_pauses.value else ()
+        lanes_section, listed_lanes, lanes_with_status = _load_lanes(source, statuses, total=total, now=now)
+        perspective_lanes |= lanes_with_status
         cards.append(
             {
                 "source": source,
                 # The sources that a user's permission must cover to pause or resume this whole queue.
                 "affected_sources": pauses.get_affected_sources(source, ""),
                 "depth": depth_section,
-                "lanes": load_section(f"lanes of {source}", partial(lanes.list_lanes, source, depth=total, now=now)),
+                "lanes": lanes_section,
+                "listed_lanes": listed_lanes,
                 "total": depth_section.value.total(total) if depth_section.value else total,
                 "pauses": source_pauses,
                 "is_paused_by_user": any(row.paused_by == request.user.get_username() for row in source_pauses),
@@ -133,13 +143,13 @@ def _render_overview(
     form = form or PauseForm()
     allowed = get_allowed_sources(request.user, permissions.TRIAGE)
     form.limit_scopes(allowed)
-    summary = load_section("perspectives", partial(perspectives.summarize, now))
     # Subscriptions that are stored in the database, but that the running code no longer has.
     missing_subscriptions = summary.value.missing if summary.value else ()
     context = {
         "cards": cards,
         "totals": totals,
         "perspectives": summary,
+        "perspective_rows": [(status, perspective_lanes.get(status.perspective.key)) for status in statuses],
         "can_retire": any(allowed.covers(subscriptions.get_affected_sources(row.key)) for row in missing_subscriptions),
         "pauses": active_pauses,
         "workers": all_workers,
@@ -151,6 +161,25 @@ def _render_overview(
         "conflict": conflict,
     }
     return _render(request, "overview.html", context, status)
+
+
+def _load_lanes(
+    source: str, statuses: Sequence[Status], *, total: int | None, now: datetime
+) -> tuple[Section[CursorPage[lanes.Lane]], list[lanes.Lane], dict[str | None, lanes.Lane]]:
+    """Load the lanes of a source, and divide them so that the page has one row for each perspective.
+
+    Returns:
+        The loaded section, the lanes that need a row of their own, and by key the lanes of the perspectives in
+        `statuses`, whose counts are shown in the row that has their status.
+    """
+    keys = [status.perspective.key for status in statuses] if source == PERSPECTIVES else []
+    section = load_section(
+        f"lanes of {source}", partial(lanes.list_lanes, source, depth=total, now=now, extra_keys=keys)
+    )
+    rows = section.value.rows if section.value else []
+    without_status = [lane for lane in rows if lane.key not in keys]
+    with_status: dict[str | None, lanes.Lane] = {lane.key: lane for lane in rows if lane.key in keys}
+    return section, without_status, with_status
 
 
 @require_permission(permissions.VIEW)

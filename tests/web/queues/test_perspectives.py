@@ -48,6 +48,17 @@ def test_queues_page_gives_the_state_of_each_perspective(page):
     assert select(response, "#queue-perspectives a[href='#perspectives']")
 
 
+def test_each_perspective_has_one_row_and_a_blocked_event_is_not_also_waiting(page):
+    response = page.get("/queues/")
+
+    names = [get_text(title) for title in select(response, "table .cell-title")]
+    assert names.count("revenue") == 1
+    assert len(names) == len(set(names))
+    assert not select(response, "table [data-label=Waiting]")
+    assert select(response, "#perspectives input[name=value][value=revenue]")
+    assert not select(response, "#perspectives input[name=value][value=coupons]")  # It is retired.
+
+
 def test_overview_names_perspectives_that_need_attention(page):
     text = get_text(page.get(OVERVIEW_SECTION, headers=HTMX), "#perspective-problems")
 

@@ -21,6 +21,7 @@ from tests.support.draining import drain
 from tests.support.factories import NOON, create_letter, create_user
 from tests.support.html import get_form_data, get_links, get_text, select, select_one
 from tests.support.queued import create_message
+from tests.support.rows import insert_row
 from tests.web.common.test_source_limits import join
 from tests.web.queues.conftest import MAIL, SHIP
 
@@ -142,9 +143,9 @@ def test_queues_page_sums_up_each_type(page, shop):
     response = page.get("/queues/")
 
     assert get_lane(response, MAIL) == {
-        "Waiting": "1",
+        "Due now": "1",
         "Retrying": "2",
-        "Delayed": "1",
+        "Due later": "1",
         "Oldest": "9 min ago",
         "Attempts": "0 succeeded 2 failed",
     }
@@ -158,7 +159,7 @@ def test_queues_page_sums_up_destinations_and_perspectives(page, project_totals)
 
     response = page.get("/queues/")
 
-    assert (get_lane(response, "totals")["Retrying"], get_lane(response, "bank")["Waiting"]) == ("1", "1")
+    assert (get_lane(response, "totals")["Retrying"], get_lane(response, "bank")["Due now"]) == ("1", "1")
     assert "ZeroDivisionError" in get_text(page.get("/"), "#overview-retrying li")
 
 
@@ -180,7 +181,17 @@ def test_only_retrying_messages_are_counted_exactly_in_a_deep_queue(page, monkey
 
     lane = get_lane(page.get("/queues/"), MAIL)
 
-    assert (lane["Waiting"], lane["Retrying"]) == (waiting, "3")
+    assert (lane["Due now"], lane["Retrying"]) == (waiting, "3")
+
+
+def test_outbox_messages_without_a_destination_are_counted(page):
+    for destination in (None, None, "warehouse"):
+        insert_row("wh_outbox", destination=destination)
+
+    response = page.get("/queues/")
+
+    assert get_lane(response, "No destination")["Due now"] == "2"
+    assert get_lane(response, "warehouse")["Due now"] == "1"
 
 
 def test_lanes_beyond_the_limit_are_announced(page, monkeypatch):
@@ -190,7 +201,7 @@ def test_lanes_beyond_the_limit_are_announced(page, monkeypatch):
 
     response = page.get("/queues/")
 
-    assert [get_text(each) for each in select(response, ".lanes .cell-title")] == ["c", "a"]
+    assert [get_text(each) for each in select(response, "#lanes-inbox .cell-title")] == ["c", "a"]
     assert select(response, "[data-truncated]")
 
 

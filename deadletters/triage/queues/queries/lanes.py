@@ -16,7 +16,7 @@ from deadletters.connectors.celery.task_counts import get_task_name
 from deadletters.models import TaskCount
 from deadletters.triage.queues.queries import pauses
 from deadletters.triage.queues.queries.messages import QueuedMessage, build_messages, get_queued, with_state
-from queues.core.sources import PERSPECTIVES, SOURCES
+from queues.core.sources import OUTBOX, PERSPECTIVES, SOURCES
 from queues.db import Row, as_dict, fetch_all, fetch_distinct, fetch_value
 from queues.models import Perspective, Source, SourcePause
 
@@ -33,24 +33,30 @@ _IS_RETRYING = f"{_IS_QUEUED} AND failing_since IS NOT NULL"
 # ORDER BY makes the planner use the index. Otherwise it may scan the table, expecting to find a match early.
 _ANY_RETRYING_SQL = f"(SELECT true FROM {{table}} WHERE {_IS_RETRYING} ORDER BY {{lane}} LIMIT 1)"  # noqa: S608 - constants
 
+_ANY_WITHOUT_DESTINATION_SQL = f"""
+SELECT (SELECT true FROM {OUTBOX} WHERE destination IS NULL AND {_IS_QUEUED}
+         ORDER BY destination, scheduled_for LIMIT 1)
+"""  # noqa: S608 - built from constants
+
 _RETRYING_SQL = f"""
 SELECT '{{table}}' AS source, {{lane}}::text AS key, count(*) AS retrying, min(failing_since) AS failing_since
   FROM {{table}} WHERE {_IS_RETRYING} GROUP BY {{lane}}
 """  # noqa: S608 - built from constants
 
 # For each lane in `keys`, counts the messages that are not retrying: those that are due, and those that are due later.
+# `is_key` is `= lanes.key`, or `IS NULL` for the key None. One condition for both cases could not use the index.
 _NOT_RETRYING_SQL = f"""
 SELECT lanes.key, due.count AS waiting, due.first AS oldest_due_at, later.count AS delayed
   FROM unnest(%(keys)s::text[]) AS lanes(key)
  CROSS JOIN LATERAL (
        SELECT count(*), min(scheduled_for) AS first FROM (
            SELECT scheduled_for FROM {{table}}
-            WHERE {{lane}} = lanes.key AND {_IS_QUEUED} AND failing_since IS NULL AND scheduled_for <= %(now)s
+            WHERE {{lane}} {{is_key}} AND {_IS_QUEUED} AND failing_since IS NULL AND scheduled_for <= %(now)s
             ORDER BY {{lane}}, scheduled_for LIMIT %(limit)s) w) due
  CROSS JOIN LATERAL (
        SELECT count(*) FROM (
            SELECT FROM {{table}}
-            WHERE {{lane}} = lanes.key AND {_IS_QUEUED} AND failing_since IS NULL AND scheduled_for > %(now)s
+            WHERE {{lane}} {{is_key}} AND {_IS_QUEUED} AND failing_since IS NULL AND scheduled_for > %(now)s
             ORDER BY {{lane}}, scheduled_for DESC LIMIT %(limit)s) w) later
 """  # noqa: S608 - built from constants
 
@@ -133,11 +139,12 @@ def get_retrying(sources: Sequence[str], *, now: datetime, limit: int) -> Retryi
     return Retrying(lanes=lanes, lane_count=rows[0].lanes, total=rows[0].total)
 
 
-def list_lanes(source: str, *, depth: int | None, now: datetime) -> CursorPage[Lane]:
+def list_lanes(source: str, *, depth: int | None, now: datetime, extra_keys: Sequence[str] = ()) -> CursorPage[Lane]:
     """Return the message types, destinations or perspectives of a source, each as a `Lane` with its counts.
 
-    A lane is listed if it has messages, or had attempts in the last `HOURS` hours. Lanes with retrying messages come
-    first. The page has at most `MAX_LANES` rows, and its `total` is the number of retrying messages, not of lanes.
+    A lane is listed if it has messages, had attempts in the last `HOURS` hours, or is in `extra_keys`. Lanes with
+    retrying messages come first. The page has at most `MAX_LANES` rows, and its `total` is the number of retrying
+    messages, not of lanes.
 
     `depth` is the number of messages in the source, or None if it is unknown. Up to a depth of `MAX_EXACT_DEPTH`, all
     counts are exact. With a greater or unknown depth, the counts of waiting and delayed messages stop at `COUNT_CAP`.
@@ -151,16 +158,16 @@ def list_lanes(source: str, *, depth: int | None, now: datetime) -> CursorPage[L
     counts = TaskCount.objects.filter(source=source, hour__in=hours)
     attempted_keys = counts.order_by("task").values_list("task", flat=True).distinct()[: MAX_LANES + 1]
     queued_keys = fetch_distinct(source, column, where=_IS_QUEUED, limit=MAX_LANES + 1)
-    for key in (*queued_keys, *attempted_keys):
+    if source == OUTBOX and fetch_value(_ANY_WITHOUT_DESTINATION_SQL):  # `fetch_distinct` leaves out NULL.
+        queued_keys.insert(0, None)
+    for key in (*queued_keys, *attempted_keys, *extra_keys):
         by_key.setdefault(key, Lane(source=source, key=key))
     if not by_key:
         return CursorPage(rows=[], total=0)
 
     lanes = _add_names_and_pauses(source, list(by_key.values())[:MAX_LANES], now)
     cap = COUNT_CAP if depth is None or depth > MAX_EXACT_DEPTH else MAX_EXACT_DEPTH
-    params: dict[str, Any] = {"keys": [lane.key for lane in lanes], "now": now, "limit": cap + 1}
-    not_retrying_rows = fetch_all(_render(_NOT_RETRYING_SQL, source), params)
-    not_retrying = {row.key: as_dict(row, without="key") for row in not_retrying_rows}
+    not_retrying = _count_not_retrying(source, [lane.key for lane in lanes], now=now, limit=cap + 1)
 
     # The `TaskCount.task` value under which each lane's attempts are counted.
     tasks = {lane.key: get_task_name(lane.key or "") for lane in lanes}
@@ -183,8 +190,19 @@ def list_lanes(source: str, *, depth: int | None, now: datetime) -> CursorPage[L
     )
 
 
-def _render(sql: str, source: str) -> str:
-    return sql.format(table=source, lane=pauses.LANE_FIELDS[Source(source)])
+def _render(sql: str, source: str, **fragments: str) -> str:
+    return sql.format(table=source, lane=pauses.LANE_FIELDS[Source(source)], **fragments)
+
+
+def _count_not_retrying(
+    source: str, keys: Sequence[str | None], *, now: datetime, limit: int
+) -> dict[str | None, dict[str, Any]]:
+    """Return the `Lane` fields `waiting`, `delayed` and `oldest_due_at` by key. Each count stops at `limit`."""
+    params: dict[str, Any] = {"now": now, "limit": limit}
+    rows = fetch_all(_render(_NOT_RETRYING_SQL, source, is_key="= lanes.key"), params | {"keys": keys})
+    if None in keys:  # This row replaces the one for None above, which has matched no message.
+        rows += fetch_all(_render(_NOT_RETRYING_SQL, source, is_key="IS NULL"), params | {"keys": [None]})
+    return {row.key: as_dict(row, without="key") for row in rows}
 
 
 def _count_retrying(sources: Sequence[str], limit: int) -> list[Row]:
