@@ -39,6 +39,11 @@ PRESET_DESCRIPTIONS = {
     "careful": _("Try 1 letter first, then send at most 5 per second. Stop sooner if letters fail."),
     "fast": _("Try 5 letters first, then send all the others. Stop if too many fail."),
 }
+SMALL_RUN_DESCRIPTIONS = {
+    "standard": _("Try the letters in one batch."),
+    "careful": _("Try 1 letter first, and send the rest only if it succeeds."),
+}
+"""The presets of a run with no more letters than the standard canaries. "Fast" would equal "Standard" there."""
 
 
 class StartForm(VersionedActionForm, NoteCheckingForm):
@@ -137,9 +142,11 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
     starts_at = LocalDateTimeField(label=_("Start at"), required=False)
 
     ADVANCED = ("canary", "ramp", "rate", "in_flight", "stop_failures", "stop_percent", "deadline_minutes", "starts_at")
+    ADVANCED_FOR_ONE_LETTER = ("deadline_minutes", "starts_at")
 
     def __init__(self, *args: Any, letter_count: int, run: RecoveryRun, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
+        self.letter_count = letter_count
         sources = run.sources or ()
         connectors = load_all_connectors()
         # With `has_workers`, the template may offer `by_position`: the run has tasks that a worker could refuse.
@@ -166,12 +173,19 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
 
     @property
     def presets(self) -> list[tuple[Any, str]]:
-        """A (radio button, description) pair for each preset."""
-        return [(radio, str(PRESET_DESCRIPTIONS[radio.data["value"]])) for radio in self["preset"]]
+        """A (radio button, description) pair for each preset that applies to a run of this size."""
+        if self.letter_count <= 1:
+            return []
+        is_small = self.letter_count <= PRESETS["standard"].canary
+        descriptions = SMALL_RUN_DESCRIPTIONS if is_small else PRESET_DESCRIPTIONS
+        radios = {radio.data["value"]: radio for radio in self["preset"]}
+        return [(radios[name], str(description)) for name, description in descriptions.items()]
 
     @property
     def advanced_fields(self) -> list[forms.BoundField]:
-        return [self[name] for name in self.ADVANCED]
+        """The advanced fields that apply to a run of this size, and any other that has an error to correct."""
+        names = self.ADVANCED if self.letter_count > 1 else self.ADVANCED_FOR_ONE_LETTER
+        return [self[name] for name in self.ADVANCED if name in names or name in self.errors]
 
     @property
     def uses_advanced(self) -> bool:

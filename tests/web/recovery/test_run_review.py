@@ -18,6 +18,7 @@ from queues.models import InboxMessage
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter, create_run, create_user
 from tests.support.html import HTMX, get_form_data, get_invalid_fields, get_links, get_text, select, select_one
+from tests.support.queued import block_stream
 from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
@@ -149,6 +150,49 @@ def test_review_warns_about_letters_that_would_be_skipped(page):
     assert {item["data-warning"] for item in select(response, "#warnings li")} == {"no_worker", "held", "changed"}
     assert get_text(response, f"{START_FORM} button") == "Recover up to 2 letters"
     assert select(response, f"{START_FORM} > div [name=include_held]")
+
+
+@pytest.mark.parametrize(
+    ("size", "paces"),
+    [(1, []), (2, ["standard", "careful"]), (5, ["standard", "careful"]), (6, ["standard", "careful", "fast"])],
+)
+def test_review_offers_only_the_paces_that_apply_to_its_size(page, size, paces):
+    response = page.get(create_run([create_letter() for _ in range(size)]).get_absolute_url())
+
+    assert [radio["value"] for radio in select(response, "[name=preset]")] == paces
+    assert ("5 letters first" in get_text(response, START_FORM)) == (size > 5)
+
+
+def test_review_of_one_letter_omits_the_options_and_facts_of_several(page):
+    run = create_run([create_letter()])
+
+    response = page.get(run.get_absolute_url())
+
+    advanced = {field["name"] for field in select(response, ".run-advanced [name]:not([type=hidden])")}
+    assert advanced == {"deadline_minutes", "starts_at", "reason"}
+    assert "Oldest" not in get_text(response, "#preview")
+    assert get_text(response, f"{START_FORM} button") == "Recover 1 letter"
+    start(page, run)
+    dispatch_runs(AMPLE_SECONDS)
+    assert InboxMessage.objects.count() == 1
+
+
+@pytest.mark.parametrize("obstacle", ["held", "changed", "stream_blocked"])
+def test_review_does_not_promise_a_letter_that_will_be_skipped(page, obstacle):
+    stream_id = block_stream().stream_id if obstacle == "stream_blocked" else None
+    disposition = Disposition.HOLD_INDEFINITELY if obstacle == "held" else Disposition.NONE
+    run = create_run([create_letter(stream_id=stream_id, operator_disposition=disposition)])
+    if obstacle == "changed":
+        DeadLetter.objects.update(row_version=9)
+
+    response = page.get(run.get_absolute_url())
+
+    assert select(response, f"[data-warning={obstacle}]")
+    assert get_text(response, "#summary-title") == "1 letter selected"
+    assert get_text(response, f"{START_FORM} button") == "Start run"
+    start(page, run)
+    dispatch_runs(AMPLE_SECONDS)
+    assert not InboxMessage.objects.exists()
 
 
 def test_warning_links_to_the_group_that_is_still_failing(page):
