@@ -348,11 +348,21 @@ def _add_task_counts(now: datetime) -> None:
     """Store each task's hourly counts of failed and successful runs for the past week, as workers would report them.
 
     A task is assumed to run once for each order, or as often as `HOURLY_RUNS` says. Its failures are counted from the
-    stored letters, and its remaining runs count as successes.
+    stored letters, and its remaining runs count as successes. The delivery log adds the failed attempts of the inbox's
+    letters, and their successful recoveries.
     """
     occurrences = Occurrence.objects.values_list("dead_letter__source_table", "dead_letter__message_type")
     # The keys are `(source, task, hour)`.
     failures = Counter(occurrences.annotate(hour=TruncHour("dead_lettered_at", tzinfo=UTC)).iterator())
+    message_types = dict(DeadLetter.objects.filter(source_table=INBOX).values_list("source_id", "message_type"))
+    entries = DeliveryLogEntry.objects.filter(source=INBOX, message_id__in=list(message_types))
+    attempts = entries.annotate(hour=TruncHour("logged_at", tzinfo=UTC)).values_list("message_id", "outcome", "hour")
+    failed_attempts: Counter[tuple[str, str, datetime]] = Counter()
+    recoveries: Counter[tuple[str, str, datetime]] = Counter()
+    for message_id, outcome, hour in attempts:
+        counter = recoveries if outcome == OutcomeKind.SUCCESS else failed_attempts
+        counter[INBOX, message_types[message_id], hour] += 1
+
     tasks = {(source, task) for source, task, _ in failures}
     current_hour = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
     for hours_ago in range(WEEK // HOUR):
@@ -362,7 +372,11 @@ def _add_task_counts(now: datetime) -> None:
         for source, task in tasks:
             runs = HOURLY_RUNS.get(task, order_count)
             failed = failures[source, task, hour]
-            counts[source][task] = {"failed": failed, "succeeded": max(runs - failed, 0)}
+            counts[source][task] = {
+                "failed": failed,
+                "failed_attempts": failed_attempts[source, task, hour],
+                "succeeded": max(runs - failed, 0) + recoveries[source, task, hour],
+            }
         for source, batch in counts.items():
             # The last argument is the age of the counts in seconds, which backdates them to `hour`.
             add_counts(source, batch, (database_now() - hour).total_seconds())
@@ -532,7 +546,20 @@ def _recover(
         "SELECT deadletters_send_recovery_items(%s, %s, %s, NULL, interval '1 hour', false, %s)",
         [[item.pk for item in items], run.actor, run.kind, started_at],
     )
-    # Simulate success as a worker would: delete the messages, and mark their letters as recovered.
+    # Simulate success as a worker would: log it, delete the messages, and mark their letters as recovered.
+    DeliveryLogEntry.objects.bulk_create(
+        DeliveryLogEntry(
+            logged_at=finished_at,
+            source=INBOX,
+            message_id=letters[letter_id].source_id,
+            cycle=2,
+            attempt=1,
+            outcome=OutcomeKind.SUCCESS,
+            duration_ms=12,
+            generation=_get_build(now - finished_at),
+        )
+        for letter_id in letter_ids[:recovered_count]
+    )
     execute("DELETE FROM wh_inbox WHERE dead_letter_id = ANY (%s)", [letter_ids[:recovered_count]])
     execute("SELECT deadletters_settle_recovered(%s, p_now => %s)", [letter_ids[:recovered_count], finished_at])
     # The remaining messages fail again. A letter's `source_id` is the ID of its message.

@@ -1,7 +1,8 @@
 """The demo's week of history."""
 
 import re
-from datetime import timedelta
+from collections import Counter
+from datetime import UTC, timedelta
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,7 @@ from deadletters.models import (
     RecoveryRun,
     RecoveryStatus,
     RunState,
+    TaskCount,
 )
 from deadletters.reports.backlog import get_backlog
 from deadletters.standalone.demo.history import (
@@ -28,7 +30,7 @@ from deadletters.standalone.demo.history import (
     create_history,
 )
 from deadletters.triage.letters import services
-from queues.models import InboxMessage
+from queues.models import DeliveryLogEntry, InboxMessage
 from tests.support.draining import drain
 from tests.support.html import select
 
@@ -61,6 +63,33 @@ def test_history_spans_a_week(operator, settings, client) -> None:
     assert set(RecoveryItem.objects.values_list("state", flat=True)) == {ItemState.RECOVERED, ItemState.FAILED_AGAIN}
     assert InboxMessage.objects.filter(message_type__startswith="shop.").count() == RETRYING.count
     assert create_history() == 0
+
+
+def test_hourly_counts_agree_with_the_letters() -> None:
+    create_history()
+
+    def get_hour(time):
+        return time.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
+
+    counts = {(row.task, row.hour): row for row in TaskCount.objects.all()}
+    first_hour = min(hour for _, hour in counts)
+    types = dict(DeadLetter.objects.values_list("source_id", "message_type"))
+    failed_attempts = Counter(
+        (types[entry.message_id], get_hour(entry.logged_at))
+        for entry in DeliveryLogEntry.objects.filter(outcome__in=["failure", "terminal"], logged_at__gte=first_hour)
+    )
+    assert {task for task, _ in failed_attempts} == {incident.message_type for incident in INCIDENTS}
+    assert {key: row.failed_attempts for key, row in counts.items() if row.failed_attempts} == failed_attempts
+
+    recovered = DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED)
+    finish_times = set(RecoveryRun.objects.values_list("finished_at", flat=True))
+    assert {letter.recovered_at for letter in recovered} == finish_times
+    successes = DeliveryLogEntry.objects.filter(outcome="success")
+    assert set(successes.values_list("message_id", "logged_at")) == set(
+        recovered.values_list("source_id", "recovered_at")
+    )
+    for key, count in Counter((letter.message_type, get_hour(letter.recovered_at)) for letter in recovered).items():
+        assert counts[key].succeeded >= count
 
 
 def test_demo_starts_as_the_readme_and_the_tutorial_say(operator) -> None:
