@@ -11,7 +11,7 @@ connect the app to Django, Celery and the `queues` app:
 
 Terms (`docs/reference/glossary.md` has more):
 
-- A *letter* is a dead letter: a message or task that has failed for good, stored with its payload and error.
+- A *letter* is a dead letter: a message or task that is no longer retried, stored with its payload and error.
 - A *subject* is an order, customer or other entity that a letter affects. It has a type and an ID.
 - A *run* is the recovery of a set of letters.
 - A *connector* imports letters from another system, such as Kafka, and sends their recoveries back to that system.

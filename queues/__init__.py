@@ -16,7 +16,7 @@ Terms:
 - A *drainer* is the loop in a Celery worker that claims due messages and runs their handlers.
 - A *lease* is a drainer's claim on messages. It expires unless the drainer renews it.
 - A *wake-up* is a Celery task that tells a worker to look for due messages. The messages stay in the database.
-- A *dead letter*, or *letter*, is a message that has failed for good. A *recovery* queues that message again.
+- A *dead letter*, or *letter*, is a message that is no longer retried. A *recovery* queues that message again.
 - A *hook* is a function, registered with `on_dead_letter`, that is called when a message becomes a dead letter.
 - A *build* is a deployed version of the project. Settings and columns call it `generation`.
 """

@@ -139,7 +139,7 @@ class DeadLetterAdmin(TriageAdmin):
         "error_fingerprint": "A hash of the error, which selects the letter's group.",
         "error_fingerprint_version": "The version of the rules that computed the fingerprint.",
         "next_recovery_at": "When automatic recovery next looks at this letter.",
-        "occurrence_count": "How often the task has failed for good, including after recoveries.",
+        "occurrence_count": "How often the task has become a dead letter, including after recoveries.",
         "operator_actor": "Who last changed, annotated or recovered this letter. Runs do not count.",
         "operator_disposition": "The action that an operator requested. It overrides the policies.",
         "payloads_table": "Empty unless the payload was edited.",

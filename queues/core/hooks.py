@@ -46,6 +46,7 @@ class DeadLetter:
 
     Attributes:
         source: The table that the message came from, or "broker" if it was rejected before it reached the inbox.
+            For an imported letter, it is the name of the connector or service.
         cause: Why the message was dead-lettered. Usually a `Cause` value, such as "attempts_exhausted". Programs that
             dead-letter through SQL may use other values.
         reason: The category of the error. Usually a `FailureReason` value.

@@ -102,7 +102,7 @@ def test_failed_order_is_found_from_its_admin_annotated_and_recovered(shop, page
     recovered = [(RecoveryStatus.RECOVERED,)]
     eventually(lambda: shop.query("SELECT recovery_status FROM wh_dead_letters") == recovered, "it is recovered")
     page.goto("/admin/shop/order/2/change/")
-    page.get_by_role("link", name="No unfinished work").click()
+    page.get_by_role("link", name="No unresolved letters or retrying messages").click()
     with page.expect_popup() as popup:
         page.get_by_role("link", name="Open order").click()
     expect(popup.value.locator("#result_list tbody a")).to_have_text("Order object (2)")

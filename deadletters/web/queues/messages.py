@@ -50,7 +50,9 @@ SUCCESS_MESSAGES: Mapping[object, Any] = {
     RunNowResult.DUE: gettext_lazy("The message is due now."),
     RunNowResult.WAITING: gettext_lazy("The message was already due. The workers have been notified."),
     StopResult.STOPPED: gettext_lazy("Stopped the message. It waits until you choose Run now."),
-    StopResult.REVOKED: gettext_lazy("Stopped the message. Its current attempt is cancelled and does not count."),
+    StopResult.REVOKED: gettext_lazy(
+        "Stopped the message. An attempt that has already started keeps running, and “Run now” will repeat it."
+    ),
 }
 CONFLICT_MESSAGES: Mapping[object, Any] = {
     RunNowResult.IN_FLIGHT: gettext_lazy("A worker is already handling the message. Nothing was changed."),

@@ -26,6 +26,7 @@ from tests.support.rows import insert_row
 pytestmark = [pytest.mark.django_db, pytest.mark.urls("tests.support.shop_admin")]
 
 LIST_URL = "/shop/auth/user/"
+NO_FAILURES = "No unresolved letters or retrying messages"
 urlpatterns = [path("shop/", shop_admin.site.urls)]
 """For a host that serves its admin without the dashboard."""
 
@@ -79,7 +80,7 @@ def test_column_counts_unfinished_letters_and_retrying_messages(clerk, customer)
 def test_first_failed_attempt_shows_on_the_objects_page(clerk, handlers):
     user = User.objects.create(username="ada")
     url = f"{LIST_URL}{user.pk}/change/"
-    assert get_text(clerk.get(url), ".deadletters-failures") == "No unfinished work"
+    assert get_text(clerk.get(url), ".deadletters-failures") == NO_FAILURES
 
     @handles("shop.Welcome")
     def welcome(message):
@@ -92,6 +93,13 @@ def test_first_failed_attempt_shows_on_the_objects_page(clerk, handlers):
     response = clerk.get(url)
     assert get_text(response, ".deadletters-failures") == "1 retrying"
     assert "shop.Welcome" in get_text(clerk.get(get_links(response, ".deadletters-failures")[0]), "main")
+
+
+def test_object_with_a_delayed_message_is_only_said_to_have_no_failures(clerk):
+    user = User.objects.create(username="ada")
+    queue_message("wh_inbox", user.pk, scheduled_for=from_now(hours=1))
+
+    assert get_text(clerk.get(f"{LIST_URL}{user.pk}/change/"), ".deadletters-failures") == NO_FAILURES
 
 
 def test_forms_of_the_host_keep_working(clerk, customer):
