@@ -19,6 +19,7 @@ theme:
 
 markdown_extensions:
   - pymdownx.highlight
+  - pymdownx.quotes: {callouts: true}  # Renders "> [!WARNING]" as a box, as repository browsers do.
   - pymdownx.superfences: {custom_fences: [{name: mermaid, class: mermaid}]}
   - toc: {permalink: true}
 
@@ -28,6 +29,7 @@ nav:
       - choose.md
       - concepts.md
       - tutorial.md
+      - tutorial-queues.md
   - On call:
       - operator-guide/troubleshooting.md
       - operator-guide/queues.md
@@ -52,12 +54,14 @@ nav:
       - how-to/handlers.md
       - how-to/outbox.md
       - how-to/perspectives.md
+      - how-to/recipes.md
       - how-to/django-tasks.md
       - how-to/testing.md
       - how-to/changes.md
   - Run:
       - how-to/deploy.md
       - how-to/install.md
+      - how-to/production.md
       - how-to/access.md
       - how-to/personal-data.md
       - how-to/admin.md
@@ -77,9 +81,11 @@ nav:
       - reference/protocol.md
       - reference/connectors.md
       - reference/formats.md
+      - reference/display-limits.md
       - reference/glossary.md
   - Design:
       - architecture.md
+      - differences.md
       - sql.md
       - guarantees.md
       - performance.md

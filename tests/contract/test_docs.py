@@ -139,6 +139,17 @@ def test_documented_signature_is_the_real_one(name: str, signature: str) -> None
             assert ours.default == theirs.default, ours.name
 
 
+@pytest.mark.parametrize("name", [name for name, signature in read_api_entries() if signature])
+def test_every_argument_is_described_below_its_signature(name: str) -> None:
+    entry = (REFERENCE / "api.md").read_text().partition(f"\n### `{name}`\n")[2].partition("\n#")[0]
+    description = entry.partition("\n```\n")[2]
+
+    arguments = inspect.signature(pkgutil.resolve_name(name)).parameters
+    undescribed = [argument for argument in arguments if f"`{argument}`" not in description]
+
+    assert undescribed == []
+
+
 def test_every_public_name_for_connectors_is_documented_and_can_be_imported() -> None:
     signatures = read_first_column(read_section("connectors.md", "Python API"))
 
@@ -206,7 +217,8 @@ def flatten_setting(value: object, path: tuple[object, ...] = ()) -> set[str]:
 
 def test_settings_examples_add_to_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
     install = ROOT / "docs/how-to/install.md"
-    pages = [install, ROOT / "README.md", *sorted(set((ROOT / "docs").rglob("*.md")) - {install})]
+    tutorial = ROOT / "docs/tutorial-queues.md"  # It starts a project of its own.
+    pages = [install, ROOT / "README.md", *sorted(set((ROOT / "docs").rglob("*.md")) - {install, tutorial})]
     namespace: dict[str, object] = {"INSTALLED_APPS": []}
     configured: set[str] = set()
 

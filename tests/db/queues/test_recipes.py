@@ -1,0 +1,286 @@
+"""The code of each recipe solves its problem, and the warnings beside it are true."""
+
+import json
+from datetime import timedelta
+from types import SimpleNamespace
+from unittest.mock import Mock
+from uuid import uuid4
+
+import pytest
+from celery import Celery
+from django.db import connection, models
+from django.test.utils import isolate_apps
+from django.utils import timezone
+
+from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.models.recovery import PolicyMode
+from deadletters.triage.letters import services
+from queues import send, testing
+from queues.models import InboxMessage
+from tests.support.clock import Timeline, advance
+from tests.support.deploys import ORDER, Shop
+from tests.support.host_project import read_guide_block
+from tests.support.waiting import create_policy
+
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("handlers")]
+
+
+class Gateway:
+    """A payment provider that charges the card, and then raises `error` if that is set."""
+
+    def __init__(self):
+        self.charges = []
+        self.charges_by_key = {}
+        self.error = None
+        self.is_paid = True
+
+    def find_charge(self, reference):
+        return next((charge for charge in self.charges if charge.reference == reference), None)
+
+    def create_charge(self, cents, reference, idempotency_key):
+        if idempotency_key not in self.charges_by_key:
+            self.charges.append(SimpleNamespace(cents=cents, reference=reference, is_paid=self.is_paid))
+            self.charges_by_key[idempotency_key] = self.charges[-1]
+        if self.error:
+            raise self.error
+        return self.charges_by_key[idempotency_key]
+
+
+@pytest.fixture
+def example_models():
+    """Create the models that the recipes leave to the reader."""
+    with isolate_apps("queues"):
+
+        class Order(models.Model):
+            status = models.TextField(default="new")
+            reminder_id = models.UUIDField(null=True)
+
+            class Meta:
+                app_label = "queues"
+                db_table = "test_recipe_orders"
+
+        class Payment(models.Model):
+            order = models.ForeignKey(Order, models.CASCADE)
+            reference = models.UUIDField(default=uuid4)
+            cents = models.IntegerField()
+            status = models.TextField()
+
+            class Meta:
+                app_label = "queues"
+                db_table = "test_recipe_payments"
+
+        class Product(models.Model):
+            name = models.TextField()
+
+            class Meta:
+                app_label = "queues"
+                db_table = "test_recipe_products"
+
+    created = [Order, Payment, Product]
+    with connection.schema_editor() as editor:
+        for model in created:
+            editor.create_model(model)
+    yield {model.__name__: model for model in created}
+    with connection.schema_editor() as editor:
+        for model in reversed(created):
+            editor.delete_model(model)
+
+
+@pytest.fixture
+def load(example_models, monkeypatch):
+    """Return a function that runs the blocks with the given titles, and returns their names as attributes."""
+    # Unlike `shared_task`, this app does not register the examples with every other Celery app of the process.
+    app = Celery(set_as_current=False)
+    monkeypatch.setattr("celery.shared_task", lambda *args, **options: app.task(*args, shared=False, **options))
+
+    def run(*titles):
+        namespace = {"__name__": "shop.handlers", "TIME_ZONE": "UTC", **example_models}
+        namespace |= {"mailer": Mock(), "search": Mock(), "gateway": Gateway()}
+        for title in titles:
+            exec(read_guide_block(title, "recipes.md"), namespace)
+        return SimpleNamespace(**namespace)
+
+    return run
+
+
+@pytest.fixture
+def order(example_models):
+    return example_models["Order"].objects.create()
+
+
+def test_schedule_names_the_task(load):
+    recipe = load("Scheduled task", "Schedule")
+
+    (entry,) = recipe.CELERY_BEAT_SCHEDULE.values()
+    assert entry["task"] == recipe.queue_daily_report.name
+
+
+def test_scheduled_task_sends_one_message_for_each_day(load, monkeypatch):
+    recipe = load("Scheduled task")
+    today = timezone.localdate()
+    tomorrow = today + timedelta(days=1)
+
+    for day in (today, today, tomorrow):
+        monkeypatch.setattr(timezone, "localdate", Mock(return_value=day))
+        recipe.queue_daily_report()
+
+    days = [json.loads(message.event_data)["day"] for message in InboxMessage.objects.all()]
+    assert sorted(days) == [today.isoformat(), tomorrow.isoformat()]
+
+
+def test_unpaid_order_is_reminded_after_three_days(load, order):
+    recipe = load("Reminder")
+    recipe.schedule_reminder(order)
+
+    advance(hours=71)
+    testing.drain()
+    recipe.mailer.send_reminder.assert_not_called()
+
+    advance(hours=2)
+    testing.drain()
+    recipe.mailer.send_reminder.assert_called_once_with(order)
+
+
+def test_payment_cancels_the_reminder(load, order):
+    recipe = load("Reminder")
+    recipe.schedule_reminder(order)
+
+    recipe.mark_as_paid(recipe.Order.objects.get())
+
+    assert not InboxMessage.objects.exists()
+
+
+def test_reminder_that_is_too_late_to_cancel_sends_no_email(load, order):
+    recipe = load("Reminder")
+    recipe.schedule_reminder(order)
+    recipe.mailer.send_reminder.side_effect = ConnectionRefusedError
+    advance(days=4)
+    testing.drain()
+    recipe.mailer.send_reminder.reset_mock()
+
+    recipe.mark_as_paid(order)
+
+    assert testing.drain(skip_delays=True).counts == {"success": 1}
+    recipe.mailer.send_reminder.assert_not_called()
+
+
+def test_every_change_reaches_the_index(load):
+    recipe = load("Reindex")
+
+    for name in ("Mug", "Cup", "Mug"):
+        recipe.Product.objects.update_or_create(pk=7, defaults={"name": name})
+        recipe.queue_reindex(7)
+        testing.drain()
+    recipe.search.remove.assert_not_called()
+    recipe.Product.objects.all().delete()
+    recipe.queue_reindex(7)
+    testing.drain()
+
+    assert [call.args[0].name for call in recipe.search.index.call_args_list] == ["Mug", "Cup", "Mug"]
+    recipe.search.remove.assert_called_once_with(7)
+
+
+def test_only_messages_of_the_same_product_share_a_stream(load):
+    recipe = load("Reindex")
+
+    for product_id in (7, 7, 8):
+        recipe.queue_reindex(product_id)
+
+    assert InboxMessage.objects.exclude(stream_id=None).count() == 3
+    assert InboxMessage.objects.values("stream_id").distinct().count() == 2
+
+
+@pytest.mark.parametrize("message_type", ["search.Reindex", "cache.Purge"])
+def test_id_of_a_finished_message_drops_a_later_message_of_any_type(load, message_type):
+    load("Reindex")
+    receipt = send("search.Reindex", {"product_id": 7}, message_id=uuid4())
+    testing.drain()
+
+    send(message_type, {"product_id": 8}, message_id=receipt.message_id)
+
+    assert not InboxMessage.objects.exists()
+
+
+@pytest.mark.parametrize(("is_paid", "status"), [(True, "paid"), (False, "declined")])
+def test_each_payment_gets_its_own_charge(load, order, is_paid, status):
+    recipe = load("Charge")
+    recipe.gateway.is_paid = is_paid
+    recipe.start_payment(order, 5000)
+    recipe.start_payment(order, 700)
+
+    testing.drain()
+
+    assert sorted(charge.cents for charge in recipe.gateway.charges) == [700, 5000]
+    assert {payment.status for payment in recipe.Payment.objects.all()} == {status}
+
+
+@pytest.mark.parametrize(("has_lookup", "charge_count"), [(True, 1), (False, 2)])
+def test_lookup_prevents_a_second_charge_after_the_key_has_expired(load, order, operator, has_lookup, charge_count):
+    recipe = load("Charge")
+    gateway = recipe.gateway
+    gateway.error = TimeoutError()
+    gateway.find_charge = Mock(return_value=None)  # The provider does not list the charge yet.
+    recipe.start_payment(order, 5000)
+    testing.drain(skip_delays=True)
+    assert len(gateway.charges) == 1
+
+    gateway.error = None
+    gateway.charges_by_key.clear()
+    if has_lookup:
+        del gateway.find_charge
+    services.recover(dead_letter_id=DeadLetter.objects.get().pk, user=operator)
+    testing.drain()
+
+    assert len(gateway.charges) == charge_count
+    assert recipe.Payment.objects.get().status == "paid"
+
+
+def test_payment_that_is_no_longer_pending_is_not_charged(load, order):
+    recipe = load("Charge")
+    recipe.start_payment(order, 5000)
+    recipe.Payment.objects.update(status="cancelled")
+
+    assert testing.drain().counts == {"success": 1}
+    assert recipe.gateway.charges == []
+
+
+@pytest.mark.parametrize("error", [ConnectionRefusedError(), KeyError("total")], ids=["outage", "bug"])
+@pytest.mark.parametrize(("is_manual", "status"), [(False, RecoveryStatus.RECOVERED), (True, RecoveryStatus.PENDING)])
+def test_manual_policy_stops_recoveries_after_an_outage_and_a_deploy(settings, error, is_manual, status):
+    if is_manual:
+        create_policy(message_type=ORDER, mode=PolicyMode.MANUAL)
+    shop = Shop(settings, Timeline(), max_attempts=2)
+    shop.error = error
+    shop.order()
+
+    shop.deploy("1.1", minutes=4)
+
+    assert DeadLetter.objects.get().recovery_status == status
+
+
+def test_old_task_forwards_its_call_to_the_handler(load, order):
+    recipe = load("Moved handler", "Forwarding task")
+
+    recipe.send_invoice.apply([order.pk], throw=True)
+    recipe.mailer.send_invoice.assert_not_called()
+
+    testing.drain()
+    recipe.mailer.send_invoice.assert_called_once_with(order)
+
+
+def test_moved_handler_is_retried_and_its_writes_are_rolled_back(load, order):
+    def fail_after_writing(order):
+        order.status = "invoiced"
+        order.save()
+        raise KeyError("address")
+
+    recipe = load("Moved handler", "Forwarding task")
+    recipe.mailer.send_invoice.side_effect = fail_after_writing
+    recipe.send_invoice(order.pk)
+
+    testing.drain(skip_delays=True)
+
+    order.refresh_from_db()
+    assert order.status == "new"
+    assert recipe.mailer.send_invoice.call_count == 5
+    assert DeadLetter.objects.get().message_type == "shop.SendInvoice"
