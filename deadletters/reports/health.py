@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import groupby
 from operator import attrgetter
 from typing import Any
@@ -22,6 +22,7 @@ from django.db import models
 from django.utils import timezone
 from django.utils.translation import gettext_lazy as _
 
+from deadletters.base.display.sections import load_section
 from deadletters.lifecycle.pauses import get_recovery_pauses
 from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
 from deadletters.models import Reception
@@ -115,6 +116,18 @@ def _get_oldest_success(states: Sequence[periodic.PeriodicJobState]) -> datetime
     return min(times) if len(times) == len(states) else None
 
 
+def _confirm_stall(state: periodic.PeriodicJobState) -> str | None:
+    """Repeat a check whose last run found something stuck. Return what is stuck now, or None if nothing is.
+
+    The check's row keeps its error until the next run, although the problem may have ended. If the check cannot be
+    repeated, its last result stands.
+    """
+    result = load_section(state.job.name, partial(progress.recheck, state.job))
+    if result.error:
+        return state.row.error.removeprefix(progress.STALL_PREFIX)
+    return result.value
+
+
 class Health:
     """A snapshot of whether the periodic jobs run on time, and whether recovery is paused or disabled.
 
@@ -159,11 +172,17 @@ class Health:
         self.has_ever_run = any(state.row.started_at or state.row.succeeded_at for state in states)
         # If no job has ever run, there is no sign that the installation works, so it gets no grace period.
         grace = get_grace() if self.has_ever_run else timedelta(0)
-        late = [state for state in states if state.overdue > grace]
-        # A job in `progress.JOBS` keeps its error until its next run, although the problem may have ended. So repeat
-        # those checks now. This maps the name of each such job to its current problem, or to "" if there is none.
-        self._stalls = {state.job.name: progress.recheck(state.job) for state in late if self._has_found_stall(state)}
-        self.overdue = [state for state in late if self._stalls.get(state.job.name) != ""]
+        self.overdue: list[periodic.PeriodicJobState] = []
+        self._stalls: dict[str, str] = {}  # What each check has found to be stuck, by the name of its job.
+        for state in states:
+            if state.overdue <= grace:
+                continue
+            if self._has_found_stall(state):
+                stall = _confirm_stall(state)
+                if stall is None:
+                    continue
+                self._stalls[state.job.name] = stall
+            self.overdue.append(state)
 
     def get_delay(self, activity: Activity) -> timedelta:
         """Return how late the activity's most overdue job is. Return zero if none of its jobs is in `overdue`."""
@@ -211,7 +230,7 @@ class Health:
             return OverdueCause.HANGING, ""
         if state.job.name in self._stalls:
             return OverdueCause.STALLED, self._stalls[state.job.name]
-        if self._is_started_on_time(state):
+        if self._is_next_start_on_time(state):
             if state.interruptions:
                 return OverdueCause.INTERRUPTED, ""
             if state.row.error:
@@ -222,7 +241,7 @@ class Health:
         started_at = state.row.started_at
         return state.is_running and started_at is not None and started_at < self.now - get_grace()
 
-    def _is_started_on_time(self, state: periodic.PeriodicJobState) -> bool:
+    def _is_next_start_on_time(self, state: periodic.PeriodicJobState) -> bool:
         """Return True if the workers are not late with starting a job, so that any problem lies in its last run."""
         cutoff = self.now - get_grace()  # The start of the grace period.
         # A job can start again once its lease has expired and it is due.
@@ -233,7 +252,7 @@ class Health:
         """Return True if a job is a check that runs normally, and whose last run found that something was stuck."""
         if state.job not in progress.JOBS or self._is_hanging(state) or state.interruptions:
             return False
-        return progress.is_stall(state.row.error) and self._is_started_on_time(state)
+        return state.row.error.startswith(progress.STALL_PREFIX) and self._is_next_start_on_time(state)
 
     def _explain_not_started(self, state: periodic.PeriodicJobState) -> tuple[OverdueCause, str]:
         """Return why no worker has started a job, and the text for `Problem.detail`."""

@@ -25,6 +25,10 @@ class NoProgress(Exception):
     """A recovery run, a queue or Celery beat is stuck. The message is shown to operators."""
 
 
+STALL_PREFIX = f"{NoProgress.__name__}: "
+"""Starts the stored error of a check that has found a problem. Any other error means that the check itself failed."""
+
+
 def check_runs() -> None:
     """Raise `NoProgress` if an active recovery run has not advanced for `PATIENCE`.
 
@@ -67,18 +71,13 @@ def check_beat() -> None:
         raise NoProgress("Celery beat has stopped. Workers run the periodic jobs until you start it again.")
 
 
-def is_stall(error: str) -> bool:
-    """Return True if the stored error of a periodic job is a `NoProgress`, and not a failure of the check itself."""
-    return error.startswith(f"{NoProgress.__name__}: ")
-
-
-def recheck(job: periodic.PeriodicJob) -> str:
-    """Run one of the `JOBS` without recording the result. Return what is stuck, or "" if nothing is."""
+def recheck(job: periodic.PeriodicJob) -> str | None:
+    """Run one of the `JOBS` without recording the result. Return what is stuck, or None if nothing is."""
     try:
         job.function()
     except NoProgress as problem:
         return str(problem)
-    return ""
+    return None
 
 
 JOBS = (

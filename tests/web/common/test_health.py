@@ -180,6 +180,14 @@ def test_stall_is_no_longer_reported_once_a_worker_drains_the_queue(page, old_me
     assert (get_causes(page), get_overdue_metrics(page)) == ON_TIME
 
 
+def test_stall_stays_reported_if_its_check_cannot_be_repeated(page, old_message, monkeypatch):
+    watch(page)
+    monkeypatch.setattr(progress.polling, "find_due_sources", lambda: connection.cursor().execute("SELECT 1 / 0"))
+
+    assert (get_causes(page), get_overdue_metrics(page)) == (["stalled"], {"delivery"})
+    assert "NoProgress" not in get_text(page.get("/runs/"), "#overdue")
+
+
 def test_check_that_fails_for_another_reason_is_reported(page, old_message):
     watch(page)
     DueWork.objects.filter(name="watch queues").update(error="OperationalError: no connection")
