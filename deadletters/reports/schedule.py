@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from celery import schedules
 from django.utils.translation import gettext as _
@@ -39,6 +39,9 @@ def get_recovery_schedule() -> RecoverySchedule | None:
         return None
     state, timetable = states[0], states[0].timetable
     next_scan_at = state.due_at
+    if next_scan_at and all(isinstance(schedule, schedules.crontab) for schedule in timetable.schedules):
+        # A crontab names whole minutes, but Celery gives the time that remains, measured on another clock.
+        next_scan_at = (next_scan_at + timedelta(seconds=30)).replace(second=0, microsecond=0)
     return RecoverySchedule(
         intervals=[describe_schedule(schedule) for schedule in timetable.schedules],
         last_scan_at=state.row.succeeded_at,
@@ -51,7 +54,7 @@ def get_recovery_schedule() -> RecoverySchedule | None:
 def describe_schedule(schedule: schedules.BaseSchedule) -> str:
     """Describe a Celery schedule, for example as "Every 5 minutes". An interval is never rounded."""
     if isinstance(schedule, schedules.crontab):
-        return _("On a crontab schedule")
+        return _("Crontab %(fields)s (%(zone)s)") % {"fields": _format_crontab(schedule), "zone": schedule.tz}
     if not isinstance(schedule, schedules.schedule):
         return _("On a custom schedule")
     seconds = schedule.run_every.total_seconds()
@@ -61,4 +64,25 @@ def describe_schedule(schedule: schedules.BaseSchedule) -> str:
     if seconds >= 60 and seconds % 60 == 0:
         minutes = int(seconds // 60)
         return ngettext("Every minute", "Every %(count)d minutes", minutes) % {"count": minutes}
-    return _("Every %(count)s s") % {"count": f"{seconds:.10g}"}
+    if seconds == 1:
+        return _("Every second")
+    return _("Every %(count)s seconds") % {"count": f"{seconds:.10g}"}
+
+
+def _format_crontab(crontab: schedules.crontab) -> str:
+    """Return the five fields of a crontab, such as "0,30 3 * * *"."""
+    # Each field is a set of numbers, and is paired here with the size of the full set.
+    fields = [
+        (crontab.minute, 60),
+        (crontab.hour, 24),
+        (crontab.day_of_month, 31),
+        (crontab.month_of_year, 12),
+        (crontab.day_of_week, 7),
+    ]
+    texts = []
+    for numbers, full_size in fields:
+        if len(numbers) == full_size:
+            texts.append("*")
+        else:
+            texts.append(",".join(str(number) for number in sorted(numbers)))
+    return " ".join(texts)

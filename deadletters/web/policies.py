@@ -26,7 +26,7 @@ from deadletters.base.labels import display_name
 from deadletters.base.permissions import ADD_POLICY, CHANGE_POLICY, DELETE_POLICY, RECOVER, VIEW
 from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.lifecycle.rules import ORDINARY_CAUSES
-from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE, is_recovery_enabled
+from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
 from deadletters.models import RecoveryPolicy
 from deadletters.recovery.policies import activity, known, order, services
 from deadletters.recovery.policies.forms import STALE_MESSAGE, PolicyForm, describe_reason
@@ -39,7 +39,7 @@ from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import report_cancellation, wants_fragment
 from deadletters.web.common.language import use_host_language
 from deadletters.web.common.params import allow_params
-from queues.workers.schedule import find_row
+from queues.workers.schedule import is_overridden
 
 require_form_methods = require_http_methods(["GET", "HEAD", "POST"])
 
@@ -60,10 +60,12 @@ class MoveForm(forms.Form):
 @allow_params()
 def policy_list(request: HttpRequest) -> HttpResponse:
     """Show the recovery schedule and the policies. For htmx, which keeps the schedule up to date, return only that."""
+    # An edit in the admin would not last, or have no effect, if the settings override the schedule.
+    is_set_in_admin = apps.is_installed("django_celery_beat") and not is_overridden(RECOVERY_SCHEDULE)
     schedule_context = {
         "schedule": load_section("recovery schedule", get_recovery_schedule),
-        "schedule_url": load_section("recovery schedule's entry", lambda: _get_schedule_url(request)).value,
-        "has_beat_admin": apps.is_installed("django_celery_beat"),
+        "schedule_url": _get_schedule_url(request) if is_set_in_admin else "",
+        "is_set_in_admin": is_set_in_admin,
     }
     if wants_fragment(request):
         return render(request, "deadletters/policies/_schedule.html", schedule_context)
@@ -75,24 +77,25 @@ def policy_list(request: HttpRequest) -> HttpResponse:
         # The order that the page shows, for `MoveForm`. The default policies are listed separately.
         "seen": " ".join(str(policy.pk) for policy in policies if not policy.is_default),
         "can_add": bool(get_allowed_sources(request.user, ADD_POLICY, RECOVER)),
-        "is_enabled": is_recovery_enabled(),
         "days": activity.DAYS,
     }
     return render(request, "deadletters/policies/list.html", context | schedule_context)
 
 
 def _get_schedule_url(request: HttpRequest) -> str:
-    """Return the URL of the admin page that edits the recovery schedule, or "" if this user has no such page."""
-    if not apps.is_installed("django_celery_beat"):
-        return ""
+    """Return the URL of the admin page that edits the recovery schedule, or "" if this user has no such page.
+
+    If the recovery task does not have exactly one django-celery-beat row, the URL is that of the list of rows.
+    """
     if not (request.user.is_staff and request.user.has_perm("django_celery_beat.change_periodictask")):
         return ""
-    row = find_row(RECOVERY_SCHEDULE)
-    if row is None:
-        return ""
+    rows = apps.get_model("django_celery_beat", "PeriodicTask").objects.filter(task=RECOVERY_SCHEDULE.task)
+    row_ids = list(rows.values_list("pk", flat=True)[:2])
     try:
         with use_host_language(request):
-            return reverse("admin:django_celery_beat_periodictask_change", args=[row.pk])
+            if len(row_ids) == 1:
+                return reverse("admin:django_celery_beat_periodictask_change", args=row_ids)
+            return reverse("admin:django_celery_beat_periodictask_changelist")
     except NoReverseMatch:  # The project does not serve django-celery-beat's admin pages.
         return ""
 

@@ -124,6 +124,11 @@ def get_timetable(entry: Entry) -> Timetable:
     return Timetable(schedules=_get_valid_schedules(rows))
 
 
+def is_overridden(entry: Entry) -> bool:
+    """Return True if the project's `beat_schedule` setting has an override for an entry."""
+    return bool(_get_overrides(entry, current_app))
+
+
 def _get_active_rows(entry: Entry, override_names: list[str]) -> list[Any]:
     """Return the django-celery-beat rows of an entry's task that are enabled, have started and have not expired."""
     from django_celery_beat import models
@@ -217,7 +222,7 @@ def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
         app_label, _, _ = entry.task.partition(".")
         if app_label in exclude_apps:
             continue
-        if row := find_row(entry):
+        if row := _find_row(entry):
             _update_row(row, entry)
             continue
         seconds = max(round(entry.interval_seconds), 1)
@@ -237,8 +242,8 @@ def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
         )
 
 
-def find_row(entry: Entry) -> Any:
-    """Return an entry's django-celery-beat `PeriodicTask`, or None. That app must be installed.
+def _find_row(entry: Entry) -> Any:
+    """Return an entry's django-celery-beat `PeriodicTask`, or None.
 
     An administrator may have edited the row, so three searches are tried in order:
 

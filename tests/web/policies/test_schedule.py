@@ -3,6 +3,7 @@
 from datetime import datetime, timedelta
 
 import pytest
+from celery import current_app
 from django.core.management import call_command
 from django.db.models import F
 from django.db.models.functions import Now
@@ -36,7 +37,7 @@ def get_time(response, element):
 
 @pytest.mark.parametrize(
     ("seconds", "text"),
-    [(60, "Every minute"), (150, "Every 150 s"), (600, "Every 10 minutes"), (7200, "Every 2 hours")],
+    [(60, "Every minute"), (150, "Every 150 seconds"), (600, "Every 10 minutes"), (7200, "Every 2 hours")],
 )
 def test_next_scan_follows_the_edited_interval(page, seconds, text):
     select_entry().update(interval=IntervalSchedule.objects.create(every=seconds, period="seconds"))
@@ -55,9 +56,8 @@ def test_next_scan_follows_a_crontab(page):
 
     response = page.get(POLICIES)
 
-    assert "crontab" in get_text(response, "#schedule-interval")
-    # Celery's estimate is relative to its own clock, which is a moment ahead of the database's snapshot.
-    assert f"{get_time(response, '#next-scan') + timedelta(seconds=30):%H:%M}" == "03:00"
+    assert get_text(response, "#schedule-interval dd") == "Crontab 0 3 * * * (UTC)"
+    assert f"{get_time(response, '#next-scan'):%H:%M:%S}" == "03:00:00"
 
 
 def test_disabled_schedule_has_no_next_scan(page):
@@ -66,7 +66,8 @@ def test_disabled_schedule_has_no_next_scan(page):
 
     response = page.get(POLICIES)
 
-    assert get_text(response, "#schedule-interval dd") == "Disabled"
+    assert get_text(response, "#schedule-interval dd") == "Off"
+    assert select(page.get(POLICIES, headers=HTMX), ".notice")
     assert select(response, "#last-scan time")
     assert not select(response, "#next-scan time")
 
@@ -95,8 +96,28 @@ def test_only_a_user_who_may_edit_the_schedule_gets_a_link(page, admin_client):
     assert get_links(page.get(POLICIES), "#schedule a") == []
 
 
+def test_link_lists_the_entries_if_several_run_the_recovery(admin_client):
+    entry = select_entry().get()
+    second = PeriodicTask.objects.create(name="At night", task=entry.task, interval=entry.interval)
+
+    (link,) = get_links(admin_client.get(POLICIES), "#schedule a")
+
+    assert {entry, second} <= set(admin_client.get(link).context["cl"].result_list)
+
+
+def test_schedule_from_the_settings_has_no_link_to_the_admin(admin_client, monkeypatch):
+    override = {"task": RECOVERY_SCHEDULE.task, "schedule": 300}
+    monkeypatch.setitem(current_app.conf.beat_schedule, "our recovery", override)
+
+    response = admin_client.get(POLICIES)
+
+    assert get_text(response, "#schedule-interval dd") == "Every 5 minutes"
+    assert get_links(response, "#schedule a") == []
+    assert get_text(response, "#schedule code") == "beat_schedule"
+
+
 def test_poll_returns_only_the_schedule(page):
     response = page.get(POLICIES, headers=HTMX)
 
     assert select(response, "#schedule")
-    assert not select(response, ".policy-table")
+    assert not select(response, ".policy-table, .notice")
