@@ -6,7 +6,7 @@ the `section` view loads or refreshes one section. A section that has nothing to
 """
 
 from collections.abc import Callable
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 from django.http import HttpRequest, HttpResponse
@@ -28,7 +28,7 @@ from deadletters.reports.setup import get_setup
 from deadletters.triage.groups.queries import trends
 from deadletters.triage.letters.queries.sources import list_sources
 from deadletters.triage.queues.pauses import name_authors
-from deadletters.triage.queues.queries import lanes, pauses, perspectives, streams
+from deadletters.triage.queues.queries import depth, lanes, pauses, perspectives, streams
 from deadletters.triage.queues.queries.usage import list_shown_queues
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
@@ -36,6 +36,9 @@ from deadletters.web.common.params import allow_params, one_of
 from deadletters.web.common.polling import skip_unchanged
 from deadletters.web.common.sources import check_source_param, get_source_filter
 from queues.core.sources import OUTBOX, PERSPECTIVES, SOURCES
+
+BACKLOG_AGE = timedelta(minutes=5)
+"""How long a due message may wait for a worker before the overview mentions it."""
 
 
 class SectionDefinition(NamedTuple):
@@ -94,15 +97,30 @@ def _load_retrying(_request: HttpRequest, now: datetime, source: str | None) -> 
 
 
 def _load_queue_notices(_request: HttpRequest, now: datetime, source: str | None) -> dict[str, Any]:
-    """Return the problems of the built-in queues that cause neither a retry nor a letter.
+    """Return the reasons why queued messages are held up, although they may have neither a retry nor a letter.
 
-    `paused` maps each paused queue to the users who paused it. `perspectives` is None if the page is filtered to
-    another source.
+    The keys are:
+        paused_queues: The users who paused each queue that is paused as a whole.
+        paused_lanes: The names of the paused message types and destinations.
+        backlogs: For each queue in which a message has waited `BACKLOG_AGE` for a worker, when that message was due.
+        perspectives: A `PerspectiveSummary`, or None if the page is filtered to another source.
     """
     queues = [queue for queue in list_shown_queues() if source in (None, queue)]
-    pauses_by_queue = pauses.summarize(now).by_source
+    active_pauses = pauses.summarize(now)
+    paused_queues = {}
+    backlogs = {}
+    for queue in queues:
+        if queue in active_pauses.by_source:
+            paused_queues[queue] = name_authors(active_pauses.by_source[queue])
+        due_at = depth.get_depth(queue, now=now, due_only=True).oldest_due_at
+        if due_at and due_at < now - BACKLOG_AGE:
+            backlogs[queue] = due_at
+    lane_pauses = [newest for newest, *_older in active_pauses.lane_pauses if newest.source in queues]
     return {
-        "paused": {queue: name_authors(pauses_by_queue[queue]) for queue in queues if queue in pauses_by_queue},
+        "paused_queues": paused_queues,
+        # A paused perspective is reported with the states of the perspectives.
+        "paused_lanes": [pause.value for pause in lane_pauses if pause.source != PERSPECTIVES],
+        "backlogs": backlogs,
         "perspectives": perspectives.summarize(now) if PERSPECTIVES in queues else None,
     }
 
@@ -130,7 +148,7 @@ SECTIONS = {
     "runs": SectionDefinition(
         gettext_noop("Active runs"), lambda _request, _now, source: queries.get_unfinished_runs(source)
     ),
-    "queues": SectionDefinition(gettext_noop("Notices about the queues"), _load_queue_notices),
+    "queues": SectionDefinition(gettext_noop("Paused and delayed queues"), _load_queue_notices),
 }
 """The sections by name. Each is rendered by `overview/_<name>.html`."""
 

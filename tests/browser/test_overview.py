@@ -36,7 +36,7 @@ def test_notice_about_a_paused_queue_loads_itself(open_page):
     page = open_page()
     sign_in(page, "olga", "/")
 
-    expect(page.locator("#paused-queues")).to_be_visible()
+    expect(page.locator("#held-up")).to_be_visible()
 
 
 @pytest.mark.slow
@@ -48,7 +48,7 @@ def test_notice_about_a_paused_queue_is_linked_without_javascript(open_page):
 
     page.locator("#overview-queues a").click()
 
-    expect(page.locator("#paused-queues")).to_be_visible()
+    expect(page.locator("#held-up")).to_be_visible()
     expect(page.locator(".nothing-to-show")).to_be_hidden()
 
 

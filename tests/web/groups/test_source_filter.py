@@ -97,7 +97,7 @@ def test_overview_counts_only_the_source(client, shared):
     assert values["activity"]["changes"]["letters"] == 2
     assert [row.run.sources for row in values["runs"].rows] == [["billing"]]
     assert values["recovered"].rows == []
-    assert values["queues"] == {"paused": {}, "perspectives": None}
+    assert not any(values["queues"].values())
     assert get_section_value(client, "summary", source="shipping").recovered == 1
     for trend, count in [("1h", 1), ("24h", 2)]:
         assert get_section_value(client, "failures", trend=trend, **BILLING).chart.total == count

@@ -66,6 +66,13 @@ def test_overview_names_perspectives_that_need_attention(page):
     assert "visits" not in text
 
 
+def test_overview_names_perspectives_that_are_behind(page):
+    text = get_text(page.get(OVERVIEW_SECTION, headers=HTMX), "[data-behind]")
+
+    assert "revenue" in text
+    assert "totals" not in text
+
+
 def test_retire_is_offered_only_with_the_permission(page, signed_in, viewer):
     assert select(page.get("/queues/"), "#missing a")
     assert not select(signed_in(viewer).get("/queues/"), "#missing a")

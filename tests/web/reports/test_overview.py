@@ -17,6 +17,7 @@ from tests.support.factories import NOON, create_build, create_letter, create_ru
 from tests.support.grouping import add_letter, create_group, get_row_titles
 from tests.support.html import HTMX, get_links, get_text, select, select_one
 from tests.support.overview import OVERVIEW, count_listed_letters, create_visit, get_section, get_section_value
+from tests.support.queued import create_message, create_pause, from_now
 from tests.support.rows import insert_row
 from tests.support.urls import get_url
 
@@ -159,11 +160,28 @@ def test_paused_queue_is_announced_until_it_is_resumed(page):
     insert_row("wh_inbox")
     pause = SourcePause.objects.create(source="wh_outbox", kind="source", paused_by="lea")
 
-    assert get_text(get_section(page, "queues"), "#paused-queues p") == "Outbox: paused by lea."
+    assert get_text(get_section(page, "queues"), "#held-up p") == "Outbox: paused by lea."
     assert not select(get_section(page, "queues", source="inbox"), "section > *")
 
     pause.delete()
     assert not select(get_section(page, "queues"), "section > *")
+
+
+def test_paused_type_is_announced_instead_of_its_backlog(page):
+    create_message(message_type="shop.Mail", scheduled_for=from_now(days=-3))
+    create_pause("shop.Mail")
+
+    response = get_section(page, "queues")
+
+    assert "shop.Mail" in get_text(response, "[data-paused-lanes]")
+    assert not select(response, "[data-backlog]")
+
+
+@pytest.mark.parametrize(("minutes", "is_announced"), [(-6, True), (-1, False), (60, False)])
+def test_backlog_is_announced_once_a_message_has_waited_for_five_minutes(page, minutes, is_announced):
+    create_message(scheduled_for=from_now(minutes=minutes))
+
+    assert bool(select(get_section(page, "queues"), "[data-backlog]")) == is_announced
 
 
 @pytest.mark.parametrize("name", ["retrying", "runs", "activity", "queues", "recovered"])

@@ -43,6 +43,11 @@ class PerspectiveSummary:
         return [status.perspective.name for status in self.statuses if status.state in ATTENTION_STATES]
 
     @property
+    def temporarily_behind(self) -> list[Status]:
+        """The perspectives that are `behind`, apart from those that are `needing_attention`."""
+        return [status for status in self.behind if status.state not in ATTENTION_STATES]
+
+    @property
     def missing_hooks(self) -> list[str]:
         """The message types whose dead-letter hook is `missing`."""
         return [subscription.type for subscription in self.missing if subscription.kind is SubscriptionKind.HOOK]
