@@ -40,7 +40,7 @@ PRESET_DESCRIPTIONS = {
     "fast": _("Try 5 letters first, then send all the others. Stop if too many fail."),
 }
 SMALL_RUN_DESCRIPTIONS = {
-    "standard": _("Try the letters in one batch."),
+    "standard": _("Send the letters without trying one first."),
     "careful": _("Try 1 letter first, and send the rest only if it succeeds."),
 }
 """The presets of a run with no more letters than the standard canaries. "Fast" would equal "Standard" there."""
