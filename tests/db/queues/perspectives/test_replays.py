@@ -53,14 +53,14 @@ def fix_and_recover(app):
 
 def test_example_of_the_guide_mails_only_for_live_events(handlers):
     (code,) = [block for block in re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.S) if "is_replay" in block]
-    append_event("order-1", "shop.OrderPlaced", {"email": "old@example.com"})
+    append_event("order-1", "shop.OrderPlaced", {"order_id": 1})
     exec(code, {})
     subscribe()
-    append_event("order-2", "shop.OrderPlaced", {"email": "new@example.com"})
+    append_event("order-2", "shop.OrderPlaced", {"order_id": 2})
 
     drain()
 
-    assert get_mails() == [{"to": "new@example.com"}]
+    assert get_mails() == [{"order_id": 2}]
 
 
 def test_catch_up_replays_only_the_events_before_the_deploy(deploy, independent):
