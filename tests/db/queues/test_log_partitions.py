@@ -25,12 +25,17 @@ INSERT_ENTRY_SQL = (
 
 @pytest.fixture
 def restore_partitions(transactional_db: None, sql) -> Iterator[None]:
-    """Restore the partitions of a newly migrated database after the test."""
+    """After the test, restore the partitions that existed before it.
+
+    These can include a past month, because an earlier test may have logged old attempts.
+    """
     before = partition_states(sql)
     yield
     for name in partition_states(sql).keys() - before.keys():
         sql(f"DROP TABLE {name}")
-    partitions.create_upcoming(3)
+    for name in before:
+        year, month = name.split("_")[-2:]
+        sql("SELECT queues_create_log_partitions(0, %s)", f"{year}-{month}-15Z")
     assert partition_states(sql) == before
 
 
