@@ -25,17 +25,16 @@ INSERT_ENTRY_SQL = (
 
 @pytest.fixture
 def restore_partitions(transactional_db: None, sql) -> Iterator[None]:
-    """After the test, restore the partitions that existed before it.
-
-    These can include a past month, because an earlier test may have logged old attempts.
-    """
+    """Give the test the partitions of a newly migrated database, and restore them afterwards."""
+    # An earlier test may have created the partition of a past month, to log old attempts.
+    for name in partition_states(sql):
+        sql(f"DROP TABLE {name}")
+    partitions.create_upcoming(3)
     before = partition_states(sql)
     yield
     for name in partition_states(sql).keys() - before.keys():
         sql(f"DROP TABLE {name}")
-    for name in before:
-        year, month = name.split("_")[-2:]
-        sql("SELECT queues_create_log_partitions(0, %s)", f"{year}-{month}-15Z")
+    partitions.create_upcoming(3)
     assert partition_states(sql) == before
 
 
