@@ -39,6 +39,7 @@ services:
     <<: *deadletters
     command: [worker, --concurrency, "2"]
     stop_grace_period: 330s  # Running handlers have a time limit of 300 seconds by default.
+    volumes: ["worker:/var/lib/deadletters"]  # Keeps the crash journal when the container is replaced.
 
   beat:
     <<: *deadletters
@@ -70,3 +71,4 @@ services:
 volumes:
   postgres:
   valkey:
+  worker:

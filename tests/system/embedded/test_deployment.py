@@ -180,4 +180,7 @@ def test_compose_file_is_valid(tmp_path):
 
     output = subprocess.check_output(["docker-compose", "config", "--format", "json"], cwd=tmp_path)
 
-    assert ":secret@postgres/" in json.loads(output)["services"]["worker"]["environment"]["DATABASE_URL"]
+    worker = json.loads(output)["services"]["worker"]
+    assert ":secret@postgres/" in worker["environment"]["DATABASE_URL"]
+    (volume,) = worker["volumes"]
+    assert f"ENV DEADLETTERS_DATA_DIR={volume['target']}\n" in (ROOT / "deploy" / "Dockerfile").read_text()
