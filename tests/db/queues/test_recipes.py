@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 from uuid import uuid4
 
+import httpx
 import pytest
 from celery import Celery
 from django.db import connection, models
@@ -16,6 +17,7 @@ from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.models.recovery import PolicyMode
 from deadletters.triage.letters import services
 from queues import send, testing
+from queues.core.outcomes import FailureReason
 from queues.models import InboxMessage
 from tests.support.clock import Timeline, advance
 from tests.support.deploys import ORDER, Shop
@@ -76,7 +78,14 @@ def example_models():
                 app_label = "queues"
                 db_table = "test_recipe_products"
 
-    created = [Order, Payment, Product]
+        class Export(models.Model):
+            remaining_parts = models.IntegerField()
+
+            class Meta:
+                app_label = "queues"
+                db_table = "test_recipe_exports"
+
+    created = [Order, Payment, Product, Export]
     with connection.schema_editor() as editor:
         for model in created:
             editor.create_model(model)
@@ -95,7 +104,8 @@ def load(example_models, monkeypatch):
 
     def run(*titles):
         namespace = {"__name__": "shop.handlers", "TIME_ZONE": "UTC", **example_models}
-        namespace |= {"mailer": Mock(), "search": Mock(), "gateway": Gateway()}
+        namespace |= {"mailer": Mock(), "search": Mock(), "gateway": Gateway(), "storage": Mock()}
+        namespace["get_access_token"] = Mock(side_effect=lambda: uuid4().hex)
         for title in titles:
             exec(read_guide_block(title, "recipes.md"), namespace)
         return SimpleNamespace(**namespace)
@@ -256,6 +266,74 @@ def test_manual_policy_stops_recoveries_after_an_outage_and_a_deploy(settings, e
     shop.deploy("1.1", minutes=4)
 
     assert DeadLetter.objects.get().recovery_status == status
+
+
+@pytest.fixture
+def warehouse(load, settings, monkeypatch):
+    """Load the recipe for an HTTP service, which records its `requests` and replies to each with `status`."""
+    service = SimpleNamespace(requests=[], status=201)
+
+    def reply(request):
+        service.requests.append(request)
+        return httpx.Response(service.status)
+
+    settings.WAREHOUSE_URL = "http://127.0.0.1/shipments"
+    load("Post")
+    with httpx.Client(transport=httpx.MockTransport(reply)) as client:
+        monkeypatch.setattr(httpx, "post", client.post)
+        yield service
+
+
+@pytest.mark.parametrize(
+    ("status", "outcome"), [(201, "success"), (409, "success"), (422, "terminal"), (401, "failure"), (503, "failure")]
+)
+def test_status_of_the_http_service_decides_the_outcome(warehouse, status, outcome):
+    warehouse.status = status
+    send("warehouse.CreateShipment", {"order_id": 7})
+
+    assert testing.drain().counts == {outcome: 1}
+    assert json.loads(warehouse.requests[0].content) == {"order_id": 7}
+
+
+def test_each_retry_of_a_request_has_a_new_token_and_the_same_idempotency_key(warehouse):
+    warehouse.status = 503
+    receipt = send("warehouse.CreateShipment", {"order_id": 7}, max_attempts=3)
+
+    testing.drain(skip_delays=True)
+
+    assert len({request.headers["Authorization"] for request in warehouse.requests}) == 3
+    assert {request.headers["Idempotency-Key"] for request in warehouse.requests} == {str(receipt.message_id)}
+    assert DeadLetter.objects.get().failure_reason == FailureReason.THROTTLED
+
+
+def test_last_step_is_sent_once_after_the_failed_part_is_recovered(load, operator):
+    def fail_on_one_part(export_id, part):
+        if part == 1:
+            raise KeyError("column")
+
+    recipe = load("Parts")
+    last_steps = InboxMessage.objects.filter(message_type="exports.Email")
+    recipe.storage.write_part.side_effect = fail_on_one_part
+    recipe.start_export(3)
+    testing.drain(skip_delays=True)
+    assert not last_steps.exists()
+
+    recipe.storage.write_part.side_effect = None
+    services.recover(dead_letter_id=DeadLetter.objects.get().pk, user=operator)
+    testing.drain()
+
+    assert last_steps.count() == 1
+
+
+def test_decorator_below_handles_runs_around_the_handler():
+    time_zones = []
+    gateway = SimpleNamespace(send_mail=lambda payload: time_zones.append(timezone.get_current_timezone_name()))
+    exec(read_guide_block("Decorator", "handlers.md"), {"__name__": "shop.handlers", "gateway": gateway})
+    send("mail.SendReceipt", {"time_zone": "Asia/Tokyo"})
+
+    testing.drain()
+
+    assert time_zones == ["Asia/Tokyo"]
 
 
 def test_old_task_forwards_its_call_to_the_handler(load, order):
