@@ -87,7 +87,8 @@ def _get_schedule_url(request: HttpRequest) -> str:
 
     If the recovery task does not have exactly one django-celery-beat row, the URL is that of the list of rows.
     """
-    if not (request.user.is_staff and request.user.has_perm("django_celery_beat.change_periodictask")):
+    is_staff = getattr(request.user, "is_staff", False)  # A custom user model need not have this attribute.
+    if not (is_staff and request.user.has_perm("django_celery_beat.change_periodictask")):
         return ""
     rows = apps.get_model("django_celery_beat", "PeriodicTask").objects.filter(task=RECOVERY_SCHEDULE.task)
     row_ids = list(rows.values_list("pk", flat=True)[:2])

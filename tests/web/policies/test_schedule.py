@@ -4,6 +4,7 @@ from datetime import datetime, timedelta
 
 import pytest
 from celery import current_app
+from django.contrib.auth import get_user_model
 from django.core.management import call_command
 from django.db.models import F
 from django.db.models.functions import Now
@@ -94,6 +95,18 @@ def test_only_a_user_who_may_edit_the_schedule_gets_a_link(page, admin_client):
 
     assert admin_client.get(link).context["original"] == select_entry().get()
     assert get_links(page.get(POLICIES), "#schedule a") == []
+
+
+def test_schedule_is_shown_if_the_user_model_has_no_staff_status(page, monkeypatch):
+    def raise_attribute_error(_user):
+        raise AttributeError("is_staff")
+
+    monkeypatch.setattr(get_user_model(), "is_staff", property(raise_attribute_error, lambda _user, _value: None))
+
+    response = page.get(POLICIES)
+
+    assert get_text(response, "#schedule-interval dd") == "Every minute"
+    assert get_links(response, "#schedule a") == []
 
 
 def test_link_lists_the_entries_if_several_run_the_recovery(admin_client):
