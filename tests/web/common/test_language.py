@@ -7,10 +7,15 @@ import pytest
 from django.conf.urls.i18n import i18n_patterns
 from django.contrib import admin
 from django.urls import include, path
-from django.utils import translation
+from django.utils import timezone, translation
 
+from deadletters.models import FailureGroup
+from deadletters.reports.setup import SETUP_PERIOD
+from deadletters.triage.queues.queries import pauses
 from tests.support.factories import create_letter, create_run
+from tests.support.grouping import create_group
 from tests.support.html import get_form_data, get_links, get_text, select_one
+from tests.support.queued import create_pause
 from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
@@ -85,6 +90,26 @@ def test_host_pages_keep_their_language_and_its_url_prefix(client, admin_client,
     assert "/de/admin/" in links
     assert not [link for link in links if link.startswith("/en/")]
     assert client.get("/ops/letters/", headers=GERMAN)["Location"].startswith("/de/admin/login/")
+
+
+@pytest.mark.parametrize("place", ["setup steps", "reminders", "group", "pauses"])
+def test_links_to_admin_pages_have_the_prefix_of_the_hosts_language(admin_client, settings, monkeypatch, place):
+    set_urls(settings, path("ops/", include("deadletters.urls")), *i18n_patterns(path("admin/", admin.site.urls)))
+    settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {"hook": "json://127.0.0.1:9"}}
+    url = "/ops/"
+    if place == "reminders":
+        FailureGroup.objects.filter(pk=create_group().pk).update(first_seen_at=timezone.now() - 2 * SETUP_PERIOD)
+    elif place == "group":
+        url = create_group().get_absolute_url()
+    elif place == "pauses":
+        monkeypatch.setattr(pauses, "MAX_LISTED", 1)
+        create_pause("shop.Charge")
+        create_pause("shop.Ship")
+        url = "/ops/queues/"
+
+    links = get_links(admin_client.get(url, headers=GERMAN), "main a[href*='/admin/']")
+
+    assert {link.partition("/admin/")[0] for link in links} == {"/de"}
 
 
 @pytest.mark.parametrize("languages", [["de", "en"], ["de", "en-gb"], ["de"]])
