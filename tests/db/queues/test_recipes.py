@@ -270,12 +270,12 @@ def test_manual_policy_stops_recoveries_after_an_outage_and_a_deploy(settings, e
 
 @pytest.fixture
 def warehouse(load, settings, monkeypatch):
-    """Load the recipe for an HTTP service, which records its `requests` and replies to each with `status`."""
-    service = SimpleNamespace(requests=[], status=201)
+    """Load the recipe for an HTTP service, which records its `requests` and replies with `status` and `code`."""
+    service = SimpleNamespace(requests=[], status=201, code="")
 
     def reply(request):
         service.requests.append(request)
-        return httpx.Response(service.status)
+        return httpx.Response(service.status, json={"code": service.code})
 
     settings.WAREHOUSE_URL = "http://127.0.0.1/shipments"
     load("Post")
@@ -285,10 +285,18 @@ def warehouse(load, settings, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("status", "outcome"), [(201, "success"), (409, "success"), (422, "terminal"), (401, "failure"), (503, "failure")]
+    ("status", "code", "outcome"),
+    [
+        (201, "", "success"),
+        (409, "shipment_exists", "success"),
+        (409, "request_in_progress", "failure"),
+        (422, "", "terminal"),
+        (401, "", "failure"),
+        (503, "", "failure"),
+    ],
 )
-def test_status_of_the_http_service_decides_the_outcome(warehouse, status, outcome):
-    warehouse.status = status
+def test_response_of_the_http_service_decides_the_outcome(warehouse, status, code, outcome):
+    warehouse.status, warehouse.code = status, code
     send("warehouse.CreateShipment", {"order_id": 7})
 
     assert testing.drain().counts == {outcome: 1}
