@@ -115,6 +115,21 @@ def test_dashboard_works_with_custom_user_model_and_strict_settings(new_host):
 
 
 @pytest.mark.slow
+def test_documented_setting_exempts_only_the_probes_from_the_redirect_to_https(new_host):
+    new_host.append("mysite/settings.py", "SECURE_SSL_REDIRECT = True")
+    new_host.append("mysite/settings.py", read_guide_block("Exempt the probes", "workers.md"))
+    new_host.manage("migrate")
+
+    statuses = new_host.evaluate("""
+        from django.test import Client
+
+        result = {page: Client().get(f"/dead-letters/{page}").status_code for page in ["healthz", "readyz", "letters/"]}
+    """)
+
+    assert statuses == {"healthz": 200, "readyz": 200, "letters/": 301}
+
+
+@pytest.mark.slow
 def test_migrate_keeps_the_hosts_groups_and_schedules(new_host):
     new_host.append("mysite/settings.py", 'INSTALLED_APPS += ["django_celery_beat"]')
     new_host.evaluate("""
