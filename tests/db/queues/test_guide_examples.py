@@ -29,6 +29,7 @@ def example_models():
 
         class Order(models.Model):
             status = models.TextField()
+            address = models.TextField(default="")
 
             class Meta:
                 app_label = "queues"
@@ -81,6 +82,28 @@ def test_handler_pays_the_order(order):
 
     order.refresh_from_db()
     assert order.status == "paid"
+
+
+def test_handler_does_not_charge_an_order_that_was_paid_in_another_way(order, gateway):
+    order.status = "paid"
+    order.save()
+
+    assert testing.drain().counts == {"success": 1}
+    gateway.charge.assert_not_called()
+
+
+def test_handler_keeps_a_change_that_was_made_during_the_charge(order, gateway):
+    def change_address(*args, **kwargs):
+        type(order).objects.update(address="12 Mill Lane")
+        return "paid"
+
+    gateway.charge.side_effect = change_address
+
+    testing.drain()
+
+    order.refresh_from_db()
+    assert order.status == "paid"
+    assert order.address == "12 Mill Lane"
 
 
 def test_declined_card_becomes_a_letter_about_its_order_and_runs_the_hook(order, gateway):

@@ -35,14 +35,16 @@ class Gateway:
         self.charges_by_key = {}
         self.error = None
         self.is_paid = True
+        self.is_pending = False
 
     def find_charge(self, reference):
         return next((charge for charge in self.charges if charge.reference == reference), None)
 
     def create_charge(self, cents, reference, idempotency_key):
         if idempotency_key not in self.charges_by_key:
-            self.charges.append(SimpleNamespace(cents=cents, reference=reference, is_paid=self.is_paid))
-            self.charges_by_key[idempotency_key] = self.charges[-1]
+            charge = SimpleNamespace(cents=cents, reference=reference, is_paid=self.is_paid, is_pending=self.is_pending)
+            self.charges.append(charge)
+            self.charges_by_key[idempotency_key] = charge
         if self.error:
             raise self.error
         return self.charges_by_key[idempotency_key]
@@ -243,6 +245,37 @@ def test_lookup_prevents_a_second_charge_after_the_key_has_expired(load, order, 
 
     assert len(gateway.charges) == charge_count
     assert recipe.Payment.objects.get().status == "paid"
+
+
+@pytest.mark.parametrize(("is_paid", "status"), [(True, "paid"), (False, "declined")])
+def test_payment_is_pending_until_its_charge_has_settled(load, order, is_paid, status):
+    recipe = load("Charge")
+    recipe.gateway.is_paid = False
+    recipe.gateway.is_pending = True
+    recipe.start_payment(order, 5000)
+    testing.drain()
+    assert recipe.Payment.objects.get().status == "pending"
+
+    (charge,) = recipe.gateway.charges
+    charge.is_paid = is_paid
+    charge.is_pending = False
+    testing.drain(skip_delays=True)
+
+    assert recipe.Payment.objects.get().status == status
+    assert recipe.gateway.charges == [charge]
+
+
+def test_charge_that_never_settles_becomes_a_letter_about_its_order(load, order):
+    recipe = load("Charge")
+    recipe.gateway.is_paid = False
+    recipe.gateway.is_pending = True
+    recipe.start_payment(order, 5000)
+
+    testing.drain(skip_delays=True)
+
+    assert DeadLetter.objects.get().failure_detail["subjects"] == [{"type": "order", "id": str(order.pk)}]
+    assert recipe.Payment.objects.get().status == "pending"
+    assert len(recipe.gateway.charges) == 1
 
 
 def test_payment_that_is_no_longer_pending_is_not_charged(load, order):
