@@ -21,6 +21,18 @@ from tests.support.workers import eventually
 
 GUIDE = (Path(__file__).parents[2] / "docs/how-to/api.md").read_text()
 WORKER_GUIDE = (Path(__file__).parents[2] / "docs/how-to/other-languages.md").read_text()
+# Replaces curl with a function that times out once, after the server has answered a claim with a recovery.
+LOSE_ONE_RESPONSE = """
+curl() {
+  local response
+  response=$(command curl "$@") || return
+  if [[ $response == *recovery_id* && ! -e lost-response ]]; then
+    touch lost-response
+    return 28
+  fi
+  echo "$response"
+}
+"""
 
 pytestmark = pytest.mark.slow
 
@@ -58,14 +70,18 @@ def test_documented_commands_recover_a_group(live_server, handlers):
 
 @pytest.mark.needs("curl")
 @pytest.mark.needs("jq")
-def test_documented_commands_of_a_worker_report_and_recover_a_message(live_server):
+@pytest.mark.parametrize("loses_response", [False, True])
+def test_documented_commands_of_a_worker_report_and_recover_a_message(live_server, tmp_path, loses_response):
     script = "\n".join(re.findall(r"```sh\n(.*?)```", WORKER_GUIDE, re.DOTALL))
+    if loses_response:
+        script = LOSE_ONE_RESPONSE + script
     api = APIClient("Operators")
     environment = {"DEADLETTERS_URL": live_server.url, "DEADLETTERS_TOKEN": RemoteWorker().token}
 
     with subprocess.Popen(
         ["bash", "-euo", "pipefail", "-c", script],
         env={"PATH": os.environ["PATH"], **environment},
+        cwd=tmp_path,
         stdout=subprocess.PIPE,
     ) as process:
         try:
@@ -78,6 +94,7 @@ def test_documented_commands_of_a_worker_report_and_recover_a_message(live_serve
 
     letter.refresh_from_db()
     assert (process.returncode, letter.recovery_status) == (0, RecoveryStatus.RECOVERED)
+    assert (tmp_path / "lost-response").exists() == loses_response
     assert '{"order": 42, "total": 19.90}' in output
     assert output.count('"outcome": "stored"') == 3
     assert SourceWorker.objects.values_list("build", "is_stopped").get() == ("1.4.0", True)
