@@ -84,8 +84,9 @@ def test_handler_pays_the_order(order):
     assert order.status == "paid"
 
 
-def test_handler_does_not_charge_an_order_that_was_paid_in_another_way(order, gateway):
-    order.status = "paid"
+@pytest.mark.parametrize("status", ["paid", "shipped", "cancelled"])
+def test_handler_does_not_charge_an_order_that_needs_no_payment(order, gateway, status):
+    order.status = status
     order.save()
 
     assert testing.drain().counts == {"success": 1}
