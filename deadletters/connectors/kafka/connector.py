@@ -115,6 +115,7 @@ class KafkaConnector(BrokerConnector):
     """
 
     label = "Kafka"
+    source_keeps_messages = True
     reason_labels = {
         FailureReason.BROKER_DEAD_LETTER: "Sent to a dead-letter topic",
         FailureReason.SERIALIZATION_ERROR: "Invalid message",

@@ -69,11 +69,18 @@ def register(subparsers: Any) -> None:
 def handle_import(context: Context) -> int:
     # A permission can be limited to some sources. That limit is checked once the connectors are known.
     log.authorize_ignoring_limits(context.user, permissions.TRIAGE)
-    path = context.options.file
     connectors = _choose_connectors(context)
     if context.options.dry_run:
         return _dry_run(context, connectors)
+    return import_and_report(context, connectors, context.options.file)
 
+
+def import_and_report(context: Context, connectors: list[Connector], path: str | None = None) -> int:
+    """Import from each connector, or from the file at `path`, and print the counts, warnings and errors.
+
+    Returns:
+        The exit code, which is FAILURE if any import has failed. The other connectors are still imported.
+    """
     actor = log.authorize(context.user, permissions.TRIAGE, sources=[connector.name for connector in connectors])
     exit_code = SUCCESS
     for connector in connectors:

@@ -9,8 +9,11 @@ from typing import Any
 from deadletters.alerts import channels, services
 from deadletters.audit import log
 from deadletters.base import permissions
+from deadletters.connectors.registry import get_connectors
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, add_subcommand
+from deadletters.management.subcommands.import_letters import import_and_report
 from deadletters.management.subcommands.options import add_comment_option
+from deadletters.models import ConnectorState
 from deadletters.recovery import restores
 from deadletters.triage.groups.recount import recount
 from deadletters.triage.letters import search
@@ -70,22 +73,44 @@ def handle_after_restore(context: Context) -> int:
     """Hold the unresolved letters and stop the runs after a database backup has been restored.
 
     Those letters may have been recovered since the backup was made, so sending them could repeat work. `--release` ends
-    the holds once an operator has checked the letters.
+    the holds once an operator has checked the letters. If an import is incomplete, the existing letters are still held,
+    but the command fails.
     """
     if context.options.release:
         released, still_held = restores.release_backup(user=context.user, reason=context.options.comment)
         text = f"Ended the restore's hold on {released:,} letter(s), of which {still_held:,} have another hold."
         context.write_result({"released": released, "still_held": still_held}, text)
         return SUCCESS
+    is_import_complete = _import_kept_messages(context)
     held, stopped, cancellation = restores.hold_backup(user=context.user, reason=context.options.comment)
     text = f"Held {held:,} letter(s) and stopped {stopped:,} run(s). {cancellation.describe()}".strip()
     context.write_result({"held": held, "stopped": stopped, **cancellation.as_json()}, text)
-    context.write_message("Give up the letters whose work has been done, and then run `after-restore --release`.")
     context.write_message(
         "Warning: subjects that were erased since the backup have returned, and tokens that were revoked since then "
         "are valid. Erase and revoke them again."
     )
+    if not is_import_complete:
+        context.write_message(
+            "Some messages could not be imported, so they are not held, although they may already have been recovered. "
+            "Check the connectors, and repeat this command before you start a worker."
+        )
+        return FAILURE
+    context.write_message("Give up the letters whose work has been done, and then run `after-restore --release`.")
     return SUCCESS
+
+
+def _import_kept_messages(context: Context) -> bool:
+    """Import the messages that are newer than the backup, so that they can be held. Return False if some are left.
+
+    A restore rewinds the connectors' cursors. A source such as Kafka then offers its later messages again, including
+    those that have been recovered since the backup.
+    """
+    # Importing from a queue removes its messages. If this database is only a copy, production would lose them.
+    connectors = [connector for connector in get_connectors().values() if connector.source_keeps_messages]
+    if import_and_report(context, connectors) != SUCCESS:
+        return False
+    names = [connector.name for connector in connectors]
+    return not ConnectorState.objects.filter(name__in=names, has_backlog=True).exists()
 
 
 def handle_run_scheduled(context: Context) -> int:

@@ -4,6 +4,7 @@ import pytest
 from django.utils import timezone
 
 from deadletters.base.filters.selection import Letters
+from deadletters.connectors import Batch, ConnectorError
 from deadletters.lifecycle.rules import HELD, OPEN, Event
 from deadletters.lifecycle.transitions import apply_event
 from deadletters.models import (
@@ -22,6 +23,7 @@ from deadletters.triage.groups.refingerprint import update_groups
 from queues.db import fetch_value
 from tests.support import shell
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.connectors import build_message, configure_memory_connector
 from tests.support.factories import create_user
 from tests.support.protocol import RemoteWorker, acknowledgement, check_workers, failure
 from tests.support.runs import start_run
@@ -37,6 +39,15 @@ def worker():
         name="Billing", source="billing", cause="imported", max_recoveries=3, first_delay_seconds=60
     )
     return RemoteWorker()
+
+
+@pytest.fixture
+def log_connector(settings):
+    """A connector whose source is like a Kafka topic, with one message that the backup has not imported."""
+    connector = configure_memory_connector(settings)
+    connector.source_keeps_messages = True
+    connector.failed.append(build_message(identity="after the backup"))
+    return connector
 
 
 def recover_by_policy(letter):
@@ -75,6 +86,54 @@ def test_active_run_is_stopped(worker):
 
 def test_command_warns_that_erased_subjects_return():
     assert "erased" in shell.run("after-restore").err
+
+
+def test_unreachable_log_fails_the_command_until_its_messages_are_held(log_connector):
+    old_letter = log_connector.add(identity="before the backup")
+    log_connector.error = ConnectorError("The broker is unreachable.")
+
+    result = shell.run("after-restore")
+
+    assert result.code == 1
+    assert "The broker is unreachable." in result.err
+    assert "erased" in result.err
+    assert refreshed(old_letter).hold_reason == HoldReason.RESTORED
+
+    log_connector.error = None
+    assert shell.run("after-restore").code == 0
+    assert list(DeadLetter.objects.values_list("hold_reason", flat=True)) == [HoldReason.RESTORED] * 2
+
+
+@pytest.mark.parametrize(("is_incomplete", "code"), [(True, 1), (False, 0)])
+def test_warning_of_an_import_is_shown_but_only_missing_messages_fail_the_command(log_connector, is_incomplete, code):
+    def fetch(cursor):
+        yield Batch(warnings=["The topic was recreated."], is_incomplete=is_incomplete)
+
+    log_connector.fetch = fetch
+
+    result = shell.run("after-restore")
+
+    assert result.code == code
+    assert "The topic was recreated." in result.err
+
+
+def test_user_without_the_triage_permission_imports_nothing(log_connector):
+    create_user("vic", "Viewers")
+
+    result = shell.run("after-restore", "--as", "vic")
+
+    assert "permission" in result.err
+    assert not DeadLetter.objects.exists()
+
+
+def test_restore_of_a_copy_leaves_the_messages_of_a_queue_in_their_broker(settings):
+    connector = configure_memory_connector(settings)
+    connector.failed.append(build_message())
+
+    assert shell.run("after-restore").code == 0
+
+    assert len(connector.failed) == 1
+    assert not DeadLetter.objects.exists()
 
 
 def test_release_ends_only_the_holds_of_the_restore(worker):

@@ -15,7 +15,7 @@ from deadletters.connectors.receipts import confirm_recovery
 from deadletters.connectors.registry import get_connector
 from deadletters.contents.payloads.letters import mask_letter, with_contents
 from deadletters.erasure.services import erase_subject
-from deadletters.models import ConnectorState, DeadLetter, OperatorAction, RecoveryStatus, RecoveryToken
+from deadletters.models import ConnectorState, DeadLetter, HoldReason, OperatorAction, RecoveryStatus, RecoveryToken
 from deadletters.triage.letters import services
 from queues import publish
 from queues.models import OutboxMessage
@@ -380,6 +380,26 @@ def test_connect_record_is_purged_only_if_it_was_written_before_the_erasure(sour
     dry_run = shell.run("import", "source", "--dry-run", "--json")
     assert [json.loads(line)["payload"] for line in dry_run.out.splitlines()] == ["other", "after"]
     assert {bytes(letter.envelope_raw) for letter in import_from_source()} == {b'"other"', b'"after"'}
+
+
+def test_restore_holds_the_records_that_are_imported_again_but_not_later_failures(source, lea):
+    source.fail(b'"before the backup"')
+    (old_letter,) = import_from_source()
+    cursor = ConnectorState.objects.get().cursor
+    source.fail(b'"after the backup"')
+    recover_and_drain(import_from_source()[-1], lea)
+    # Return to the state of the backup.
+    DeadLetter.objects.exclude(pk=old_letter.pk).delete()
+    ConnectorState.objects.update(cursor=cursor)
+
+    assert shell.run("after-restore").code == 0
+    source.fail(b'"after the restore"')
+
+    assert {json.loads(bytes(letter.envelope_raw)): letter.hold_reason for letter in import_from_source()} == {
+        "before the backup": HoldReason.RESTORED,
+        "after the backup": HoldReason.RESTORED,
+        "after the restore": None,
+    }
 
 
 def test_failed_recovery_that_a_restored_database_does_not_know_warns_of_its_copy(source, lea):
