@@ -417,8 +417,8 @@ class Connector:
         polls: Whether the periodic import and `dead_letters import` call `fetch`.
         imports_exclusively: Whether only one import runs at a time. Set it to False if each host has its own failures
             to import. The connector then cannot use a cursor.
-        source_keeps_messages: Whether a message stays in the source even after it has been imported and recovered, as
-            in a Kafka topic. A restored database imports such messages again, so `after-restore` holds them too.
+        source_keeps_messages: Whether `fetch`, given an old cursor, yields messages that have since been recovered, as
+            Kafka's does. `after-restore` then imports from the source, which must remove nothing, and holds them too.
         supports_edits: Whether `redeliver` can send an edited body, or to another destination.
         supports_dry_run: Whether `peek` leaves every message in the source.
         uses_default_exchange: Whether a redelivered message reaches its queue through AMQP's default exchange instead

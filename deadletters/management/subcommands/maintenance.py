@@ -81,6 +81,8 @@ def handle_after_restore(context: Context) -> int:
         text = f"Ended the restore's hold on {released:,} letter(s), of which {still_held:,} have another hold."
         context.write_result({"released": released, "still_held": still_held}, text)
         return SUCCESS
+    # Check the permission for all sources first. Otherwise a user could import letters, but not hold them.
+    log.authorize(context.user, permissions.TRIAGE)
     is_import_complete = _import_kept_messages(context)
     held, stopped, cancellation = restores.hold_backup(user=context.user, reason=context.options.comment)
     text = f"Held {held:,} letter(s) and stopped {stopped:,} run(s). {cancellation.describe()}".strip()
@@ -100,17 +102,25 @@ def handle_after_restore(context: Context) -> int:
 
 
 def _import_kept_messages(context: Context) -> bool:
-    """Import the messages that are newer than the backup, so that they can be held. Return False if some are left.
+    """Import the messages that are newer than the backup, so that they can be held.
 
     A restore rewinds the connectors' cursors. A source such as Kafka then offers its later messages again, including
     those that have been recovered since the backup.
+
+    Returns:
+        False if any message could not be imported. The reason has then been printed.
     """
-    # Importing from a queue removes its messages. If this database is only a copy, production would lose them.
-    connectors = [connector for connector in get_connectors().values() if connector.source_keeps_messages]
+    # Skip queues, because an import empties them. If this database is only a copy, production would lose the messages.
+    connectors = [
+        connector for connector in get_connectors().values() if connector.polls and connector.source_keeps_messages
+    ]
     if import_and_report(context, connectors) != SUCCESS:
         return False
     names = [connector.name for connector in connectors]
-    return not ConnectorState.objects.filter(name__in=names, has_backlog=True).exists()
+    incomplete = list(ConnectorState.objects.filter(name__in=names, has_backlog=True).values_list("name", flat=True))
+    for name in incomplete:
+        context.write_message(f"{name}: Some messages cannot be read yet, for example because a transaction is open.")
+    return not incomplete
 
 
 def handle_run_scheduled(context: Context) -> int:

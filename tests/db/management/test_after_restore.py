@@ -1,6 +1,7 @@
 """`dead_letters after-restore`: a restored backup does not repeat the recoveries that followed it."""
 
 import pytest
+from django.contrib.auth.models import Group
 from django.utils import timezone
 
 from deadletters.base.filters.selection import Letters
@@ -16,6 +17,7 @@ from deadletters.models import (
     RecoveryRun,
     RecoveryStatus,
     RunState,
+    SourceLimit,
 )
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.triage.groups import rollup
@@ -115,6 +117,7 @@ def test_warning_of_an_import_is_shown_but_only_missing_messages_fail_the_comman
 
     assert result.code == code
     assert "The topic was recreated." in result.err
+    assert (f"{log_connector.name}: Some messages cannot be read yet" in result.err) == is_incomplete
 
 
 def test_user_without_the_triage_permission_imports_nothing(log_connector):
@@ -123,6 +126,28 @@ def test_user_without_the_triage_permission_imports_nothing(log_connector):
     result = shell.run("after-restore", "--as", "vic")
 
     assert "permission" in result.err
+    assert not DeadLetter.objects.exists()
+
+
+def test_user_who_cannot_hold_every_source_imports_nothing(log_connector):
+    create_user("lea", "Leads")
+    SourceLimit.objects.create(
+        auth_group_id=Group.objects.get(name="Deadletters Leads").pk, sources=[log_connector.name]
+    )
+
+    assert shell.run("after-restore", "--as", "lea").code != 0
+    assert not DeadLetter.objects.exists()
+
+    SourceLimit.objects.all().delete()
+    assert shell.run("after-restore", "--as", "lea").code == 0
+    assert DeadLetter.objects.get().hold_reason == HoldReason.RESTORED
+
+
+def test_connector_that_is_not_polled_is_not_imported(log_connector):
+    log_connector.polls = False
+
+    assert shell.run("after-restore").code == 0
+
     assert not DeadLetter.objects.exists()
 
 
