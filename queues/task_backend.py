@@ -39,6 +39,7 @@ from queues.core.exceptions import InvalidSetting
 from queues.core.messages import Message, NewMessage
 from queues.core.outcomes import Delay, Terminal
 from queues.core.registry import UNSET, Handler, Limit, Unset, registry
+from queues.core.wrappers import check_function
 from queues.logs import get_logger
 
 log = get_logger(__name__)
@@ -247,7 +248,8 @@ def register(task: Task[..., Any]) -> TaskRunner:
         The main handler.
 
     Raises:
-        InvalidTask: An option is invalid, or the function is already a task with other options.
+        InvalidTask: An option is invalid, `check_function` refuses the function, or the function is already a task with
+            other options.
     """
     path = task.module_path
     is_late = apps.ready  # If Django has already started, a worker may never import this task.
@@ -270,6 +272,7 @@ def register(task: Task[..., Any]) -> TaskRunner:
             runners[f"{path}@{alias}"] = TaskRunner(task, backend, is_late=is_late)
     for message_type, runner in runners.items():
         try:
+            check_function("task", task.func)
             registry.add(_build_handler(message_type, runner, **runner.options))
         except InvalidSetting as error:
             raise InvalidTask(f"{path}: {error}") from error

@@ -1,5 +1,6 @@
 """Create the connectors that the CONNECTORS setting describes."""
 
+import inspect
 import re
 from collections.abc import Mapping
 from functools import cache
@@ -68,6 +69,8 @@ def _create_connector(name: str, config: Any) -> Connector:
         raise ImproperlyConfigured(f"{setting}: {mask_text(str(error))}") from error
     if not isinstance(connector, Connector):
         raise ImproperlyConfigured(f"{setting}: BACKEND must be a subclass of deadletters.connectors.Connector.")
+    if inspect.iscoroutinefunction(inspect.unwrap(connector.redeliver)):  # It would return without sending anything.
+        raise ImproperlyConfigured(f"{setting}: the BACKEND's redeliver() cannot be async. Define it with `def`.")
     # `Connector.kind` has replaced these two attributes.
     if getattr(connector, "runs_in_consumers", False) or getattr(connector, "is_confined", False):
         raise ImproperlyConfigured(f"{setting}: replace the BACKEND's runs_in_consumers and is_confined with its kind.")

@@ -53,7 +53,7 @@ def get_headers(message: Message | DeadLetter) -> Mapping[str, object]:
 def call(function: Callable[..., object], *arguments: Any) -> object:
     """Call `function(*arguments)`, await the result if necessary, and return it.
 
-    An async function is recognised by its awaitable result, so it also works behind a synchronous decorator.
+    An async function is recognised by its awaitable result, so a lambda that returns a coroutine works too.
     A coroutine's ORM calls run on the calling thread, and therefore in the caller's transaction.
 
     Raises:

@@ -22,6 +22,7 @@ from queues.core.exceptions import HandlerConflict, InvalidDeclaration, InvalidS
 from queues.core.hooks import MAX_HOOKED_TYPE_LENGTH, DeadLetter, get_hook_type
 from queues.core.messages import MAX_NAME_LENGTH, Message
 from queues.core.outcomes import RetryLimits
+from queues.core.wrappers import check_function
 
 MAX_PERSPECTIVE_LENGTH = 100
 MAX_CONCURRENCY = 1000
@@ -75,8 +76,6 @@ class Handler:
 
     def __post_init__(self) -> None:
         _check_name("type", self.type, MAX_NAME_LENGTH)
-        if inspect.isgeneratorfunction(self.function) or inspect.isasyncgenfunction(self.function):
-            raise InvalidSetting("handler", self.name, "a function or coroutine function, not a generator")
         self.get_retry_limits(RetryLimits(max_attempts=None, max_delays=None))  # Validates the limits.
         if self.time_limit is not None and self.time_limit <= timedelta(0):
             raise InvalidSetting("time_limit", self.time_limit, "more than 0 seconds")
@@ -381,7 +380,7 @@ def handles(
         A decorator that registers the function and returns it unchanged.
 
     Raises:
-        InvalidSetting: An argument is invalid, or the function is a generator.
+        InvalidSetting: An argument is invalid, or the function is a generator, or is async with a synchronous wrapper.
         HandlerConflict: The type already has another handler.
 
     Example:
@@ -391,6 +390,7 @@ def handles(
     """
 
     def register(function: HandlerFunction) -> HandlerFunction:
+        check_function("handler", function)
         handler = Handler(
             type=message_type,
             function=function,
@@ -437,7 +437,7 @@ def on_dead_letter(
         A decorator that registers the function and returns it unchanged.
 
     Raises:
-        InvalidSetting: An argument is invalid, or the function is a generator.
+        InvalidSetting: An argument is invalid, or the function is a generator, or is async with a synchronous wrapper.
         HandlerConflict: The type already has another hook.
 
     Example:
@@ -449,6 +449,7 @@ def on_dead_letter(
     _check_name("type", message_type, MAX_HOOKED_TYPE_LENGTH)
 
     def register(function: HookFunction) -> HookFunction:
+        check_function("hook", function)
         handler = Handler(
             type=get_hook_type(message_type),
             function=function,
@@ -516,7 +517,7 @@ def projects(
         A decorator that registers the function and returns it unchanged.
 
     Raises:
-        InvalidSetting: An argument is invalid, or the function is a generator.
+        InvalidSetting: An argument is invalid, or the function is a generator, or is async with a synchronous wrapper.
         InvalidDeclaration: The arguments contradict each other, or another perspective uses one of the names.
         HandlerConflict: The perspective already has another function.
 
@@ -531,6 +532,9 @@ def projects(
         raise InvalidSetting("former_names", former_names, "a list of names")
 
     def register(function: HandlerFunction) -> HandlerFunction:
+        for label, callback in (("projection", function), ("rewind", rewind), ("reset", reset)):
+            if callback is not None:
+                check_function(label, callback)
         handler = Handler(
             type=perspective,
             function=function,

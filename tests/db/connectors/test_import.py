@@ -343,6 +343,15 @@ def test_connector_with_a_removed_flag_is_not_taken_for_a_broker(settings, monke
         configure_memory_connector(settings)
 
 
+def test_connector_that_would_not_await_its_send_is_rejected(settings, monkeypatch):
+    async def redeliver(self, message): ...
+
+    monkeypatch.setattr("tests.support.connectors.MemoryConnector.redeliver", redeliver)
+
+    with pytest.raises(ImproperlyConfigured, match=r"memory.*redeliver\(\) cannot be async"):
+        configure_memory_connector(settings)
+
+
 def test_connector_that_does_not_poll_is_not_trusted():
     class Pushing(Connector):
         polls = False

@@ -325,3 +325,12 @@ def test_backend_can_be_imported_before_the_apps_are_loaded():
     result = subprocess.run([sys.executable, "-c", "import queues.task_backend"], capture_output=True, timeout=60)
 
     assert result.returncode == 0, result.stderr
+
+
+@transaction.atomic
+async def atomic_async(): ...
+
+
+def test_async_task_with_a_synchronous_wrapper_is_refused():
+    with pytest.raises(InvalidTask, match=r"atomic_async.*async def"):
+        task(atomic_async)
