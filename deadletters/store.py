@@ -49,7 +49,7 @@ from queues.core.dead_letters import (
 from queues.core.hooks import StoredBody
 from queues.core.outcomes import OutcomeKind
 from queues.core.sources import OUTBOX, PERSPECTIVES
-from queues.db import execute, fetch_all, fetch_value
+from queues.db import execute, fetch_all, fetch_value, uuid_array
 from queues.models import Perspective
 from queues.store.controls import database_now
 
@@ -263,10 +263,8 @@ class Store:
 
         Editing a payload can give its message a new ID, so the letters' original IDs are matched too.
         """
-        letters = DeadLetter.objects.unrecovered().filter(source_table=source)
-        current_ids = letters.filter(source_id__in=source_ids).values_list("source_id", flat=True)
-        original_ids = letters.filter(original_id__in=source_ids).values_list("original_id", flat=True)
-        return {*current_ids, *(original_id for original_id in original_ids if original_id)}
+        rows = fetch_all("SELECT * FROM deadletters_find_unrecovered(%s, %s::uuid[])", [source, uuid_array(source_ids)])
+        return {message_id for (message_id,) in rows}
 
 
 def _mark_recovered(attempts: Sequence[RecoveryAttempt]) -> int:

@@ -79,7 +79,8 @@ def send(
         stream: A name or UUID. Messages in the same stream are handled in order, one at a time.
         delay: The time to wait before the first attempt. The message keeps its place in its stream, so later messages
             of that stream wait at least as long.
-        message_id: An idempotency key. Sending the same id again within DEDUPLICATION_DAYS stores nothing.
+        message_id: An idempotency key. Passing the same ID again within DEDUPLICATION_DAYS stores nothing. Nor does
+            passing the ID of a message that is still queued or is an unrecovered dead letter.
         max_attempts: Overrides the handler's limit on failed attempts. -1 means unlimited.
         max_delays: Overrides the handler's limit on raising `Delay`. -1 means unlimited.
 

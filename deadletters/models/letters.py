@@ -204,7 +204,7 @@ class DeadLetter(models.Model):
         source_row: The message's remaining columns as JSON, from which recovery rebuilds the message.
         row_version: A counter for optimistic locking.
         current_item_id: The `RecoveryItem` that is recovering this letter.
-        original_id: The message's id before an edited payload was sent under a new id.
+        original_id: The message's first id, if its payload was edited or another message's letter had that id.
         edited_version: The current `DeadLetterPayload.version`, or None if the payload was never edited.
         due_since: When the scheduler first found the letter due. If the letter is still waiting
             `lifecycle.rules.MAX_WAIT` later, the scheduler holds it.

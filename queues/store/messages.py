@@ -10,9 +10,11 @@ from uuid import UUID
 
 from django.db import transaction
 
+from queues.conf import dead_letter_store
 from queues.core.exceptions import InvalidMessage
 from queues.core.messages import MAX_NAME_LENGTH
 from queues.core.registry import registry
+from queues.core.sources import INBOX
 from queues.db import fetch_all, fetch_value
 
 MAX_INSERT_ATTEMPTS = 5
@@ -49,7 +51,7 @@ class MessageRow:
 _RECORD_IDS = """
 INSERT INTO wh_message_deduplication AS d (message_id) SELECT m FROM unnest(%s::uuid[]) AS m ORDER BY m
 ON CONFLICT (message_id) DO UPDATE SET observation_count = d.observation_count + 1
-RETURNING message_id, observation_count = 1
+RETURNING message_id, observation_count = 1 AND (SELECT true FROM wh_inbox w WHERE w.message_id = d.message_id) IS NULL
 """
 
 # The end of an INSERT, which reads the messages from one JSON array and keeps their order. {extra} is the one column in
@@ -124,10 +126,17 @@ def _insert(statement: str, rows: Sequence[Mapping[str, Any]]) -> set[UUID]:
 
 
 def record_ids(message_ids: Sequence[UUID]) -> set[UUID]:
-    """Record ids for deduplication, and return those that were not recorded before."""
+    """Record IDs for deduplication, and return those that are new.
+
+    Generated IDs are not recorded, so an ID is also a duplicate if its message is queued or is an unrecovered letter.
+    The inbox is read before the letters, so that a message that is dead-lettered meanwhile is found in one of them.
+    """
     if not message_ids:
         return set()
-    return {message_id for message_id, is_new in fetch_all(_RECORD_IDS, [sorted(set(message_ids))]) if is_new}
+    new_ids = {message_id for message_id, is_new in fetch_all(_RECORD_IDS, [sorted(set(message_ids))]) if is_new}
+    if new_ids and (store := dead_letter_store()):
+        new_ids -= store.find_unrecovered(INBOX, list(new_ids))
+    return new_ids
 
 
 def _serialize(row: MessageRow) -> dict[str, Any]:

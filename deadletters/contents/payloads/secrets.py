@@ -127,10 +127,12 @@ def find_payloads(source: str, message_ids: Collection[UUID]) -> tuple[dict[UUID
     # A message that a recovery has queued may have an edited payload, so the original is read from its letter.
     letter_ids = {pk: letter_id for pk, _body_id, letter_id in queued if letter_id}
     # A message that has left the queue may have become a dead letter. The letter has the message's id in `source_id`,
-    # or in `original_id` if an edited payload has since been sent under a new id.
+    # or in `original_id` if an edited payload has since been sent under a new id. If a sender has reused the id, the
+    # letter that failed last is the message's.
     if gone := set(message_ids) - body_ids.keys() - letter_ids.keys():
         letters = DeadLetter.objects.filter(Q(source_id__in=gone) | Q(original_id__in=gone), source_table=source)
-        for letter_id, source_id, original_id in letters.values_list("pk", "source_id", "original_id"):
+        failures = letters.values_list("dead_lettered_at", "pk", "source_id", "original_id")
+        for _failed_at, letter_id, source_id, original_id in sorted(failures):
             for message_id in gone.intersection([source_id, original_id]):
                 letter_ids[message_id] = letter_id
     return body_ids, letter_ids

@@ -229,6 +229,8 @@ _EVENT_STATUS = PerspectiveEvent._meta.get_field("status").db_default
 #   letter's columns with those names. `envelope_raw` is the message's original bytes.
 # - `from_event`: the join that provides `b`. Empty for the inbox and the outbox.
 # - `blocks_stream`: whether a letter blocks its stream by default.
+# - `is_same_message`: whether the message `w` repeats that of the letter `l`, which has its ID. Headers may differ,
+#   because each send has its own trace ID.
 #
 # These placeholders turn a letter back into a message. `l` is the letter, `r` is the row that is rebuilt from the
 # snapshot, and `s` is the request to recover the letter.
@@ -252,6 +254,8 @@ _METADATA = """CASE
            WHEN s.original_id IS NOT DISTINCT FROM l.original_id OR jsonb_typeof(l.metadata) <> 'object' THEN l.metadata
            WHEN s.original_id IS NULL THEN l.metadata - 'original_id'
            ELSE l.metadata || jsonb_build_object('original_id', s.original_id) END"""
+_IS_SAME_MESSAGE = """(l.message_type, l.stream_id, l.envelope -> 'event_data', l.envelope_raw)
+                      IS NOT DISTINCT FROM (w.message_type, w.stream_id, w.event_data, w.envelope_raw)"""
 _MESSAGE_BODY = {
     "body": "message_type, event_data, metadata",
     "body_values": f"l.message_type, coalesce(l.envelope -> 'event_data', 'null'::jsonb), {_METADATA}",
@@ -261,11 +265,13 @@ _TABLE_PLACEHOLDERS: Mapping[str, Mapping[str, str]] = {
     "wh_inbox": {
         **_MESSAGE_PLACEHOLDERS,
         **_MESSAGE_BODY,
+        "is_same_message": _IS_SAME_MESSAGE,
         "defaults": f"'is_event', false, 'status', {_MESSAGE_STATUS}, 'handler_name', '', 'received_at', p_now",
     },
     "wh_outbox": {
         **_MESSAGE_PLACEHOLDERS,
         "destination": "g.destination",
+        "is_same_message": f"{_IS_SAME_MESSAGE} AND l.destination IS NOT DISTINCT FROM w.destination",
         "defaults": f"'is_event', false, 'status', {_MESSAGE_STATUS}, 'created_at', p_now",
         "body": f"{_MESSAGE_BODY['body']}, destination",
         "body_values": f"{_MESSAGE_BODY['body_values']}, l.destination",
@@ -286,6 +292,7 @@ _TABLE_PLACEHOLDERS: Mapping[str, Mapping[str, str]] = {
         "body_values": "l.perspective_name, coalesce(r.event_id, (l.envelope ->> 'event_id')::uuid)",
         "restore_raw": "NULL",
         "blocks_stream": "true",
+        "is_same_message": "true",  # No sender chooses the ID of a perspective's row.
     },
 }
 

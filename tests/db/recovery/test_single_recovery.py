@@ -11,6 +11,7 @@ from queues.models import DeliveryLogEntry
 from tests.support.draining import drain
 from tests.support.factories import create_letter
 from tests.support.locking import run_concurrently
+from tests.support.rows import insert_row
 from tests.support.triage import set_disposition, while_claimed
 from tests.support.unrelated import own, own_sql
 
@@ -121,7 +122,8 @@ def test_queued_message_with_the_same_id_is_a_conflict(flaky, sql):
 @pytest.mark.django_db
 def test_resent_message_reopens_its_letter(flaky, sql):
     letter = dead_letter_message()
-    sql("INSERT INTO wh_inbox (message_id, message_type, event_data) VALUES (%s, 'test.Flaky', '{}')", letter.source_id)
+    columns = {"stream_id": letter.stream_id, "event_data": '{"order_id": "42"}', "attempts": 0}
+    insert_row("wh_inbox", message_id=letter.source_id, message_type="test.Flaky", **columns)
     drain()
 
     assert own(DeadLetter).get().occurrence_count == 2

@@ -93,7 +93,7 @@ END $$;
 --
 -- The letter is the first of these that is available:
 --     1. The existing letter that the message was recovered from.
---     2. The existing letter with the same message id.
+--     2. The existing letter with the same message id, unless a sender has reused that id for another message.
 --     3. A new letter with the id of the purged letter that the message was recovered from.
 --     4. A new letter with the proposed id, if that id is free.
 --     5. A new letter with a random id.
@@ -101,6 +101,7 @@ END $$;
 -- p_letters: the result of deadletters_lock_letters_{{work}}.
 -- The returned "completed moves" have these additional keys:
 --     is_new: the letter does not exist yet.
+--     is_id_taken: the letter of another message has this message's id.
 --     item_id: the run item that sent the message, if any.
 --     message_type: the letter's message type.
 CREATE FUNCTION deadletters_complete_moves_{{work}}(p_moves jsonb, p_message_ids uuid[], p_letters uuid[]) RETURNS jsonb
@@ -119,6 +120,7 @@ BEGIN
                     WHEN m.failure_detail IS NULL AND m.include_stored_error THEN w.failure_detail
                     ELSE queues_merge_details(w.failure_detail, m.failure_detail, true) END AS failure_detail,
                w.recovery_item_id AS item_id, existing.id IS NULL AS is_new, w.letter_type AS message_type,
+               namesake.is_same IS FALSE AS is_id_taken,
                -- Choose the letter. `existing` is cases 1 and 2 above, and the other arguments are cases 3 to 5.
                coalesce(existing.id, w.dead_letter_id,
                         CASE WHEN m.dead_letter_id <> ALL (p_letters) THEN m.dead_letter_id END,
@@ -130,19 +132,24 @@ BEGIN
          CROSS JOIN LATERAL (
                SELECT g.*, {{message_type}} AS letter_type FROM {{work}} g{{from_event}}
                 WHERE g.{{id}} = m.source_id LIMIT 1) w
+          LEFT JOIN LATERAL (
+               SELECT l.dead_letter_id, {{is_same_message}} AS is_same
+                 FROM wh_dead_letters l
+                WHERE l.dead_letter_id = (SELECT * FROM deadletters_find_letters('{{work}}', ARRAY[m.source_id]))
+                  -- Skip the lookup if no letter was locked, or in case 1.
+                  AND cardinality(p_letters) > 0 AND (w.dead_letter_id = ANY (p_letters)) IS NOT TRUE
+                LIMIT 1) namesake ON true
          CROSS JOIN LATERAL (
-               -- Case 1. A purged letter is not in p_letters.
+               -- Cases 1 and 2. A purged letter is not in p_letters.
                SELECT CASE WHEN w.dead_letter_id = ANY (p_letters) THEN w.dead_letter_id
-                           -- Case 2. If no letter was locked, there is none to find.
-                           WHEN cardinality(p_letters) > 0
-                           THEN (SELECT f.dead_letter_id FROM deadletters_find_letters('{{work}}', ARRAY[m.source_id]) f)
-                      END AS id
-               -- Without OFFSET 0, the planner would copy this lookup into both uses of existing.id, and run it twice.
-               OFFSET 0) existing
+                           WHEN namesake.is_same THEN namesake.dead_letter_id END AS id) existing
          WHERE m.source_id IN (SELECT unnest(p_message_ids))) completed);
 END $$;
 
 -- Inserts the new letters of completed moves.
+--
+-- If a message's id is taken, its letter keeps that id as original_id. It gets a new message id, as an edited payload
+-- does, so that a consumer does not discard its recovery as a duplicate of the other message.
 --
 -- p_moves: the result of deadletters_complete_moves_{{work}}.
 -- p_instance_id, p_generation: the worker and the build that dead-letter the messages.
@@ -155,12 +162,13 @@ DECLARE
     v_due_times jsonb := deadletters_get_first_due_times(p_moves, jsonb_build_object('source_table', '{{work}}'), p_now);
 BEGIN
     INSERT INTO wh_dead_letters (
-           dead_letter_id, source_table, source_id, stream_id, message_type, destination, perspective_name,
+           dead_letter_id, source_table, source_id, original_id, stream_id, message_type, destination, perspective_name,
            envelope, metadata, envelope_raw, envelope_bytes, source_row, cycle, delays_when_dlq,
            failure_reason, error_text, error_line, failure_detail, cause, attempts_when_dlq,
            error_fingerprint, error_fingerprint_version, dead_lettered_at, first_dead_lettered_at, dead_lettered_by,
            generation, source_reason, next_recovery_at, error_class, error_code, recovery_status, operator_disposition)
-    SELECT m.dead_letter_id, '{{work}}', m.source_id, g.stream_id, {{message_type}}, {{destination}}, {{perspective_name}},
+    SELECT m.dead_letter_id, '{{work}}', CASE WHEN m.is_id_taken THEN gen_random_uuid() ELSE m.source_id END,
+           CASE WHEN m.is_id_taken THEN m.source_id END, g.stream_id, {{message_type}}, {{destination}}, {{perspective_name}},
            {{envelope}}, {{metadata}}, {{envelope_raw}}, g.envelope_bytes, {{snapshot}}, g.cycle, g.delays,
            m.failure_reason, m.error_text, deadletters_error_line(m.error_text), m.failure_detail, m.cause, m.attempts,
            m.fingerprint, m.fingerprint_version, p_now, p_now, p_instance_id,
@@ -168,7 +176,7 @@ BEGIN
            m.error_class, m.error_code, CASE WHEN m.is_held THEN {{RecoveryStatus.HELD}} ELSE {{RecoveryStatus.PENDING}} END,
            CASE WHEN m.is_held THEN {{Disposition.HOLD_INDEFINITELY}} ELSE {{Disposition.NONE}} END
       FROM jsonb_to_recordset(p_moves) AS m(
-           dead_letter_id uuid, is_new boolean, source_id uuid, failure_reason integer, error_text text,
+           dead_letter_id uuid, is_new boolean, is_id_taken boolean, source_id uuid, failure_reason integer, error_text text,
            failure_detail jsonb, cause text, attempts integer, fingerprint text, fingerprint_version smallint,
            source_reason text, error_class text, error_code text, is_held boolean)
      CROSS JOIN LATERAL (SELECT * FROM {{work}} w WHERE w.{{id}} = m.source_id LIMIT 1) g{{from_event}}
@@ -176,6 +184,7 @@ BEGIN
 END $$;
 
 -- Opens the existing letters of completed moves again, with their new failure. The caller has locked the letters.
+-- A letter keeps its payload, which only deadletters_save_payload changes.
 --
 -- Raises unique_violation if two messages belong to the same letter.
 --
@@ -191,10 +200,9 @@ DECLARE
     v_count integer;
 BEGIN
     UPDATE wh_dead_letters l
-       SET (source_table, source_id, stream_id, message_type, destination, perspective_name, envelope, metadata,
-            envelope_raw, envelope_bytes, source_row) = (
+       SET (source_table, source_id, stream_id, message_type, destination, perspective_name, metadata, source_row) = (
                SELECT '{{work}}', m.source_id, g.stream_id, {{message_type}}, {{destination}}, {{perspective_name}},
-                      {{envelope}}, {{metadata}}, {{envelope_raw}}, g.envelope_bytes,
+                      {{metadata}},
                       -- A run limits its test letters (canaries) to one attempt. So if a run sent the message, keep the
                       -- max_attempts of the earlier snapshot.
                       {{snapshot}} || CASE WHEN g.recovery_item_id IS NULL THEN '{}'
