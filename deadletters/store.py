@@ -24,6 +24,7 @@ from django.db.models.functions import Left
 
 from deadletters.base import wakeups
 from deadletters.base.timeouts import statement_timeout
+from deadletters.common.failures.failure import Subject
 from deadletters.common.tokens import format_token
 from deadletters.connectors.celery import task_counts
 from deadletters.connectors.importing.evidence import settle_awaited
@@ -37,7 +38,7 @@ from deadletters.lifecycle import creation
 from deadletters.lifecycle.pauses import recoveries_returned
 from deadletters.lifecycle.policies.decisions import decide
 from deadletters.lifecycle.transitions import withdraw_cancelled
-from deadletters.models import UNRESOLVED, DeadLetter
+from deadletters.models import UNRESOLVED, DeadLetter, DeadLetterSubject
 from queues import outbox
 from queues.core.dead_letters import (
     FailedMessage,
@@ -224,11 +225,14 @@ class Store:
         # The subject rules may not have been applied to this letter yet, so apply them here. The result is not saved,
         # because that would keep the letter locked while the caller runs a dead-letter hook.
         findings = find_subjects([dead_letter_id], load_rules().rules)
+        stored = DeadLetterSubject.objects.filter(dead_letter=dead_letter_id).order_by("position")
+        subjects = [Subject(row.type, row.id) for row in stored]
+        subjects += [subject for finding in findings for subject in finding.subjects]
         return StoredBody(
             event_data=event_data,
             metadata=metadata,
             envelope_raw=None if raw is None else bytes(raw),
-            subjects=tuple(subject for finding in findings for subject in finding.subjects),
+            subjects=tuple(subjects),
             hide_secrets=load_letter_secrets([dead_letter_id])[dead_letter_id].hide,
         )
 

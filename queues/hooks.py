@@ -39,11 +39,12 @@ def parse_dead_letter(message: Message) -> DeadLetter:
     body = store.read(letter.id) if store else None
     if store:
         letter = replace(letter, is_recovery_scheduled=store.is_recovery_scheduled(letter.id))
+    if body:
+        letter = replace(letter, subjects=tuple(dict.fromkeys(letter.subjects + body.subjects)))
     if body and letter.failure:
-        subjects = tuple(dict.fromkeys(letter.failure.subjects + body.subjects))  # Without duplicates.
         error = body.hide_secrets(letter.failure.message)
         trace = body.hide_secrets(letter.failure.trace)
-        return replace(letter, failure=replace(letter.failure, message=error, trace=trace, subjects=subjects))
+        return replace(letter, failure=replace(letter.failure, message=error, trace=trace))
     return letter
 
 

@@ -11,7 +11,7 @@ from functools import cached_property
 from typing import Any
 from uuid import UUID
 
-from deadletters.common.failures.failure import Failure, Subject
+from deadletters.common.failures.failure import Failure, Subject, read_subjects
 from deadletters.common.text import safe_str
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.messages import MAX_NAME_LENGTH, Message, MessageMeta, as_uuid
@@ -29,7 +29,7 @@ class StoredBody:
         event_data: The payload as JSON text, or a placeholder if it is stored only in `envelope_raw`.
         metadata: JSON text that contains the headers.
         envelope_raw: The payload's original bytes, if they were kept. They take precedence over `event_data`.
-        subjects: The entities, such as an order, that the message is about, as found by the dashboard's rules.
+        subjects: The entities, such as an order, that the letter's failures have named or its rules have found.
         hide_secrets: Takes a text, such as an error, and masks this letter's secrets in it. The default masks nothing.
     """
 
@@ -53,7 +53,8 @@ class DeadLetter:
         attempts: The number of attempts made on the original message.
         occurrence_count: How many times the message has been dead-lettered, including this time.
         generation: The build that dead-lettered the message.
-        failure: The error, or None if none was recorded.
+        failure: The error that ended the message, or None if none was recorded. It has only that attempt's subjects.
+        subjects: The subjects of all attempts, and those that subject rules have found.
         is_recovery_scheduled: True if a policy is going to send the message again, or a recovery is under way. False if
             the letter waits for a deploy or an operator, or has already been recovered. Hooks can run late, so this
             value is not part of the snapshot. It is read just before the hook is called.
@@ -76,6 +77,7 @@ class DeadLetter:
     meta: MessageMeta
     read: Callable[[], StoredBody] = field(repr=False, compare=False)
     limits: PayloadLimits = field(repr=False, compare=False)
+    subjects: tuple[Subject, ...] = ()
     is_recovery_scheduled: bool = False
 
     @cached_property
@@ -114,6 +116,7 @@ def parse_hook_message(message: Message, *, read: Callable[[UUID], StoredBody], 
     if not isinstance(data, dict):
         raise PayloadUnreadable("the payload of a hook message must be an object")
     letter_id = _require_uuid(data, "dead_letter_id")
+    failure = data.get("failure")
     return DeadLetter(
         id=letter_id,
         source=_require_str(data, "source"),
@@ -126,7 +129,8 @@ def parse_hook_message(message: Message, *, read: Callable[[UUID], StoredBody], 
         attempts=_require_int(data, "attempts"),
         occurrence_count=_require_int(data, "occurrence_count"),
         generation=_require_str(data, "generation"),
-        failure=_parse_failure(data.get("failure")),
+        failure=_parse_failure(failure),
+        subjects=tuple(read_subjects(failure.get("subjects"))) if isinstance(failure, dict) else (),
         meta=message.meta,
         read=lambda: read(letter_id),
         limits=limits,

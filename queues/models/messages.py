@@ -61,7 +61,7 @@ class WorkRow(models.Model):
         backoff_since: When the latest attempt failed, for alerts. Set only if the handler has its own `backoff`. With
             the short default backoff, `scheduled_for` is close enough to the time of the failure.
         failure_detail: A JSON object that describes the latest failure. Its "subjects" are the affected entities, such
-            as an order, collected over all attempts.
+            as an order, collected over all attempts. See `sql/failure_details.sql`.
         failure_reason: The `FailureReason` of the latest failure. The subclasses define this field. While the message
             is queued, `LEASE_EXPIRED` means that its last attempt crashed, so the next attempt runs in isolation. See
             `queues.core.attempts`.

@@ -1,26 +1,34 @@
 -- Returns the failure_detail that a message stores after an attempt. Takes no locks.
 --
 -- failure_detail is a JSON object that describes the latest failure. Its "subjects" array names the affected entities,
--- such as an order. Subjects accumulate over all attempts, so that a search for any of them finds the message. The
--- newest 100 are kept, which is also the limit for a single failure.
+-- such as an order. Subjects accumulate over all attempts, so that a search for any of them finds the message. Those of
+-- the latest failure come first, and the key "other_subjects" counts the rest, if there are any. The newest 100 are
+-- kept, which is also the limit for a single failure.
 --
 -- p_old: the stored detail.
 -- p_new: the detail of this attempt.
--- p_failed: whether this attempt failed. The keys other than "subjects" come from p_new if it did, or else from p_old.
+-- p_failed: whether this attempt failed. If not, p_old stays the latest failure, and only gains the subjects of p_new.
 CREATE FUNCTION queues_merge_details(p_old jsonb, p_new jsonb, p_failed boolean) RETURNS jsonb
 LANGUAGE plpgsql IMMUTABLE PARALLEL SAFE AS $$
 DECLARE
     v_detail jsonb := CASE WHEN p_failed THEN p_new ELSE p_old END;
-    v_subjects jsonb := coalesce(p_new -> 'subjects', '[]');
+    v_own jsonb;
+    v_others jsonb;
 BEGIN
-    -- Append the old subjects that this attempt has not named again.
-    IF jsonb_typeof(p_old -> 'subjects') = 'array' AND NOT v_subjects @> (p_old -> 'subjects') THEN
-        v_subjects := v_subjects || to_jsonb(ARRAY(
-            SELECT subject FROM jsonb_array_elements(p_old -> 'subjects') AS subject
-             WHERE NOT v_subjects @> jsonb_build_array(subject) LIMIT greatest(100 - jsonb_array_length(v_subjects), 0)));
-    END IF;
-    IF v_subjects = '[]' THEN
+    IF p_old -> 'subjects' IS NULL AND (p_failed OR p_new -> 'subjects' IS NULL) THEN
         RETURN v_detail;
     END IF;
-    RETURN CASE WHEN jsonb_typeof(v_detail) = 'object' THEN v_detail ELSE '{}' END || jsonb_build_object('subjects', v_subjects);
+    v_own := jsonb_path_query_array(coalesce(v_detail, '{}'), 'strict $.subjects[0 to last - $others]', silent => true,
+                                    vars => jsonb_build_object('others', coalesce(v_detail -> 'other_subjects', '0')));
+    v_others := to_jsonb(ARRAY(
+        SELECT s.subject
+          FROM jsonb_path_query(jsonb_build_array(p_new, p_old), '$[*].subjects ? (@.type() == "object")')
+               WITH ORDINALITY AS s(subject, number)
+         WHERE NOT v_own @> jsonb_build_array(s.subject)
+         GROUP BY s.subject ORDER BY min(s.number) LIMIT greatest(100 - jsonb_array_length(v_own), 0)));
+    IF v_others = '[]' THEN
+        RETURN v_detail;
+    END IF;
+    RETURN CASE WHEN jsonb_typeof(v_detail) = 'object' THEN v_detail ELSE '{}' END
+           || jsonb_build_object('subjects', v_own || v_others, 'other_subjects', jsonb_array_length(v_others));
 END $$;

@@ -8,7 +8,7 @@ The modules `replaying` and `rollback` are internal. They find the code for a do
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -17,7 +17,7 @@ from uuid import UUID
 from uuid_utils.compat import uuid7
 
 from deadletters.client.replay.exports import read_export
-from deadletters.common.failures.failure import Failure
+from deadletters.common.failures.failure import Failure, Subject
 from queues.conf import conf, get_json_encoder
 from queues.core.calling import call_with_message
 from queues.core.exceptions import CannotReplay as CannotReplay
@@ -124,6 +124,7 @@ def run_hook(
     payload: Any,
     *,
     failure: Failure | None = None,
+    subjects: Sequence[Subject] = (),
     cause: Cause = Cause.ATTEMPTS_EXHAUSTED,
     reason: FailureReason = FailureReason.UNKNOWN,
     headers: Mapping[str, str] | None = None,
@@ -140,6 +141,7 @@ def run_hook(
         message_type: The type that the hook is registered for.
         payload: The payload of the failed message, which the hook reads as `letter.payload`.
         failure: The value of `letter.failure`. `queues.attribution(exception)` builds one from an exception.
+        subjects: Subjects of earlier attempts or of rules. `letter.subjects` has these after those of `failure`.
         cause: The value of `letter.cause`: why the message was dead-lettered.
         reason: The value of `letter.reason`: the category of the error.
         headers: The value of `letter.headers`.
@@ -183,7 +185,9 @@ def run_hook(
     # The failed message's payload and headers would be read from the stored letter. Supply them through `read` instead.
     body = StoredBody(event_data=encoded.json, metadata=metadata, envelope_raw=encoded.raw)
     letter = parse_hook_message(message, read=lambda _: body, limits=limits)
-    return call_with_message(handler.function, replace(letter, is_recovery_scheduled=is_recovery_scheduled))
+    all_subjects = tuple(dict.fromkeys([*letter.subjects, *subjects]))
+    letter = replace(letter, subjects=all_subjects, is_recovery_scheduled=is_recovery_scheduled)
+    return call_with_message(handler.function, letter)
 
 
 def replay(

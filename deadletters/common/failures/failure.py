@@ -106,6 +106,7 @@ class Failure:
         """Rebuild a failure from the stored values of `text` and `structure()`. Malformed parts are ignored.
 
         The message is the text before the first Python traceback. In a text without a traceback, it is the first line.
+        If the structure counts its last subjects as "other_subjects", they belong to other attempts, and are left out.
         """
         full_text = text or ""
         message, header, rest = full_text.partition(f"\n{HEADER}\n")
@@ -114,15 +115,19 @@ class Failure:
             message, _, trace = full_text.partition("\n")
         parts = structure if isinstance(structure, Mapping) else {}
         stored = parts.get("detail")
+        subjects, other_count = parts.get("subjects"), parts.get("other_subjects")
+        if isinstance(subjects, list) and isinstance(other_count, int) and other_count > 0:
+            subjects = subjects[:-other_count]
         return cls(
             message=message,
             trace=trace,
-            subjects=tuple(_read_subjects(parts.get("subjects"))),
+            subjects=tuple(read_subjects(subjects)),
             detail=stored if isinstance(stored, Mapping) else {},
         )
 
 
-def _read_subjects(stored: Any) -> Iterator[Subject]:
+def read_subjects(stored: Any) -> Iterator[Subject]:
+    """Yield the subjects of a stored list of `{"type": ..., "id": ...}`. Malformed entries are skipped."""
     for entry in stored if isinstance(stored, list) else []:
         if isinstance(entry, Mapping) and "type" in entry and "id" in entry:
             yield Subject(entry["type"], entry["id"])

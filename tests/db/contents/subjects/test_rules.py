@@ -70,7 +70,7 @@ def move_with_sql():
 def test_hook_sees_the_subjects_of_rules(rule, handlers, route):
     seen = []
     handles("test.Order", max_attempts=1)(lambda message: 1 / 0)
-    on_dead_letter("test.Order")(lambda letter: seen.append(letter.failure.ids("order")))
+    on_dead_letter("test.Order")(lambda letter: seen.append((letter.subjects, letter.failure.subjects)))
     hooks.subscribe()
     send("test.Order", {"order_id": 42})
     if route == "operator":
@@ -80,7 +80,7 @@ def test_hook_sees_the_subjects_of_rules(rule, handlers, route):
 
     drain()
 
-    assert seen == [("42",)]
+    assert seen == [((Subject("order", "42"),), ())]
     assert list_ids() == ([] if route == "sql" else ["42"])
 
 
