@@ -81,6 +81,7 @@ class ItemReason(models.TextChoices):
     # Runs with a JSON Patch.
     PATCH_PATH_MISSING = "patch_path_missing", _("the path of patch operation %(number)s does not exist")
     PATCH_TEST_FAILED = "patch_test_failed", _("the test in patch operation %(number)s failed")
+    PATCH_APPLIED = "patch_applied", _("an earlier edit has already made this change; recover it without the patch")
     PATCH_EXPOSES_SECRET = "patch_exposes_secret", _("the patch would copy, test or unmask a masked value")
     PATCH_NOT_JSON = "patch_not_json", _("the payload is not valid JSON")
     PATCH_DUPLICATE_KEYS = "patch_duplicate_keys", _("the payload has duplicate keys")

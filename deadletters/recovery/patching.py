@@ -139,7 +139,7 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
 
 def _lock_letters(letter_ids: Sequence[UUID]) -> dict[UUID, DeadLetter]:
     """Lock letters in id order, and return them by id. Omit any that stay locked for `LOCK_TIMEOUT_SECONDS`."""
-    fields = ("source_table", "origin", "cycle", "row_version")
+    fields = ("source_table", "origin", "cycle", "row_version", "edited_version")
     letters = DeadLetter.objects.filter(pk__in=letter_ids).only(*fields).order_by("pk")
     try:
         with statement_timeout(LOCK_TIMEOUT_SECONDS):
@@ -194,7 +194,8 @@ def _apply(patch: Patch, letter: DeadLetter, payload: bytes, parameters: str) ->
     `parameters` has the names of the task's positional arguments.
 
     Raises:
-        PatchMismatch: The letter may not be edited in this way, the patch does not fit, or the result is too large.
+        PatchMismatch: The letter may not be edited in this way, the patch does not fit or has been applied to it
+            before, or the result is too large.
     """
     if letter.source_table == Source.PERSPECTIVE:  # The payload is an event, which must not change.
         raise PatchMismatch(ItemReason.IMMUTABLE_EVENT)
@@ -202,6 +203,12 @@ def _apply(patch: Patch, letter: DeadLetter, payload: bytes, parameters: str) ->
     if letter.origin and letter.origin.get("is_read_only"):
         raise PatchMismatch(ItemReason.READ_ONLY_SOURCE)
     result = patch.apply(payload, parameters)
+    if letter.edited_version and result.is_changed:
+        for number in versions.list_edits_in_effect(letter.pk):
+            before = versions.get_first_bytes(letter.pk, MAX_PAYLOAD_BYTES + 1, number - 1)
+            after = versions.get_first_bytes(letter.pk, MAX_PAYLOAD_BYTES + 1, number)
+            if patch.would_repeat(before, after, parameters):
+                raise PatchMismatch(ItemReason.PATCH_APPLIED)
     if letter.origin and result.is_changed:
         try:
             edit.check_task_edit(letter, dump_json(result.before), dump_json(result.after))

@@ -25,6 +25,7 @@ from deadletters.common.text import make_storable
 from deadletters.contents.payloads import editable_json
 from deadletters.contents.payloads.editable_json import DiffLine
 from deadletters.models.run_reasons import ItemReason
+from queues.masking.documents import mask
 from queues.masking.text import MASK, mask_text
 
 MAX_PATCH_LENGTH = 20_000
@@ -152,6 +153,19 @@ class Patch:
         except ValidationError as error:
             raise PatchMismatch(ItemReason.PATCH_EXPOSES_SECRET) from error
         return PatchResult(text=text, before=before, after=after, has_secrets=bool(secrets), parameters=parameters)
+
+    def would_repeat(self, before: bytes, after: bytes, parameters: str = "") -> bool:
+        """Return True if an edit from `before` to `after` has applied this patch, which would now have more effect.
+
+        That is the case for a patch that appends to a list, but not for one that sets a value. Only the masked payloads
+        are compared, so the result confirms no guess at a secret.
+        """
+        try:
+            texts = (self.apply(before, parameters).text, self.apply(after, parameters).text, after.decode())
+        except PatchMismatch:
+            return False
+        once, twice, edited = (mask(editable_json.parse(text), parameters) for text in texts)
+        return bool(once == edited != twice)
 
 
 def set_arguments(text: str, parameters: str, values: Mapping[str, str]) -> str:

@@ -1,6 +1,7 @@
 """Runs that edit their letters with a JSON Patch."""
 
 import json
+import secrets
 
 import pytest
 from django.core.exceptions import PermissionDenied, ValidationError
@@ -14,6 +15,7 @@ from deadletters.recovery import patching, services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.triage.letters.queries import versions
+from deadletters.triage.letters.services import edit
 from queues import send
 from queues.models import InboxMessage
 from tests.support import shell
@@ -113,6 +115,52 @@ def test_letter_that_already_has_the_value_is_sent_without_an_edit(lead, handler
 
     assert item_counts(run.pk) == {"failed_again": 1}
     assert count_edited() == 0
+
+
+ADD_LINE = '[{"op": "add", "path": "/lines/-", "value": {"sku": "fee", "cents": 1.50}}]'
+
+
+def set_field(name, value):
+    return json.dumps([{"op": "add", "path": f"/{name}", "value": value}])
+
+
+@pytest.mark.parametrize("between", [[], [set_field("note", "checked")]], ids=["next", "after another patch"])
+def test_patch_is_not_applied_to_a_letter_twice(lead, handler, between):
+    dead_letter({"lines": [], "password": secrets.token_hex(8)})
+    for patch in (ADD_LINE, *between):
+        run_to_completion(start_patched(lead, patch))
+    dead_letter({"lines": []})
+    prepared = RecoveryRun.objects.get(pk=services.prepare(user=lead, scope=ALL_LETTERS))
+    preview = patching.dry_run(prepared, Patch(ADD_LINE))
+
+    run = run_to_completion(start_patched(lead, ADD_LINE))
+
+    assert (preview.changed, [count for _reason, count in preview.skipped]) == (1, [1])
+    assert item_counts(run.pk) == {"failed_again": 1, "skipped": 1}
+    assert reason_counts(run.pk) == {"patch_applied": 1}
+    assert [len(json.loads(versions.get_text(letter.pk))["lines"]) for letter in DeadLetter.objects.all()] == [1, 1]
+
+
+def test_patch_applies_again_after_the_original_is_restored(lead, handler):
+    dead_letter({"lines": []})
+    run_to_completion(start_patched(lead, ADD_LINE))
+    letter = DeadLetter.objects.get()
+    edit.restore_payload(user=lead, dead_letter_id=letter.pk, version=1, reason="Undo", row_version=letter.row_version)
+
+    run_to_completion(start_patched(lead, ADD_LINE))
+
+    assert [len(payload["lines"]) for payload in handler.payloads] == [0, 1, 1]
+
+
+@pytest.mark.parametrize("name", ["country", "password"])
+def test_patch_that_sets_a_value_can_be_repeated(lead, handler, name):
+    first, second = secrets.token_hex(8), secrets.token_hex(8)
+    dead_letter({name: "old"})
+
+    for value in (first, second, first):
+        run_to_completion(start_patched(lead, set_field(name, value)))
+
+    assert [payload[name] for payload in handler.payloads] == ["old", first, second, first]
 
 
 def test_failed_canary_leaves_the_other_letters_unedited(lead, handler):

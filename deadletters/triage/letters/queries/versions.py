@@ -24,6 +24,23 @@ def get_versions(letter: DeadLetter) -> Sequence[DeadLetterPayload]:
     return list(letter.payloads.defer("envelope", "envelope_raw").order_by("-version")[:MAX_LISTED])
 
 
+def list_edits_in_effect(dead_letter_id: UUID) -> list[int]:
+    """Return the numbers of the edited versions that led to the current payload, newest first.
+
+    Each of them was made from the version before it. Edits that a restore has undone are left out.
+    """
+    payloads = DeadLetterPayload.objects.filter(dead_letter=dead_letter_id).order_by("version")
+    message_ids = list(payloads.values_list("message_id", flat=True))
+    numbers = []
+    while message_ids:
+        # A restored version has the message ID of the version that it copies.
+        number = message_ids.index(message_ids[-1]) + 1
+        if number > 1:
+            numbers.append(number)
+        del message_ids[number - 1 :]
+    return numbers
+
+
 def get_text(dead_letter_id: UUID, version: int | None = None) -> str:
     """Return the current payload, or the given version, as text. Invalid UTF-8 is replaced.
 
@@ -52,10 +69,10 @@ def get_parameters(dead_letter_id: UUID) -> str:
 def iter_first_bytes(dead_letter_ids: Sequence[UUID], length: int) -> Iterator[tuple[DeadLetter, bytes, str]]:
     """Yield (letter, first `length` bytes of its payload, parameter names) for each of the letters that still exists.
 
-    The letters have only `source_table` and `origin` loaded. See `get_parameters` for the parameter names.
+    The letters have only `source_table`, `origin` and `edited_version` loaded. See `get_parameters` for the names.
     """
     payload = select_payload(LETTER_PAYLOAD, length)
-    letters: Any = DeadLetter.objects.only("source_table", "origin").annotate(
+    letters: Any = DeadLetter.objects.only("source_table", "origin", "edited_version").annotate(
         payload=payload, parameters=LETTER_PARAMETERS
     )
     for start in range(0, len(dead_letter_ids), PAYLOADS_PER_QUERY):
