@@ -63,6 +63,7 @@ def connect_receivers() -> None:
         if model._meta.label in _UNIQUE_FIELDS:
             pre_save.connect(_refuse_renumbered_row, sender=model)
     pre_save.connect(_make_way_for_group, sender=Group)
+    pre_save.connect(_refuse_limit_without_id, sender=models.SourceLimit)
     fixtures.replace_defaults(models.RecoveryPolicy)  # A fixture's policy replaces a stored copy with another ID.
     # A dump already contains the counts, so the triggers must not count its letters and subjects again.
     fixtures.suspend_triggers("deadletters.counted", models.DeadLetter, models.DeadLetterSubject)
@@ -135,6 +136,16 @@ def _make_way_for_group(*, instance: Group, raw: bool, using: str, **_: Any) -> 
             )
         group.delete()
         transaction.on_commit(partial(create_auth_groups, apps.get_app_config("deadletters"), using), using)
+
+
+def _refuse_limit_without_id(*, instance: models.SourceLimit, raw: bool, **_: Any) -> None:
+    """Raise `CommandError` for a source limit from `dumpdata --natural-primary`, which leaves out the groups' IDs."""
+    if raw and instance.pk is None:
+        raise CommandError(
+            "A source limit in the fixture has no ID, so the auth groups may get new IDs too, and the limit could move "
+            "to another group. Nothing was loaded. Dump the data without `--natural-primary`. Or give loaddata the "
+            "option `--exclude deadletters.SourceLimit`, and then set the limits again in the admin."
+        )
 
 
 def _recount_on_commit(*, raw: bool, using: str, **_: Any) -> None:

@@ -27,3 +27,7 @@ class SourceLimit(models.Model):
     def __str__(self) -> str:
         group = Group.objects.filter(pk=self.auth_group_id).first()
         return group.name if group else f"deleted group {self.auth_group_id}"
+
+    def natural_key(self) -> tuple[int]:
+        """Make `dumpdata --natural-primary` leave out the primary key, by which `loaddata` recognises such a dump."""
+        return (self.auth_group_id,)

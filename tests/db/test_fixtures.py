@@ -130,6 +130,27 @@ def test_group_of_the_host_is_refused_if_the_default_group_with_its_id_is_in_use
     assert not Group.objects.filter(name="Editors").exists()
 
 
+def test_source_limit_is_refused_if_its_group_may_get_another_id(dump):
+    SourceLimit.objects.create(auth_group_id=Group.objects.create(name="Billing").pk, sources=["billing"])
+    path = dump(natural_foreign=True, natural_primary=True)
+    call_command("flush", interactive=False)
+
+    with pytest.raises(CommandError, match="without `--natural-primary`"):
+        call_command("loaddata", path)
+
+    assert not SourceLimit.objects.exists()
+
+
+def test_source_limit_stays_with_its_group_in_the_documented_dump(dump):
+    SourceLimit.objects.create(auth_group_id=Group.objects.create(name="Billing").pk, sources=["billing"])
+    path = dump(natural_foreign=True, exclude=["contenttypes", "auth.permission"])
+    call_command("flush", interactive=False)
+
+    call_command("loaddata", path)
+
+    assert str(SourceLimit.objects.get()) == "Billing"
+
+
 def test_renumbered_content_types_are_refused_with_the_remedy(dump):
     ContentType.objects.create(app_label="shop", model="removed")
     path = dump()
