@@ -187,7 +187,7 @@ def withdraw_cancelled(dead_letter_ids: Sequence[UUID]) -> frozenset[UUID]:
 
 def recover(dead_letter_id: UUID, actor: str) -> RecoverResult | None:
     """Put the letter's message back in its queue. Return None if there is no such letter. See `recover.sql`."""
-    code = fetch_value("SELECT recover_dead_letter(%s, %s)", [dead_letter_id, actor])
+    code = fetch_value("SELECT deadletters_recover_letter(%s, %s)", [dead_letter_id, actor])
     return None if code is None else RecoverResult(code)
 
 

@@ -54,7 +54,7 @@ def test_database_objects_are_namespaced():
     prefixes = ("queues_", "deadletters_", "wh_", "delivery_log")
     unprefixed = {name for name in get_object_names() if not name.startswith(prefixes)}
 
-    assert unprefixed == {"move_to_dead_letters", "recover_dead_letter"}
+    assert unprefixed == {"move_to_dead_letters"}
 
 
 @pytest.mark.django_db(transaction=True)

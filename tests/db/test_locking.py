@@ -70,7 +70,7 @@ def add_expired_letters():
 
 def add_recoveries():
     add_letters()
-    execute("SELECT recover_dead_letter(dead_letter_id, 'test') FROM wh_dead_letters")
+    execute("SELECT deadletters_recover_letter(dead_letter_id, 'test') FROM wh_dead_letters")
     admit_streams(Queue(INBOX))
 
 
@@ -81,7 +81,7 @@ def add_sent_items():
 
 def add_remote_recoveries():
     RemoteWorker().send(*(failure(id=f"task-{n}") for n in range(WAITING)))
-    execute("SELECT recover_dead_letter(dead_letter_id, 'test') FROM wh_dead_letters")
+    execute("SELECT deadletters_recover_letter(dead_letter_id, 'test') FROM wh_dead_letters")
 
 
 def add_large_remote_recoveries():

@@ -145,7 +145,7 @@ def test_policy_does_not_give_up_a_letter_that_no_worker_has_claimed(shop):
     refingerprint.update_groups()
     DeadLetter.objects.update(next_recovery_at=timezone.now())
     letter = DeadLetter.objects.get()
-    assert fetch_value("SELECT recover_dead_letter(%s, 'schedule', true)", [letter.pk]) == "sent"
+    assert fetch_value("SELECT deadletters_recover_letter(%s, 'schedule', true)", [letter.pk]) == "sent"
     DeadLetter.objects.update(last_recovery_at=timezone.now() - 2 * OUTCOME_TIMEOUT)
 
     timeouts.sweep()

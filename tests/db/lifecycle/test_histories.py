@@ -185,7 +185,7 @@ class Task:
         assert services.recover(dead_letter_id=self.letter_id, user=self.user, acknowledge_warnings=True).is_sent
 
     def recover_by_policy(self):
-        assert fetch_value("SELECT recover_dead_letter(%s, 'policy', true)", [self.letter_id]) == "sent"
+        assert fetch_value("SELECT deadletters_recover_letter(%s, 'policy', true)", [self.letter_id]) == "sent"
 
     def recover_elsewhere(self):
         assert services.recover(dead_letter_id=self.letter_id, user=self.user, destination="elsewhere").is_sent

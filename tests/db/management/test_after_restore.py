@@ -55,7 +55,7 @@ def log_connector(settings):
 def recover_by_policy(letter):
     update_groups()
     pass_time(MINUTE)
-    return fetch_value("SELECT recover_dead_letter(%s, 'schedule', true)", [letter.pk])
+    return fetch_value("SELECT deadletters_recover_letter(%s, 'schedule', true)", [letter.pk])
 
 
 def test_no_letter_of_the_backup_is_sent(worker):

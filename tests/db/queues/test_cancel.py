@@ -246,7 +246,7 @@ def test_letter_and_its_recovery_and_hook_are_kept(shop):
     on_dead_letter("test.N")(lambda letter: None)
     drain()  # Subscribes the hook.
     execute("SELECT deadletters_enqueue_hooks(%s)", [[letter.pk]])
-    execute("SELECT recover_dead_letter(%s, 'ann')", [letter.pk])
+    execute("SELECT deadletters_recover_letter(%s, 'ann')", [letter.pk])
 
     assert own(InboxMessage).count() == 2
     for message in own(InboxMessage):

@@ -214,7 +214,7 @@ def test_each_occurrence_is_reconciled(queue, sql):
     sql("UPDATE batches SET state = 'running'")
     sql("UPDATE requests SET state = 'queued'")
 
-    sql("SELECT recover_dead_letter(%s, 'ann')", DeadLetter.objects.get().pk)
+    sql("SELECT deadletters_recover_letter(%s, 'ann')", DeadLetter.objects.get().pk)
     drain("wh_inbox")
 
     assert (queue.states(), queue.states("requests")) == ({"b1": "failed"}, {"r1": "error"})

@@ -93,7 +93,7 @@ def test_hook_message_is_queued_in_the_dead_lettering_transaction(received):
 def test_hook_runs_once_per_occurrence(received, sql):
     letter_id = move_with_sql(send(TYPE, {}).message_id)
     assert sql("SELECT deadletters_enqueue_hooks(ARRAY[%s::uuid]) AS n", letter_id) == [{"n": 0}]
-    sql("SELECT recover_dead_letter(%s, 'me')", letter_id)
+    sql("SELECT deadletters_recover_letter(%s, 'me')", letter_id)
     move_with_sql(DeadLetter.objects.get().source_id)
     drain("wh_inbox")
 

@@ -165,7 +165,7 @@ def test_recovery_succeeds_only_after_fixed_release(set_time: Callable[[float], 
 
 def recover(letter: DeadLetter) -> None:
     with connection.cursor() as cursor:
-        cursor.execute("SELECT recover_dead_letter(%s, 'olga')", [letter.pk])
+        cursor.execute("SELECT deadletters_recover_letter(%s, 'olga')", [letter.pk])
         assert cursor.fetchone() == ("sent",)
     drain_all()
 

@@ -111,7 +111,7 @@ def test_clients_need_not_have_the_schema_on_their_path(new_host):
     new_host.query(SEND.format('"My App".'), [message_id, uuid.uuid4()])
     move = """SELECT "My App".move_to_dead_letters(%s, 'wh_inbox', %s, 2, 'no', NULL, 'b')"""
     assert new_host.query(move, [letter_id, message_id]) == [(letter_id,)]
-    assert new_host.query("""SELECT "My App".recover_dead_letter(%s, 'ann')""", [letter_id]) == [("sent",)]
+    assert new_host.query("""SELECT "My App".deadletters_recover_letter(%s, 'ann')""", [letter_id]) == [("sent",)]
     assert new_host.query('SELECT sent, returned FROM "My App".queues_source_counters()') == [(1, 1)]
     assert new_host.query('SELECT * FROM "My App".queues_expired_log_partitions(1)') == []
 

@@ -80,7 +80,7 @@ def get_decision(letter):
 def recover_by_policy(letter):
     update_groups()
     pass_time(MINUTE)
-    return fetch_value("SELECT recover_dead_letter(%s, 'schedule', true)", [letter.pk])
+    return fetch_value("SELECT deadletters_recover_letter(%s, 'schedule', true)", [letter.pk])
 
 
 def test_letter_has_the_name_in_its_message(worker):

@@ -53,7 +53,7 @@ def refusal(recovery, text=TEXT):
 
 
 def claim(worker, letter):
-    assert fetch_value("SELECT recover_dead_letter(%s, 'test')", [letter.pk]) == "sent"
+    assert fetch_value("SELECT deadletters_recover_letter(%s, 'test')", [letter.pk]) == "sent"
     (recovery,) = worker.claim()
     return recovery
 
@@ -72,7 +72,7 @@ def test_refused_letter_keeps_its_failure_and_waits_for_an_operator(worker, repo
     assert (letter.recovery_status, letter.refusal, letter.get_warnings()) == (RecoveryStatus.HELD, TEXT, [])
     assert (letter.next_recovery_at, own(OutboxMessage).count()) == (None, 0)
     assert decide([letter.pk], now=timezone.now() + timedelta(days=2))[letter.pk].decision is Decision.REFUSED
-    assert fetch_value("SELECT recover_dead_letter(%s, 'test', true)", [letter.pk]) == "refused"
+    assert fetch_value("SELECT deadletters_recover_letter(%s, 'test', true)", [letter.pk]) == "refused"
 
     letter = worker.fail(token=claim(worker, letter)["token"])
     assert (letter.refusal, letter.next_recovery_at is None) == ("", False)

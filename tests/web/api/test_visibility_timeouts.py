@@ -29,7 +29,7 @@ def publish(heartbeat, *, is_in_run=False):
         run_id = start_run(create_user("lea", "Leads"), Letters(ids=[letter.pk]))
         dispatch_runs(AMPLE_SECONDS)
     else:
-        fetch_value("SELECT recover_dead_letter(%s, 'test')", [letter.pk])
+        fetch_value("SELECT deadletters_recover_letter(%s, 'test')", [letter.pk])
     worker.send(acknowledgement(*worker.claim()))
     worker.beat(**heartbeat, is_stopped=True)
     letter.refresh_from_db()

@@ -55,7 +55,7 @@ def letter(worker) -> DeadLetter:
 
 
 def recover(letter: DeadLetter) -> DeadLetter:
-    assert fetch_all("SELECT recover_dead_letter(%s, 'test')", [letter.pk]) == [("sent",)]
+    assert fetch_all("SELECT deadletters_recover_letter(%s, 'test')", [letter.pk]) == [("sent",)]
     return letter
 
 

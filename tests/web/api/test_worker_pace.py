@@ -40,7 +40,7 @@ def list_pollers(workers):
 
 
 def recover(letter):
-    assert fetch_all("SELECT recover_dead_letter(%s, 'test')", [letter.pk]) == [("sent",)]
+    assert fetch_all("SELECT deadletters_recover_letter(%s, 'test')", [letter.pk]) == [("sent",)]
 
 
 @pytest.mark.parametrize("queues", [(), ("celery@{}.dq2", "bcast.{}")])

@@ -62,10 +62,11 @@ BEGIN
 END $$;
 
 -- Recovers one letter, even if it is held. This is a shortcut for deadletters_recover_batch, and takes the same locks.
+-- It is internal: its caller checks the permission, has the operator confirm a hold or a warning, and audits the change.
 --
 -- p_actor: the name to record as the sender. p_scheduled: recover as the schedule does, instead of as an operator.
 -- Returns 'sent' or the reason why the letter was not sent, or NULL if the letter does not exist.
-CREATE FUNCTION recover_dead_letter(
+CREATE FUNCTION deadletters_recover_letter(
     p_dead_letter_id uuid, p_actor text, p_scheduled boolean DEFAULT false,
     p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS text LANGUAGE sql AS $$

@@ -181,7 +181,7 @@ def test_scheduled_recovery_checks_the_group_when_it_sends(sql):
     letter = create_letter_by(fail_in_drainer)
     FailureGroup.objects.update(**HOLD, held_at=timezone.now())
 
-    assert sql("SELECT recover_dead_letter(%s, 'schedule', true) AS outcome", letter.pk) == [{"outcome": "held"}]
+    assert sql("SELECT deadletters_recover_letter(%s, 'schedule', true) AS outcome", letter.pk) == [{"outcome": "held"}]
     assert not own(InboxMessage).exists()
 
 

@@ -28,7 +28,7 @@ def apply_event(sql):
     """Return a function that applies an event through SQL and returns True if it was accepted."""
 
     def send(letter):
-        (row,) = sql("SELECT recover_dead_letter(%s, 'ann') AS result", letter.pk)
+        (row,) = sql("SELECT deadletters_recover_letter(%s, 'ann') AS result", letter.pk)
         return row["result"] == "sent"
 
     def settle(letter):

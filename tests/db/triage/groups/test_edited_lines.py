@@ -54,7 +54,9 @@ def test_policy_never_sends_a_failure_of_the_edited_line(fail, set_hold, sql, bu
 
     for step in (scan, rollup.roll_up, refingerprint.update_groups):
         step()
-        assert sql("SELECT recover_dead_letter(%s, 'schedule', true) AS outcome", edited.pk) != [{"outcome": "sent"}]
+        assert sql("SELECT deadletters_recover_letter(%s, 'schedule', true) AS outcome", edited.pk) != [
+            {"outcome": "sent"}
+        ]
     assert scheduled_letter_ids() == []
     assert are_held(edited, fail(RATE, function="other")) == [True, False]
 

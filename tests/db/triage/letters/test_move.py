@@ -142,7 +142,7 @@ def test_recovery_restores_every_column(sql):
     (before,) = sql(f"SELECT * FROM wh_inbox WHERE {own_sql('wh_inbox')}")
     letter_id = move_with_sql(message_id)
 
-    assert sql("SELECT recover_dead_letter(%s, 'me') AS code", letter_id) == [{"code": "sent"}]
+    assert sql("SELECT deadletters_recover_letter(%s, 'me') AS code", letter_id) == [{"code": "sent"}]
 
     (after,) = sql(f"SELECT * FROM wh_inbox WHERE {own_sql('wh_inbox')}")
     reset = {
@@ -166,6 +166,6 @@ def test_json_null_payload_survives_move_and_recovery(sql):
     message_id = send("test.Any", None).message_id
     letter_id = move_with_sql(message_id)
 
-    sql("SELECT recover_dead_letter(%s, 'me')", letter_id)
+    sql("SELECT deadletters_recover_letter(%s, 'me')", letter_id)
 
     assert sql(f"SELECT event_data::text AS data FROM wh_inbox WHERE {own_sql('wh_inbox')}") == [{"data": "null"}]

@@ -36,7 +36,7 @@ def recover_as_scheduler(letter_id):
     update_groups()
     own(DeadLetter).update(next_recovery_at=Now())
     with connection.cursor() as cursor:
-        cursor.execute("SELECT recover_dead_letter(%s, 'schedule', p_scheduled => true)", [letter_id])
+        cursor.execute("SELECT deadletters_recover_letter(%s, 'schedule', p_scheduled => true)", [letter_id])
 
 
 def test_only_scheduled_recoveries_count_towards_the_limit():

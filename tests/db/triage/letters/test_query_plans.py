@@ -186,7 +186,7 @@ def test_move_and_recovery_use_indexes(many_letters, sql):
 
     moved = sql(MOVE_ALL)
     for row in moved:
-        sql("SELECT recover_dead_letter(%s, 'ann')", row["dead_letter_id"])
+        sql("SELECT deadletters_recover_letter(%s, 'ann')", row["dead_letter_id"])
     sql("SELECT deadletters_settle_recovered(%s)", [row["dead_letter_id"] for row in moved])
 
     assert len(moved) == 50
