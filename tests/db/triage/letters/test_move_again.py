@@ -10,8 +10,9 @@ from django.db import IntegrityError, connection, transaction
 from django.db.models.functions import Now
 
 from deadletters.common.failures.failure import Failure
+from deadletters.contents.subjects import scan
 from deadletters.lifecycle.transitions import recover
-from deadletters.models import DeadLetter, DeadLetterSubject, Occurrence, RecoveryPolicy
+from deadletters.models import DeadLetter, DeadLetterSubject, Occurrence, RecoveryPolicy, SubjectRule
 from deadletters.store import Store
 from deadletters.triage.groups.refingerprint import update_groups
 from queues.core.dead_letters import FailedMessage
@@ -205,3 +206,34 @@ def test_new_failure_clears_the_previous_retry_time(sql):
     move_with_sql(own(DeadLetter).get().source_id, cause="operator")
 
     assert own(DeadLetter).get().next_recovery_at is None
+
+
+@pytest.mark.parametrize("source", ["wh_inbox", "wh_outbox"])
+def test_letters_that_fail_again_in_one_batch_keep_their_own_errors(sql, source):
+    message_ids = [insert_row(source, stream_id=None, message_type=f"test.N{number}") for number in range(3)]
+    letter_ids = [move_with_sql(message_id, source=source) for message_id in message_ids]
+    for letter_id in letter_ids:
+        recover(letter_id, "ann")
+    moves = [{"source_id": str(pk), "failure_reason": 2, "error_text": f"Error of {pk}"} for pk in message_ids]
+
+    sql("SELECT * FROM deadletters_move_batch(%s, %s, NULL, 'build-1')", source, json.dumps(moves))
+
+    assert set(own(DeadLetter).values_list("pk", "source_id", "message_type", "error_text")) == {
+        (letter_ids[number], pk, f"test.N{number}", f"Error of {pk}") for number, pk in enumerate(message_ids)
+    }
+
+
+def test_new_failure_adds_its_subjects_before_those_of_rules():
+    def blame(order_id):
+        return json.dumps({"subjects": [{"type": "order", "id": order_id}]})
+
+    SubjectRule.objects.create(subject_type="customer", expression="body.a")
+    message_id = insert_row("wh_inbox")
+    letter_id = move_with_sql(message_id, failure_detail=blame("42"))
+    scan.apply_on_arrival([letter_id])
+    recover(letter_id, "ann")
+
+    move_with_sql(message_id, failure_detail=blame("43"))
+
+    subjects = own(DeadLetterSubject).order_by("position").values_list("type", "id")
+    assert list(subjects) == [("order", "42"), ("order", "43"), ("customer", "1")]
