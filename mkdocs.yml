@@ -43,7 +43,6 @@ nav:
       - how-to/kafka.md
       - how-to/rabbitmq.md
       - how-to/sqs.md
-      - how-to/whizbang.md
       - how-to/other-languages.md
       - how-to/webhook.md
       - how-to/receipts.md

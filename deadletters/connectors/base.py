@@ -78,17 +78,6 @@ class Route(NamedTuple):
         return [LetterWarning(WarningCode.ROUTE, self.doubt)] if self.doubt and not is_settled else []
 
 
-class Triage(NamedTuple):
-    """The hold and the latest note that a failure already has in its source.
-
-    `actor` is the name of the operator who added them.
-    """
-
-    is_held: bool = False
-    note: str = ""
-    actor: str = ""
-
-
 @dataclass(frozen=True, kw_only=True)
 class RawRecord:
     """A record as it is in a dead-letter topic or queue. It is passed to an envelope reader.
@@ -207,8 +196,6 @@ class ImportedMessage:
         message_format: Replaces `Connector.message_format`, if the connector has messages of several formats.
         warnings: Texts that an operator should read before recovering the letter. A plain string or an unknown code
             gets `WarningCode.OTHER`.
-        triage: The hold and the note that the failure has in its source. Changes to them are imported even if the
-            failure itself is a duplicate.
     """
 
     body: bytes
@@ -239,7 +226,6 @@ class ImportedMessage:
     label: str = ""
     message_format: str = ""
     warnings: Sequence[LetterWarning | str] = ()
-    triage: Triage | None = None
 
     @property
     def failure_reason(self) -> int:
@@ -425,8 +411,6 @@ class Connector:
             of its original exchange. The message keeps its routing key.
         keeps_order: Whether a destination delivers all messages in the order in which they were sent, and not only the
             messages within each stream.
-        carries_tokens: Whether a redelivered message still has its token if it fails again. If this is False, a later
-            failure with the same identity counts as the failure of the recovery.
         sends_receipts: Whether consumers confirm every success. If so, a redelivered letter stays in Recovering until
             its receipt arrives or times out. Otherwise it becomes Unconfirmed immediately.
     """
@@ -441,7 +425,6 @@ class Connector:
     supports_dry_run: ClassVar[bool] = False
     uses_default_exchange: ClassVar[bool] = False
     keeps_order: ClassVar[bool] = False
-    carries_tokens: ClassVar[bool] = True
     sends_receipts: bool = False
 
     def __init__(self, name: str) -> None:

@@ -64,7 +64,14 @@ def _create_connector(name: str, config: Any) -> Connector:
     if not isinstance(config.get("RECEIPTS", False), bool):
         raise ImproperlyConfigured(f"{setting}: RECEIPTS must be True or False.")
     try:
-        connector = import_string(str(config["BACKEND"]))(name, **config.get("OPTIONS", {}))
+        backend = import_string(str(config["BACKEND"]))
+    except (ImportError, TypeError, ValueError) as error:
+        raise ImproperlyConfigured(
+            f"{setting}: BACKEND cannot be imported. Correct it, install what it needs, or remove the connector. "
+            f"{mask_text(str(error))}"
+        ) from error
+    try:
+        connector = backend(name, **config.get("OPTIONS", {}))
     except (ImportError, TypeError, ValueError) as error:
         raise ImproperlyConfigured(f"{setting}: {mask_text(str(error))}") from error
     if not isinstance(connector, Connector):

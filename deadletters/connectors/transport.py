@@ -20,7 +20,7 @@ from deadletters.client.messaging.messages import (
 from deadletters.common import typed_json
 from deadletters.common.error_digests import digest_error
 from deadletters.common.tokens import parse_token
-from deadletters.connectors import Redelivery
+from deadletters.connectors import ConnectorError, Redelivery
 from deadletters.connectors.registry import get_connector
 from deadletters.models import RecoveryStatus
 from queues.core.exceptions import PublishUnconfirmed
@@ -155,6 +155,11 @@ class ConnectorTransport:
             raise Terminal("The letter has no destination.")
         if letter.was_sent:
             raise Terminal("The source did not confirm the message. It may have arrived, so it was not sent again.")
+        try:
+            connector = get_connector(letter.source)
+        except ConnectorError as error:
+            # An ordinary error would return the letter to its policy, which would send it again.
+            raise Terminal(f"{error} Add it to the CONNECTORS setting, or give the letter up.") from error
 
         metadata = json.loads(letter.metadata)
         redelivery = Redelivery(
@@ -170,7 +175,7 @@ class ConnectorTransport:
             is_rerouted=letter.is_rerouted,
         )
         try:
-            get_connector(letter.source).redeliver(redelivery)
+            connector.redeliver(redelivery)
         except PublishUnconfirmed:
             # If the letter no longer loads, the consumer has reported an outcome, so the message did arrive.
             if load_letters([secret]):

@@ -4,10 +4,9 @@ from typing import Any, TypedDict
 
 
 class Origin(TypedDict, total=False):
-    """Every key that `DeadLetter.origin` can have.
+    """The keys of `DeadLetter.origin`.
 
-    An import omits the keys whose values are empty or False, so queries often test only whether a key exists. The
-    exceptions are `is_held` and `note_digest`, which are stored together even if one is empty or False.
+    An import omits the keys whose values are empty or False, so queries often test only whether a key exists.
 
     `RowBuilder.describe_origin` builds most of the keys. If the letter exists already, the SQL in `connectors.sql`
     merges the new keys with the stored ones.
@@ -40,10 +39,6 @@ class Origin(TypedDict, total=False):
         linked_tasks: The name and the queue (or "") of each other task that this Celery task can start, such as a
             callback. JSON returns each pair as a list.
         is_unchecked: The import could not read the Celery task's arguments, for example because the body is a pickle.
-        is_held: Whether the failure was on hold in its source at the last import. A later import compares this value,
-            so that it does not apply the same hold again.
-        note_digest: The hash of the source's note and its author, or "" if there is no note. A later import compares
-            this value, so that it does not add the same note again.
     """
 
     # Where the failure came from.
@@ -73,7 +68,3 @@ class Origin(TypedDict, total=False):
     is_periodic: bool
     linked_tasks: list[tuple[str, str]]
     is_unchecked: bool
-
-    # The hold and the note that were last imported from the source.
-    is_held: bool
-    note_digest: str

@@ -20,7 +20,6 @@ GUIDES = Path(__file__).parents[2] / "docs" / "how-to"
         ("connectors.rabbitmq.RabbitMQConnector", ["rabbitmq.md"]),
         ("connectors.sqs.SQSConnector", ["sqs.md"]),
         ("connectors.webhook.WebhookConnector", ["webhook.md"]),
-        ("connectors.whizbang.WhizbangConnector", ["whizbang.md"]),
     ],
 )
 def test_every_option_is_documented(path: str, pages: list[str]) -> None:

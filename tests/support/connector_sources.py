@@ -9,20 +9,16 @@ import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Protocol
-from uuid import UUID, uuid4
+from uuid import uuid4
 
 import boto3
-import psycopg
 from amqp import Message
 from celery import current_app
 from kombu import Connection, Queue
-from psycopg.rows import dict_row
-from psycopg.types.json import Jsonb
 
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.connectors.celery import CeleryConnector
 from queues import Failure
-from tests.support.whizbang import SCHEMA_SQL
 from tests.support.workers import eventually
 
 
@@ -233,69 +229,6 @@ class SQSSource:
     def _count(self, url: str) -> int:
         attributes = self._get_attributes(url)
         return int(attributes["ApproximateNumberOfMessages"]) + int(attributes["ApproximateNumberOfMessagesNotVisible"])
-
-
-class WhizbangSource:
-    """A PostgreSQL schema that emulates the dead-letter table and recovery functions of Whizbang, a .NET library."""
-
-    def __init__(self, url: str) -> None:
-        self.url = url
-        self.schema = f"Whizbang {uuid4().hex[:8]}"
-        self.connection = self.connect(autocommit=True)
-        self.connection.execute(f'CREATE SCHEMA "{self.schema}"')
-        self.connection.execute(SCHEMA_SQL)
-        options = {"url": url, "schema": self.schema}
-        self.config = {"BACKEND": "deadletters.connectors.whizbang.WhizbangConnector", "OPTIONS": options}
-        self.invalid_options = [
-            {"schema": "missing"},
-            {"schema": "public"},  # Our own tables.
-            {"url": "postgresql://shop:hunter2@127.0.0.1:1/shop"},
-        ]
-
-    def connect(self, **options: Any) -> psycopg.Connection[Any]:
-        connection = psycopg.connect(self.url, row_factory=dict_row, **options)
-        connection.execute(f'SET search_path = "{self.schema}"')
-        return connection
-
-    def insert(self, connection: psycopg.Connection[Any] | None = None, **columns: Any) -> UUID:
-        """Insert a dead letter and return its id."""
-        values = {
-            "dead_letter_id": uuid4(),
-            "source_table": "wh_inbox",
-            "source_id": uuid4(),
-            "message_type": "Shop.ChargeCard",
-            "envelope": Jsonb({"event_data": {}, "metadata": {}}),
-            "failure_reason": 5,
-            "error_text": "System.TimeoutException: slow\n   at Shop.Payments.Charge()",
-            "attempts_when_dlq": 11,
-            "generation": "1.4.0",
-        } | columns
-        sql = f"INSERT INTO wh_dead_letters ({', '.join(values)}) VALUES ({', '.join(['%s'] * len(values))})"
-        (connection or self.connection).execute(sql, list(values.values()))
-        return values["dead_letter_id"]
-
-    def add_failures(self, count: int) -> list[bytes]:
-        for number in range(count):
-            self.insert(envelope=Jsonb({"event_data": {"z": number}, "metadata": {}}))
-        return [b'{"z": %d}' % number for number in range(count)]
-
-    def fail_redelivered(self) -> None:
-        for row in self.connection.execute("DELETE FROM work_rows RETURNING *").fetchall():
-            self.insert(source_table=row["source_table"], source_id=row["id"], envelope=Jsonb(row["envelope"]))
-
-    def remove_work_queue(self) -> None:
-        self.connection.execute("DROP TABLE work_rows")
-
-    def count_unacknowledged(self) -> int:
-        return 0  # The connector keeps its position in our database.
-
-    def take_redelivered(self) -> list[bytes]:
-        rows = self.connection.execute("DELETE FROM work_rows RETURNING (envelope -> 'event_data')::text AS body")
-        return [row["body"].encode() for row in rows]
-
-    def close(self) -> None:
-        self.connection.execute(f'DROP SCHEMA "{self.schema}" CASCADE')
-        self.connection.close()
 
 
 class CelerySource:

@@ -16,7 +16,6 @@ from celery import Celery
 from django.db import ConnectionHandler, connections
 from kombu.exceptions import OperationalError
 
-from deadletters.connectors.whizbang import WhizbangConnector
 from deadletters.standalone.embedded import postgres
 from deadletters.standalone.embedded.paths import DataPaths, make_data_dir
 from deadletters.standalone.embedded.services import create_services
@@ -113,11 +112,6 @@ def test_handlers_of_a_host_project_keep_the_defaults_after_a_reset(url, monkeyp
 
     with ThreadPoolExecutor(1) as thread:
         assert thread.submit(deliver).result() == (DEFAULTS, DEFAULTS)
-
-
-def test_whizbang_connector_has_keepalives_that_its_url_overrides(url):
-    with WhizbangConnector("orders", url=f"{url}?keepalives_count=9")._connect() as session:
-        assert read_both_ends(session) == ((5, 2, 9, 15_000),) * 2
 
 
 @pytest.mark.parametrize("pool_mode", ["session", "transaction"])

@@ -185,13 +185,8 @@ class RowBuilder:
         if delay < -MAX_CLOCK_SKEW:
             return {}  # Another copy of the message, which failed before the recovery.
         # Without a token, this may be another copy of the message, while the recovered copy has succeeded. So the
-        # failure ends the recovery only if the connector never carries tokens. The recovery run counts it either way.
-        is_tokenless_source = letter.source == self.connector.name and not self.connector.carries_tokens
-        return {
-            "ends_recovery": is_tokenless_source and delay >= timedelta(0),
-            "item_id": letter.current_item_id,
-            "recovered_number": letter.occurrence_count,
-        }
+        # failure does not end the recovery, although the recovery run counts it.
+        return {"ends_recovery": False, "item_id": letter.current_item_id, "recovered_number": letter.occurrence_count}
 
     def compute_call_digest(self, arrival: Arrival, headers: dict[str, Any]) -> str | None:
         """Return a hash of the task and its arguments, by which recovery finds duplicate letters.

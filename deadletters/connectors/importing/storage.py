@@ -1,7 +1,7 @@
 """Turn imported messages into dead letters. Start with `store_messages`.
 
 `matching.py` decides which letter each message belongs to, and `rows.py` builds the values to store. This module takes
-the locks, writes the rows, and then runs the follow-up steps, such as importing notes and updating warnings.
+the locks, writes the rows, and then runs the follow-up steps, such as updating warnings and finding subjects.
 
 A message is looked up by its *source ID*, which is its ID in the source, converted to a UUID. If a different message
 already has that ID, the letter is stored under a *fallback ID*, which also depends on the message's digest.
@@ -39,7 +39,6 @@ from deadletters.connectors.importing.matching import (
 )
 from deadletters.connectors.importing.rows import RowBuilder
 from deadletters.connectors.importing.sightings import Side
-from deadletters.connectors.importing.triage import store_triage
 from deadletters.connectors.receipts import find_tokens
 from deadletters.contents.subjects import erased, holds, scan
 from deadletters.models import DeadLetter, MessageSuccess
@@ -127,9 +126,6 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
             or arrivals[index].source_id in succeeded
         }
     )
-
-    triage = {results[index].dead_letter_id: message.triage for index, message in enumerate(messages) if message.triage}
-    store_triage(connector.name, triage)
 
     letter_ids = list(dict.fromkeys(result.dead_letter_id for result in results.values()))
     # Find each letter's subjects, such as its customer. A letter is purged if a subject's data has been erased.

@@ -312,18 +312,16 @@ def test_late_failure_belongs_to_the_recovery_of_its_token(worker, operator, is_
         assert (get_state(), item_counts(second_run)) == ((OPEN, 0), {"failed_again": 1})
 
 
-@pytest.mark.parametrize("carries_tokens", [True, False])
 @pytest.mark.parametrize("is_old", [True, False])
-def test_failure_without_a_token_does_not_prove_the_outcome_of_a_recovery(worker, operator, carries_tokens, is_old):
+def test_failure_without_a_token_does_not_prove_the_outcome_of_a_recovery(worker, operator, is_old):
     queue, failed_at = get_connector("queue"), timezone.now() - timedelta(hours=1)
-    queue.carries_tokens = carries_tokens
     queue.add(identity="a", failed_at=failed_at)
     run_id, _ = send_in_run(queue, operator)
 
     queue.add(identity="a", failure_id="2", failed_at=failed_at + timedelta(seconds=1) if is_old else timezone.now())
 
     outcome = "redelivered" if is_old else "failed_again"
-    assert get_state() == (OPEN, carries_tokens or is_old)
+    assert get_state() == (OPEN, True)
     assert (get_outcomes(), item_counts(run_id)) == ([outcome, None], {outcome: 1})
 
 

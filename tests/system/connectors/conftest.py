@@ -17,12 +17,10 @@ from tests.support.connector_sources import (
     RabbitMQSource,
     Source,
     SQSSource,
-    WhizbangSource,
 )
 from tests.support.factories import create_user
 from tests.support.kafka import Broker
 from tests.support.kafka_source import KafkaSource, run_mock_cluster
-from tests.support.workers import database_url
 
 
 @pytest.fixture
@@ -82,11 +80,6 @@ def kafka(kafka_broker: Broker, connect: Any) -> Iterator[KafkaSource]:
 def kafka_mock(connect: Any) -> Iterator[KafkaSource]:
     with run_mock_cluster() as servers:
         yield from _use(KafkaSource(servers), connect)
-
-
-@pytest.fixture
-def whizbang(connect: Any) -> Iterator[WhizbangSource]:
-    yield from _use(WhizbangSource(database_url()), connect)
 
 
 @pytest.fixture

@@ -29,7 +29,6 @@ pytestmark = pytest.mark.django_db(transaction=True)
 
 SOURCES = [
     "celery",
-    "whizbang",
     "folder",
     pytest.param("rabbit", marks=pytest.mark.slow),
     pytest.param("sqs", marks=pytest.mark.slow),
@@ -138,7 +137,7 @@ def test_refused_redelivery_reopens_the_letter_with_the_reason(source, lea):
     recover_and_drain(letter, lea)
 
     assert (letter.recovery_status, letter.occurrence_count) == (RecoveryStatus.HELD, 1)
-    assert getattr(source, "queue", "work_rows") in letter.refusal
+    assert source.queue in letter.refusal
 
 
 @pytest.mark.parametrize("source", BROKERS, indirect=True)

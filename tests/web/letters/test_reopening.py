@@ -136,7 +136,7 @@ def test_letter_stays_recovered_without_the_action_and_a_reason(letter, operator
     "columns",
     [
         *({"source_table": name} for name in ("wh_inbox", "broker", "wh_outbox", "wh_perspective_events")),
-        {"source_table": "whizbang", "origin": {"is_read_only": True}, "destination": "wh_inbox"},
+        {"source_table": "billing", "origin": {"is_read_only": True}, "destination": "wh_inbox"},
         {"source_table": "billing", "origin": {"unrecoverable_reason": "Too large."}, "destination": None},
     ],
 )

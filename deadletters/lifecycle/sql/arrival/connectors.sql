@@ -140,8 +140,7 @@ END $$;
 --     is_new: the letter does not exist yet.
 --     keeps_message: a reopened letter also keeps its original headers and destination.
 --     token_id, token_cycle: the token by which the letter was matched, if any.
---     ends_recovery: the report proves that a recovery has failed. That is the recovery of token_id, or the letter's
---         latest recovery if there is no token.
+--     ends_recovery: the report proves that the recovery of token_id has failed.
 --     item_id, recovered_number: the run item that sent the message, and the occurrence that it was recovering.
 --     failed_at: the time of the failure according to the source. It becomes the letter's dead_lettered_at.
 --     reported_at: the time of the failure on the consumer's own clock. NULL in a broker's report, because a broker's
