@@ -33,6 +33,7 @@ from deadletters.management.subcommands import (
     triage,
 )
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError
+from queues.management.interrupts import explain_interrupt
 
 SUBCOMMAND_MODULES = (
     show,
@@ -56,7 +57,7 @@ SUBCOMMAND_MODULES = (
 class Command(BaseCommand):
     help = (
         "List, recover, triage, edit and purge dead letters. Changes are recorded in the audit log. "
-        "Exit status: 0 on success, 1 if any part failed, 2 for invalid arguments."
+        "Exit status: 0 on success, 1 if any part failed, 2 for invalid arguments, 130 after Ctrl-C."
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
@@ -67,7 +68,8 @@ class Command(BaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         context = Context(options=Namespace(**options), stdout=self.stdout, stderr=self.stderr)
         try:
-            exit_code = options["handler"](context)
+            with explain_interrupt():
+                exit_code = options["handler"](context)
         except BrokenPipeError:
             # The reader, such as `head`, has exited. Redirect stdout so that Python's final flush does not fail too.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

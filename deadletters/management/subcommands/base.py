@@ -17,6 +17,7 @@ from deadletters.common.text import escape_controls
 from deadletters.conf import conf
 from deadletters.reports.released import RELEASED
 from deadletters.triage.letters.queries.released import ReleasedMessages
+from queues.management.interrupts import explain_interrupt
 
 SUCCESS = 0
 FAILURE = 1
@@ -81,7 +82,7 @@ class Context:
         """Ask the user to confirm an action. With `--yes`, return without asking.
 
         Raises:
-            CommandError: The user declined, or cannot be asked because stdin is not a terminal.
+            CommandError: The user declined or pressed Ctrl-C, or cannot be asked because stdin is not a terminal.
         """
         if self.options.yes:
             return
@@ -89,8 +90,10 @@ class Context:
         question = conf().title_prefix + question
         if not sys.stdin.isatty():
             raise UsageError(f"{question} Pass --yes to confirm.")
-        self.write_message(f"{question} [y/N]")
-        if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        with explain_interrupt("The action was cancelled."):
+            self.write_message(f"{question} [y/N]")
+            answer = sys.stdin.readline()
+        if answer.strip().lower() not in ("y", "yes"):
             raise CommandError("Cancelled.")
 
 

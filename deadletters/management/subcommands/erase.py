@@ -18,6 +18,7 @@ from deadletters.erasure.services import CONFLICTS, erase_subject, preview_erasu
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, add_subcommand
 from deadletters.management.subcommands.options import add_comment_option
 from deadletters.triage.letters.services.changes import clean_reason
+from queues.management.interrupts import explain_interrupt
 
 
 def register(subparsers: Any) -> None:
@@ -50,7 +51,10 @@ def handle_erase(context: Context) -> int:
             # More letters may arrive after the preview. Passing `count` makes the erasure refuse to start in that case.
             # With `--yes`, nobody has confirmed a number, so there is none to check.
             count = None if options.yes else report.letters
-            with tqdm(total=report.letters, unit="letter", disable=None) as progress:
+            with (
+                explain_interrupt("The erasure may be incomplete. Repeat the command to finish it."),
+                tqdm(total=report.letters, unit="letter", disable=None) as progress,
+            ):
                 # Each call erases for a limited time. The state goes from "preview" through "running" to "finished".
                 while report.state != "finished":
                     # An earlier, interrupted erasure may have skipped the letters that the preview has found.

@@ -18,6 +18,7 @@ from deadletters.recovery import restores
 from deadletters.triage.groups.recount import recount
 from deadletters.triage.letters import search
 from queues.maintenance import runner
+from queues.management.interrupts import explain_interrupt
 from queues.workers.connections import MAX_RUN_SECONDS
 
 
@@ -54,7 +55,8 @@ def handle_reindex(context: Context) -> int:
     if not context.options.pending:
         log.record(actor=actor, action="reindex")
         search.clear_index()
-    indexed = search.update_index(context.options.seconds)
+    with explain_interrupt("Run again with --pending, or leave the remaining rows to the workers."):
+        indexed = search.update_index(context.options.seconds)
     has_more = search.has_stale_rows()
     context.write_result({"indexed": indexed, "has_more": has_more}, f"Indexed {indexed:,} rows.")
     if has_more:
@@ -83,8 +85,9 @@ def handle_after_restore(context: Context) -> int:
         return SUCCESS
     # Check the permission for all sources first. Otherwise a user could import letters, but not hold them.
     log.authorize(context.user, permissions.TRIAGE)
-    is_import_complete = _import_kept_messages(context)
-    held, stopped, cancellation = restores.hold_backup(user=context.user, reason=context.options.comment)
+    with explain_interrupt("Some letters may not be held yet. Repeat this command before you start a worker."):
+        is_import_complete = _import_kept_messages(context)
+        held, stopped, cancellation = restores.hold_backup(user=context.user, reason=context.options.comment)
     text = f"Held {held:,} letter(s) and stopped {stopped:,} run(s). {cancellation.describe()}".strip()
     context.write_result({"held": held, "stopped": stopped, **cancellation.as_json()}, text)
     context.write_message(

@@ -55,6 +55,7 @@ from deadletters.triage.letters.actions import ACTIONS
 from deadletters.triage.letters.services import recover
 from deadletters.triage.letters.services.edit import get_draft
 from deadletters.triage.letters.tasks import CallChoice
+from queues.management.interrupts import explain_interrupt
 from queues.masking.text import mask_subject, mask_text
 
 NOT_ACKNOWLEDGED = "Nothing was sent. Pass --acknowledge-warnings to recover letters that have warnings."
@@ -125,7 +126,11 @@ def _recover_letter(context: Context, letter_id: UUID) -> int:
     if recovery.is_sent:
         _write_notices(context, letter_id)
     if recovery.is_sent and context.options.wait:
-        return wait_for_letter(context, letter_id, prior_failures)
+        with explain_interrupt(
+            f"The recovery continues. Follow it with `dead_letters show {letter_id}`. "
+            f"While it is queued, `dead_letters hold {letter_id}` cancels it."
+        ):
+            return wait_for_letter(context, letter_id, prior_failures)
 
     outcome = str(recovery.result)
     actor = recovery.by or None
@@ -175,19 +180,20 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
         raise UsageError(f"{scope.describe()}: pass --yes to confirm the recovery.")
 
     run_id = services.prepare(user=context.user, scope=scope, reason=options.comment, destination=options.to or "")
-    # The snapshot is the run's list of letters. Once it is complete, the run is READY to be started.
-    run = wait_for_snapshot(context, run_id)
-    if run.state != RunState.READY:
-        write_run(context, run_id)
-        return FAILURE
+    with explain_interrupt(f"Nothing was sent. Discard the prepared run with `dead_letters runs stop {run_id}`."):
+        # The snapshot is the run's list of letters. Once it is complete, the run is READY to be started.
+        run = wait_for_snapshot(context, run_id)
+        if run.state != RunState.READY:
+            write_run(context, run_id)
+            return FAILURE
 
-    context.write_message("\n".join(_format_preview(run, plan)))
-    if patch:
-        # The permission to edit can be limited to some sources, and the run's sources are known only now.
-        if refusal := explain_refusal(context.user, permissions.EDIT_PAYLOAD, run.sources):
-            services.stop(user=context.user, run_id=run_id, reason="not permitted to edit")
-            raise SourceDenied(refusal)
-        context.write_message("\n".join(_format_patch_dry_run(patching.dry_run(run, patch))))
+        context.write_message("\n".join(_format_preview(run, plan)))
+        if patch:
+            # The permission to edit can be limited to some sources, and the run's sources are known only now.
+            if refusal := explain_refusal(context.user, permissions.EDIT_PAYLOAD, run.sources):
+                services.stop(user=context.user, run_id=run_id, reason="not permitted to edit")
+                raise SourceDenied(refusal)
+            context.write_message("\n".join(_format_patch_dry_run(patching.dry_run(run, patch))))
     if options.dry_run:
         services.stop(user=context.user, run_id=run_id, reason="dry run")
         if options.json:
@@ -208,7 +214,11 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
             acknowledge_warnings=True,  # `_confirm_or_stop` has dealt with the warnings.
         )
     if options.wait:
-        return wait_for_run(context, run_id)
+        with explain_interrupt(
+            f"The run continues. Follow it with `dead_letters runs show {run_id}`, "
+            f"or stop it with `dead_letters runs stop {run_id}`."
+        ):
+            return wait_for_run(context, run_id)
     write_run(context, run_id)
     return SUCCESS
 

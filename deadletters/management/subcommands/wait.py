@@ -1,12 +1,11 @@
 """Polling loops with which the `recover` subcommand waits for a run or a letter.
 
 `wait_for_snapshot` waits until a new run has selected its letters. `wait_for_run` and `wait_for_letter`
-implement `--wait`. A timeout or Ctrl-C ends only the waiting, and the recovery continues.
+implement `--wait`. A timeout ends only the waiting, and the recovery continues.
 """
 
 import time
 from collections.abc import Iterator
-from contextlib import suppress
 from uuid import UUID
 
 from django.db import transaction
@@ -117,11 +116,10 @@ def _get_unsuccessful_outcome(letter: DeadLetter, prior_failures: int) -> str:
 
 
 def _poll(context: Context, timeout_seconds: float | None) -> Iterator[None]:
-    """Yield immediately, then every `POLL_SECONDS` until the timeout or Ctrl-C."""
+    """Yield immediately, then every `POLL_SECONDS` until the timeout."""
     deadline = time.monotonic() + (DEFAULT_TIMEOUT_SECONDS if timeout_seconds is None else timeout_seconds)
     yield
-    with suppress(KeyboardInterrupt):
-        while time.monotonic() < deadline:
-            time.sleep(POLL_SECONDS)
-            yield
+    while time.monotonic() < deadline:
+        time.sleep(POLL_SECONDS)
+        yield
     context.write_message("Stopped waiting. The operation continues in the background.")

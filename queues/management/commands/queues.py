@@ -7,6 +7,7 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandParser
 
+from queues.management.interrupts import explain_interrupt
 from queues.management.subcommands import dev, drain, rebuild, receive, send, stats
 
 SUBCOMMANDS: dict[str, type[BaseCommand]] = {
@@ -36,4 +37,5 @@ class Command(BaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         command = SUBCOMMANDS[options["subcommand"]]()
         command.stdout, command.stderr, command.style = self.stdout, self.stderr, self.style
-        command.handle(*args, **options)
+        with explain_interrupt():
+            command.handle(*args, **options)

@@ -25,6 +25,7 @@ from queues.core.registry import registry
 from queues.core.sources import PERSPECTIVES, Queue
 from queues.drainer import drain
 from queues.drainer.threads import close_threads
+from queues.management.interrupts import explain_interrupt
 from queues.masking.text import mask_text
 from queues.models import DeadEvent, Perspective, Stage, StoredEvent
 from queues.perspectives import catch_up, rebuild, subscribe
@@ -85,7 +86,8 @@ class Command(BaseCommand):
             self.stdout.write("The perspective is catching up. Nothing is reset.")
         elif not self._should_resume(perspective):
             self._reset()
-        self._catch_up()
+        with explain_interrupt("Running workers apply the remaining events. The Queues page shows their progress."):
+            self._catch_up()
 
     def _reset(self) -> None:
         try:

@@ -15,6 +15,7 @@ from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
 from queues.core.messages import NewMessage, parse_line
 from queues.inbox import send_many
+from queues.management.interrupts import explain_interrupt
 
 BATCH_SIZE = 200
 
@@ -30,7 +31,10 @@ class Command(BaseCommand):
         path = options["file"]
         stored = duplicates = self.rejected = 0
         try:
-            with nullcontext(sys.stdin.buffer) if path == "-" else Path(path).open("rb") as file:
+            with (
+                explain_interrupt("Some lines may have been stored, so sending them again can repeat their messages."),
+                nullcontext(sys.stdin.buffer) if path == "-" else Path(path).open("rb") as file,
+            ):
                 messages = self._parse_messages(file)
                 while batch := list(islice(messages, BATCH_SIZE)):
                     with transaction.atomic():

@@ -225,16 +225,57 @@ def test_wait_times_out(fail_messages, monkeypatch):
     assert "Stopped waiting" in result.err
 
 
-def test_interrupt_leaves_run_active(fail_messages, monkeypatch):
+def interrupt(*_args, **_kwargs):
+    raise KeyboardInterrupt
+
+
+@pytest.mark.parametrize("step", ["time.sleep", "deadletters.management.subcommands.wait.get_wait"])
+def test_interrupted_wait_leaves_the_run_active_and_says_how_to_stop_it(fail_messages, flaky, monkeypatch, step):
     fail_messages(2)
+    flaky["broken"].clear()
+    monkeypatch.setattr(step, interrupt)
 
-    def interrupt(_):
-        raise KeyboardInterrupt
-
-    monkeypatch.setattr(time, "sleep", interrupt)
     result = run("recover", "--everything", "--yes", "--wait")
-    assert (result.code, "Stopped waiting" in result.err) == (1, True)
-    assert RecoveryRun.objects.get().state == "ready"
+
+    assert result.code == 130
+    assert f"runs stop {RecoveryRun.objects.get().pk}" in result.err.splitlines()[-1]
+    dispatch_runs(AMPLE_SECONDS)
+    drain()
+    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED).exists()
+
+
+@pytest.mark.parametrize("step", ["time.sleep", "deadletters.management.subcommands.wait.get_letter"])
+def test_interrupted_wait_leaves_the_letter_recovering(fail_messages, monkeypatch, step):
+    (letter,) = fail_messages(1)
+    monkeypatch.setattr(step, interrupt)
+
+    result = run("recover", letter.pk, "--wait")
+
+    assert result.code == 130
+    (line,) = result.err.splitlines()
+    assert f"show {letter.pk}" in line
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERING
+
+
+def test_interrupted_preview_sends_nothing_and_names_the_run(fail_messages, monkeypatch):
+    fail_messages(2)
+    monkeypatch.setattr("deadletters.management.subcommands.recover.build_preview", interrupt)
+
+    result = run("recover", "--everything", "--yes", "--wait")
+
+    assert result.code == 130
+    assert f"runs stop {RecoveryRun.objects.get().pk}" in result.err
+    assert "continues" not in result.err
+    dispatch_runs(AMPLE_SECONDS)
+    assert not DeadLetter.objects.exclude(recovery_status=RecoveryStatus.PENDING).exists()
+
+
+def test_interrupted_confirmation_stops_the_run(fail_messages, monkeypatch):
+    fail_messages(2)
+    monkeypatch.setattr(sys, "stdin", SimpleNamespace(isatty=lambda: True, readline=interrupt))
+
+    assert run("recover", "--everything").code == 130
+    assert RecoveryRun.objects.get().state == "stopped"
 
 
 def start_run(**options):

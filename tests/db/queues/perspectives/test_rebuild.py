@@ -84,6 +84,22 @@ def test_rebuild_repairs_every_stream(ledger, sql):
     assert ledger.versions("a") == ledger.versions("b") == [1, 2, 3]
 
 
+def test_workers_finish_an_interrupted_rebuild(ledger, monkeypatch):
+    def interrupt(*_args, **_kwargs):
+        raise KeyboardInterrupt
+
+    ledger.populate("a")
+    monkeypatch.setattr("queues.management.subcommands.rebuild.drain", interrupt)
+
+    with pytest.raises(CommandError, match="workers") as error:
+        run_rebuild()
+
+    assert error.value.returncode == 130
+    assert ledger.versions() == []
+    drain(PERSPECTIVES)
+    assert ledger.versions() == [1, 2, 3]
+
+
 def test_stream_option_leaves_other_streams_alone(ledger, sql, monkeypatch):
     monkeypatch.setattr("queues.store.events.PAGE_SIZE", 2)
     ledger.populate("a", "b")
