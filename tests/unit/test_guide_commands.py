@@ -47,7 +47,7 @@ def run_block(request, tmp_path):
         ("deploy.md", "Upgrade", 4),
         ("scale.md", "Move", 3),
         ("upgrade.md", "Upgrade", 6),
-        ("upgrade.md", "Upgrade the containers", 3),
+        ("upgrade.md", "Upgrade the containers", 4),
         ("upgrade.md", "Upgrade a client", 3),
         ("upgrade.md", "Upgrade the servers", 3),
         ("backup.md", "After a restore", 2),
@@ -61,3 +61,14 @@ def test_nothing_runs_after_a_failed_step(run_block, page, title, steps):
     for step in range(1, steps + 1):
         status, calls = run_block(block, failing_step=step)
         assert (status, len(calls)) == (1, step)
+
+
+@pytest.mark.parametrize(
+    ("page", "title", "options"),
+    [
+        ("deploy.md", "Upgrade", "--upgrade --upgrade-strategy eager"),
+        ("upgrade.md", "Upgrade the containers", "build --pull --no-cache"),
+    ],
+)
+def test_upgrade_of_the_stand_alone_product_includes_its_dependencies(page, title, options):
+    assert options in read_guide_block(title, page)
