@@ -69,6 +69,22 @@ jobs:
       - name: Run the step
         run: .ci/run ${{ env.GATE_OPTION }} ${{ matrix.step }}
 
+  # This needs the internet, so it is not a step of .ci/run. The gate does not wait for it, because a new advisory would
+  # block every unrelated change.
+  audit:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    strategy:
+      fail-fast: false
+      matrix:
+        lock: [requirements-run.lock, requirements.lock]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Check the locked packages for known vulnerabilities
+        run: pipx run pip-audit==2.10.1 --strict --require-hashes --disable-pip --requirement ${{ matrix.lock }}
+
   # This is the check for a branch protection rule. It always runs, because GitHub counts a skipped job as passed.
   gate:
     needs: step
