@@ -53,6 +53,8 @@ def dashboard_page(view: View[P]) -> View[P]:
 
     A project that installs the dashboard therefore needs no middleware for these. If the project does use the CSP
     middleware of Django or django-csp, that middleware leaves the header unchanged.
+
+    The header `X-Dashboard` lets `request-errors.js` tell the response from that of a login page or a proxy.
     """
 
     @wraps(view)
@@ -61,6 +63,7 @@ def dashboard_page(view: View[P]) -> View[P]:
         language = get_page_language()
         with translation.override(language):
             response = view(request, *args, **kwargs)
+        response["X-Dashboard"] = "true"
         response.setdefault("Content-Language", language or "en")
         if conf().send_content_security_policy:
             static_host = urlsplit(static("deadletters/img/favicon.svg")).netloc  # Empty unless a CDN serves the files.

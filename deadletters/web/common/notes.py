@@ -3,6 +3,8 @@
 from typing import Any
 
 from django import forms
+from django.http import HttpResponse
+from django_htmx.http import trigger_client_event
 
 from deadletters.triage.letters.services.notes import clean_note
 
@@ -24,3 +26,8 @@ class NoteForm(forms.Form):
     def get_error_context(self) -> dict[str, Any]:
         """Return the context with which `components/notes.html` shows a rejected text and its error."""
         return {"note_error": str(self.errors["text"][0]), "note_text": self.data.get("text", "")}
+
+
+def confirm_note_saved(response: HttpResponse) -> HttpResponse:
+    """Make an htmx response tell `drafts.js` that the note is stored, so that it can delete its draft."""
+    return trigger_client_event(response, "note-saved")

@@ -51,6 +51,7 @@ from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import report_cancellation, wants_fragment
+from deadletters.web.common.notes import confirm_note_saved
 from deadletters.web.common.params import allow_params, one_of
 from deadletters.web.common.polling import skip_unchanged
 from deadletters.web.common.sources import add_source, check_source_param, get_source_filter
@@ -145,7 +146,8 @@ def add_note(request: HttpRequest, group_id: UUID) -> HttpResponse:
     status = HTTPStatus.UNPROCESSABLE_ENTITY if errors else HTTPStatus.OK
     if wants_fragment(request):
         context = _get_notes_context(request, group) | errors
-        return render(request, "deadletters/components/notes.html", context, status=status)
+        response = render(request, "deadletters/components/notes.html", context, status=status)
+        return response if errors else confirm_note_saved(response)
     if errors:
         return _render_page(request, group, status=status, **errors)
     messages.success(request, _("Note added."))

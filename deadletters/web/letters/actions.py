@@ -27,7 +27,7 @@ from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.forms import NoteCheckingForm
 from deadletters.web.common.http import wants_fragment
-from deadletters.web.common.notes import NoteForm
+from deadletters.web.common.notes import NoteForm, confirm_note_saved
 from deadletters.web.common.users import get_owner_warning
 from deadletters.web.letters.action_forms import RecoverForm, TriageActionForm
 from deadletters.web.letters.detail import (
@@ -136,7 +136,7 @@ def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     if request.POST.get("hold"):
         return _hold_after_note(request, letter)
     if wants_fragment(request):
-        return _render_added_note(request, letter, note)
+        return confirm_note_saved(_render_added_note(request, letter, note))
     messages.success(request, _("Note added."))
     return redirect_to_letter(request, letter.pk)
 
@@ -178,7 +178,7 @@ def _hold_after_note(request: HttpRequest, letter: DeadLetter) -> HttpResponse:
         messages.success(request, f"{_('Note added.')} {outcome}")
     response = redirect_to_letter(request, letter.pk)
     if wants_fragment(request):
-        return HttpResponseClientRedirect(response["Location"])
+        return confirm_note_saved(HttpResponseClientRedirect(response["Location"]))
     return response
 
 

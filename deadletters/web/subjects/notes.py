@@ -13,7 +13,7 @@ from deadletters.triage.letters import services
 from deadletters.triage.letters.services.notes import authorize_subject_note
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
-from deadletters.web.common.notes import NoteForm
+from deadletters.web.common.notes import NoteForm, confirm_note_saved
 from deadletters.web.subjects.detail import get_notes_context, get_page_context
 from deadletters.web.subjects.params import build_subject_url, get_subject_or_404
 
@@ -33,7 +33,7 @@ def add_note(request: HttpRequest) -> HttpResponse:
 
     if wants_fragment(request):
         context = get_notes_context(request, subject_type, subject_id)
-        return render(request, "deadletters/components/notes.html", context)
+        return confirm_note_saved(render(request, "deadletters/components/notes.html", context))
     messages.success(request, _("Note added."))
     return redirect(build_subject_url("subject_detail", subject_type, subject_id))
 

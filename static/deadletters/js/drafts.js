@@ -9,11 +9,12 @@
   const NOTE_PREFIX = `${PREFIX}note:`;
   const PAGE_PREFIX = `${PREFIX}page:`;
   const DRAFT_FIELDS = "input:not([type=hidden], [type=password], [type=submit], [readonly]), textarea:not([readonly]), select";
-  const REJECTED_STATUSES = [403, 413]; // error pages that do not redisplay the form
+  const FORM_ERROR_STATUSES = [409, 422]; // the only error pages that redisplay the form
 
   const userId = document.body.dataset.userId ?? "";
   const loadedAt = Date.now();
   let shouldRestore = false; // set when a submission fails without returning the form
+  let isSubmitted = false; // set when the page is left by submitting a form
 
   // Storage can be disabled or full. The page then works without drafts.
   function tryStorage(operation) {
@@ -45,22 +46,15 @@
 
   const actionPath = (form) => new URL(form.getAttribute("action") ?? "", location).pathname;
   const postForms = () => [...document.querySelectorAll("main form[method=post]:not([data-sign-in])")];
-  const formsWithAction = (path) => postForms().filter((form) => actionPath(form) === path);
-  const fieldsNamed = (form, name) => [...form.elements].filter((field) => field.name === name && field.matches(DRAFT_FIELDS));
+  const formFields = () => postForms().flatMap((form) => [...form.elements]);
   const isCheckable = (field) => field.type === "checkbox" || field.type === "radio";
   // Payload editors carry data-no-draft, because a purge cannot reach the browser's storage.
   const shouldSave = (field) => field.name && field.matches(DRAFT_FIELDS) && !field.matches("[data-select-row], [data-draft], [data-no-draft]");
 
-  function serializeField(form, field) {
-    const path = actionPath(form);
-    const value = isCheckable(field) ? field.checked : field.value;
-    return { path, form: formsWithAction(path).indexOf(form), name: field.name, nth: fieldsNamed(form, field.name).indexOf(field), value };
-  }
-
-  const findField = ({ path, form, name, nth }) => {
-    const formElement = formsWithAction(path)[form];
-    return formElement && fieldsNamed(formElement, name)[nth];
-  };
+  // Forms and choices can move, so a field is never identified by its position. The ID of a radio button is a position.
+  const fieldKey = (field) => [actionPath(field.form), field.type === "radio" ? `${field.name}=${field.value}` : field.id || field.name].join(" ");
+  const serializeField = (field) => ({ key: fieldKey(field), value: isCheckable(field) ? field.checked : field.value });
+  const findField = ({ key }) => formFields().find((field) => field.matches(DRAFT_FIELDS) && fieldKey(field) === key);
 
   function expandAncestors(field) {
     for (let details = field.closest("details"); details; details = details.parentElement.closest("details")) details.open = true;
@@ -82,31 +76,33 @@
 
   // Page drafts
 
-  const pageKey = PAGE_PREFIX + location.pathname;
+  // The query string decides which rows a page lists, and htmx can change it.
+  const pageKey = (url = location.href) => PAGE_PREFIX + url.split("#")[0];
 
   function savePage() {
-    const fields = postForms().flatMap((form) => [...form.elements].filter((field) => shouldSave(field) && isEdited(field)).map((field) => serializeField(form, field)));
+    const fields = formFields().filter((field) => shouldSave(field) && isEdited(field)).map(serializeField);
     const selection = captureSelection();
-    if (fields.length || selection.ids.length) writeDraft(pageKey, { fields, selection, shouldRestore });
+    if (fields.length || selection.ids.length) writeDraft(pageKey(), { fields, selection, shouldRestore, isSubmitted });
   }
 
   // A draft is saved whenever a page is left, but restored only after a failure or a history navigation.
-  function markDraftsForRestore() {
+  function markDraftsForRestore(predicate = () => true) {
     for (const key of draftKeys()) {
       const draft = readDraft(key);
-      if (key.startsWith(PAGE_PREFIX) && draft) tryStorage(() => sessionStorage.setItem(key, JSON.stringify({ ...draft, shouldRestore: true })));
+      if (!key.startsWith(PAGE_PREFIX) || !draft || !predicate(draft, key)) continue;
+      tryStorage(() => sessionStorage.setItem(key, JSON.stringify({ ...draft, shouldRestore: true })));
     }
   }
 
   function restorePage() {
-    const draft = readDraft(pageKey);
+    const draft = readDraft(pageKey());
     if (!draft?.shouldRestore) return;
-    const editedBefore = postForms().flatMap((form) => [...form.elements]).filter(isEdited).length;
+    const editedBefore = formFields().filter(isEdited).length;
     const pending = draft.fields.filter((field) => !restoreField(field));
     if (draft.selection?.ids.length) restoreSelection(draft.selection);
-    tryStorage(() => sessionStorage.removeItem(pageKey));
-    if (pending.length) writeDraft(pageKey, { ...draft, fields: pending, selection: null });
-    const editedAfter = postForms().flatMap((form) => [...form.elements]).filter(isEdited).length;
+    tryStorage(() => sessionStorage.removeItem(pageKey()));
+    if (pending.length) writeDraft(pageKey(), { ...draft, fields: pending, selection: null });
+    const editedAfter = formFields().filter(isEdited).length;
     if (editedAfter > editedBefore) toast(strings.draftRestored, { sticky: true });
   }
 
@@ -117,8 +113,11 @@
     if (signIn && !signIn.dataset.signIn) signOut();
     if (!userId) return markDraftsForRestore();
     deleteDrafts((draft) => draft?.userId !== userId || draft.savedAt < signedOutAt());
-    if (REJECTED_STATUSES.includes(status) || status >= 500) markDraftsForRestore();
-    if (navigation?.type === "back_forward" && readDraft(pageKey)) markDraftsForRestore();
+    if (status >= 400 && !FORM_ERROR_STATUSES.includes(status)) markDraftsForRestore();
+    if (navigation?.type === "back_forward" && readDraft(pageKey())) markDraftsForRestore();
+    // A submitted form has arrived only if this page answers it. Otherwise another page did, such as a project's login page.
+    const answeredKey = navigation?.type === "reload" ? null : pageKey(document.referrer);
+    markDraftsForRestore((draft, key) => draft.isSubmitted && key !== answeredKey);
     restorePage();
     deleteDrafts((draft, key) => key.startsWith(PAGE_PREFIX) && !draft.shouldRestore);
   }
@@ -127,13 +126,14 @@
 
   const noteKey = (textarea) => NOTE_PREFIX + textarea.dataset.draft;
 
-  // The note may have been saved even though the response was lost.
-  const isSaved = (text) => [...document.querySelectorAll(".notes .text")].some((note) => note.textContent === text.trim());
+  const deleteNoteDraft = (textarea) => tryStorage(() => sessionStorage.removeItem(noteKey(textarea)));
+  const countNotes = (text) => [...document.querySelectorAll(".notes .text")].filter((note) => note.textContent === text.trim()).length;
 
   function restoreNotes() {
     for (const textarea of document.querySelectorAll("[data-draft]")) {
-      const text = readDraft(noteKey(textarea))?.text ?? "";
-      if (isSaved(text)) tryStorage(() => sessionStorage.removeItem(noteKey(textarea)));
+      const { text = "", countAtSubmit = Infinity } = readDraft(noteKey(textarea)) ?? {};
+      // The note may have been saved even though the response was lost. An older note with the same text is no proof.
+      if (countNotes(text) > countAtSubmit) deleteNoteDraft(textarea);
       else if (!textarea.value) textarea.value = text;
     }
   }
@@ -142,25 +142,47 @@
     if (event.target.dataset?.draft) writeDraft(noteKey(event.target), { text: event.target.value });
   });
 
-  // Delete the draft before the swap, or the new textarea would be filled with the note that was just saved.
-  document.addEventListener("htmx:beforeSwap", (event) => {
-    const { isError, requestConfig, xhr } = event.detail;
-    if (isError || xhr.status >= 300 || !requestConfig.elt.matches("form[method=post]")) return;
-    for (const textarea of requestConfig.elt.querySelectorAll("[data-draft]")) tryStorage(() => sessionStorage.removeItem(noteKey(textarea)));
+  document.addEventListener("submit", ({ target }) => {
+    for (const textarea of target.querySelectorAll("[data-draft]")) {
+      writeDraft(noteKey(textarea), { text: textarea.value, countAtSubmit: countNotes(textarea.value) });
+    }
+  });
+
+  // Requests
+
+  const sentValues = new WeakMap();
+  const hasChangedSinceSent = (field) => sentValues.has(field) && sentValues.get(field) !== field.value;
+  let unsentFields = []; // the input that the current swap would discard
+
+  document.addEventListener("htmx:beforeSend", ({ detail }) => {
+    if (detail.elt.matches("form[method=post]")) for (const field of detail.elt.querySelectorAll(DRAFT_FIELDS)) sentValues.set(field, field.value);
+  });
+
+  // The server triggers this event. It comes before the swap, which would fill the new textarea with the draft.
+  document.addEventListener("note-saved", ({ target }) => {
+    for (const textarea of target.querySelectorAll("[data-draft]")) if (!hasChangedSinceSent(textarea)) deleteNoteDraft(textarea);
+  });
+
+  document.addEventListener("htmx:beforeSwap", ({ detail }) => {
+    unsentFields = [...(detail.requestConfig.elt.elements ?? [])].filter(hasChangedSinceSent).map(serializeField);
   });
 
   document.addEventListener("htmx:beforeOnLoad", ({ detail }) => {
     if (detail.xhr?.getResponseHeader("HX-Redirect")) shouldRestore = true;
   });
-  document.addEventListener("htmx:responseError", ({ detail }) => {
-    if (REJECTED_STATUSES.includes(detail.xhr.status)) shouldRestore = true;
+  document.addEventListener("htmx:afterRequest", ({ detail: { requestConfig, successful } }) => {
+    if (!successful && requestConfig?.verb === "post" && requestConfig.elt.isConnected) shouldRestore = true;
   });
   document.addEventListener("htmx:afterSwap", () => {
+    for (const field of unsentFields.splice(0)) restoreField(field);
     restoreNotes();
     restorePage();
   });
   document.addEventListener("submit", (event) => {
     if (event.target.matches("[data-sign-out]")) signOut();
+    if (event.defaultPrevented || !event.target.matches("[method=post]")) return;
+    isSubmitted = true;
+    shouldRestore = false; // the answer to this submission decides
   });
   addEventListener("storage", (event) => {
     if (event.key === SIGNED_OUT_KEY) deleteDrafts();

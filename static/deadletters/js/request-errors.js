@@ -53,14 +53,19 @@
 
   document.addEventListener("htmx:beforeRequest", (event) => clearError(event.detail.elt));
 
+  // A login page or a proxy can answer with any status and any content.
+  const isFromDashboard = (xhr) => xhr.getResponseHeader("X-Dashboard") !== null;
+
   // Never swap a full page or plain text into the place of a fragment.
-  const isFragment = (xhr) => xhr.responseText === "" || (contentType(xhr).startsWith("text/html") && !isFullPage(xhr.responseText));
+  const isFragment = (xhr) =>
+    isFromDashboard(xhr) && (xhr.responseText === "" || (contentType(xhr).startsWith("text/html") && !isFullPage(xhr.responseText)));
 
   // The poll of components/poll.html asks for a full page, and selects its parts.
   const isPolledPage = ({ requestConfig, xhr }) => requestConfig.elt.id === "page-poll" && xhr.getResponseHeader("X-Version");
 
   document.addEventListener("htmx:beforeSwap", (event) => {
-    if (!event.detail.shouldSwap || isFragment(event.detail.xhr) || isPolledPage(event.detail)) return;
+    const { shouldSwap, xhr } = event.detail;
+    if (isFromDashboard(xhr) && (!shouldSwap || isFragment(xhr) || isPolledPage(event.detail))) return;
     event.detail.shouldSwap = false;
     event.detail.isError = true;
   });
