@@ -37,7 +37,7 @@ class SourceLimitForm(OptimisticLockForm):
     )
     sources = forms.MultipleChoiceField(
         required=False,
-        widget=forms.CheckboxSelectMultiple,
+        widget=forms.CheckboxSelectMultiple(attrs={"autocomplete": "off"}),
         help_text="The group's permissions apply only to these sources, or to none. Viewing is never limited.",
     )
 

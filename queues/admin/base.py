@@ -8,7 +8,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
 from typing import TYPE_CHECKING, Any
 
+from django import forms
 from django.contrib import admin
+from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
 from django.contrib.admin.utils import display_for_value
 from django.contrib.admin.views.main import ChangeList
 from django.contrib.auth import get_permission_codename
@@ -17,6 +19,7 @@ from django.db.models import BooleanField, CharField, Model, Q, QuerySet, TextFi
 from django.http import HttpRequest
 from django.template.loader import render_to_string
 from django.utils.safestring import SafeString
+from django.utils.translation import gettext as _
 
 from queues.admin.changelist import BoundedChangeList, CappedPaginator
 from queues.admin.texts import HELP_TEXTS, LABELS
@@ -95,6 +98,11 @@ class ReadOnlyAdmin(_Admin):
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[ChangeList]:
         return BoundedChangeList
+
+    def action_checkbox(self, obj: Any) -> SafeString:
+        """Render a row's checkbox, which the browser must not restore: it would do so by position, not by value."""
+        attrs = {"class": "action-select", "autocomplete": "off", "aria-label": _("Select %(row)s") % {"row": obj}}
+        return forms.CheckboxInput(attrs, check_test=lambda _value: False).render(ACTION_CHECKBOX_NAME, str(obj.pk))
 
     def get_object(self, request: HttpRequest, object_id: str, from_field: str | None = None) -> Any:
         if row := super().get_object(request, object_id, from_field):

@@ -260,7 +260,9 @@ class UnmergeForm(GroupActionForm):
     name = "unmerge"
     success_message = _("Group unmerged.")
 
-    merged_id = forms.TypedChoiceField(label=_("Restore as a separate group"), coerce=UUID, widget=forms.RadioSelect)
+    merged_id = forms.TypedChoiceField(
+        label=_("Restore as a separate group"), coerce=UUID, widget=forms.RadioSelect(attrs={"autocomplete": "off"})
+    )
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -331,7 +333,7 @@ class MergeForm(ActionForm):
         label=_("Group to keep"),
         help_text=_("It keeps its title and receives the letters and notes of the others."),
         coerce=UUID,
-        widget=forms.RadioSelect,
+        widget=forms.RadioSelect(attrs={"autocomplete": "off"}),
     )
     reason = ReasonField()
 

@@ -48,7 +48,7 @@ class SubjectRuleForm(ActionForm):
 
     expression = forms.ChoiceField(
         label=_("Field"),
-        widget=forms.RadioSelect,
+        widget=forms.RadioSelect(attrs={"autocomplete": "off"}),
         help_text=_("Masked values are not listed, and never become subjects."),
         error_messages={"invalid_choice": _("Choose one of this letter's fields.")},
     )

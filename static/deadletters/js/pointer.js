@@ -2,16 +2,17 @@
 "use strict";
 {
   const main = document.getElementById("main");
-  const rowsOf = (element) => (element.matches("[data-row]") ? [element] : [...element.querySelectorAll("[data-row]")]);
+  const ROW = ":is([data-row], tr:has(button), li:has(button), .queue-pause)";
+  const rowsOf = (element) => (element.matches(ROW) ? [element] : [...element.querySelectorAll(ROW)]);
   const rowKey = (row) => row?.id || row?.querySelector("a")?.getAttribute("href");
   // On a touch screen, :hover stays on the element that was tapped last.
-  const pointedRow = () => (matchMedia("(hover: hover)").matches ? document.querySelector("[data-row]:hover") : null);
+  const pointedRow = () => (matchMedia("(hover: hover)").matches ? document.querySelector(`${ROW}:hover`) : null);
 
   // Return true if another row, or none, would take the place of the row under the pointer.
   function displacesRow({ current, next }) {
     const row = pointedRow();
     const index = rowsOf(current).indexOf(row);
-    return index >= 0 && rowKey([...next.querySelectorAll("[data-row]"), next][index]) !== rowKey(row);
+    return index >= 0 && rowKey([...next.querySelectorAll(ROW), next][index]) !== rowKey(row);
   }
 
   // Call this before a swap. If the content above the row changes its height, scroll by the difference.

@@ -17,9 +17,12 @@ from queues.models import (
     InboxMessage,
     OutboxMessage,
     PerspectiveEvent,
+    SourcePause,
     StoredEvent,
 )
 from tests.support.admin_rows import ADMIN_MODELS, admin_url, execute_sql
+from tests.support.html import select_one
+from tests.support.queued import create_pause
 
 pytestmark = pytest.mark.django_db
 
@@ -156,3 +159,13 @@ def test_url_parameters_cannot_force_full_count_or_sort(admin_client, query, mon
     assert all("LIMIT" in statement or '"dead_letter_id" IN (' in statement for statement in letter_queries)
     orders = [re.search(r"ORDER BY 1?\d? ?(.*) LIMIT", statement) for statement in letter_queries]
     assert not any(match and "message_type" in match[1] for match in orders)
+
+
+def test_browser_does_not_restore_a_rows_checkbox(admin_client):
+    pause = create_pause()
+
+    checkbox = select_one(admin_client.get(admin_url(SourcePause, "changelist")), "input.action-select")
+
+    assert (checkbox["name"], checkbox["value"]) == ("_selected_action", str(pause.pk))
+    assert checkbox["autocomplete"] == "off"
+    assert not checkbox.has_attr("checked")

@@ -40,6 +40,14 @@ def test_forms_and_links_work_without_javascript():
                 assert "href=" in attributes, name
 
 
+def test_browser_does_not_restore_checkboxes_or_radio_buttons():
+    """After Back or a reload, browsers restore them by position, when another row may be in that position."""
+    for name, source in TEMPLATES.items():
+        for tag, attributes in START_TAG.findall(source):
+            if tag == "input" and re.search(r'type="(checkbox|radio)"', attributes):
+                assert 'autocomplete="off"' in attributes, name
+
+
 def test_all_text_is_marked_for_translation():
     for name, source in TEMPLATES.items():
         if "styleguide" in name:
