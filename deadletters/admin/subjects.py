@@ -5,15 +5,21 @@ from typing import Any
 
 from django import forms
 from django.contrib import admin
+from django.http import HttpRequest
 
 from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.forms import OptimisticLockForm
 from deadletters.contents.subjects.fields import preview_rule
+from deadletters.contents.subjects.holds import relies_on_rules
 from deadletters.models import SubjectRule
 from deadletters.triage.letters.queries.sources import get_source_choices
 
 PREVIEW_BUTTON = "_preview"
 """Name of the "Preview" submit button."""
+NEEDED_BY_HOLD = (
+    "A legal hold on a subject of this type needs this rule to recognize masked IDs. Lift the hold first, or add"
+    " another rule instead."
+)
 
 
 class SubjectRuleForm(OptimisticLockForm):
@@ -32,6 +38,13 @@ class SubjectRuleForm(OptimisticLockForm):
         if isinstance(field := self.fields.get("source"), forms.ChoiceField):  # A read-only page has no fields.
             field.choices = get_source_choices(self.instance.source)
 
+    def clean(self) -> None:
+        super().clean()
+        # The instance still has its stored values.
+        is_changed = bool(self.instance.pk and set(self.changed_data) - {"row_digest"})
+        if is_changed and relies_on_rules(self.instance.subject_type):
+            self.add_error(None, forms.ValidationError(NEEDED_BY_HOLD, code="legal_hold"))
+
     def is_valid(self) -> bool:
         is_valid = super().is_valid()
         if is_valid and PREVIEW_BUTTON in self.data:
@@ -49,3 +62,9 @@ class SubjectRuleAdmin(AuditedAdmin):
 
     def get_sources(self, obj: SubjectRule) -> list[str] | None:
         return obj.sources
+
+    def get_deleted_objects(self, objs: Any, request: HttpRequest) -> Any:
+        """List the rules that a legal hold needs as protected, so that the admin refuses to delete them."""
+        deleted, counts, missing_permissions, protected = super().get_deleted_objects(objs, request)
+        needed = [f"{rule}. {NEEDED_BY_HOLD}" for rule in objs if relies_on_rules(rule.subject_type)]
+        return deleted, counts, missing_permissions, [*protected, *needed]

@@ -1,11 +1,12 @@
 """Evaluate a subject rule's JMESPath expression, such as `arguments.order_id`, on a letter.
 
 `read_document` builds the dictionary that an expression searches, and `evaluate` turns the result into subjects. Masked
-values are removed from that dictionary, so an expression cannot derive a subject from a secret.
+values are removed from that dictionary, so an expression cannot derive a subject from a secret. Only the check for
+legal holds sees those values, through `read_unmasked_document`.
 """
 
 import re
-from collections.abc import Mapping, Set
+from collections.abc import Callable, Mapping, Set
 from contextlib import suppress
 from decimal import MAX_PREC, Context, Decimal
 from functools import lru_cache
@@ -18,10 +19,11 @@ from jmespath import functions
 
 from deadletters.common.calls import name_arguments
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Subject
-from deadletters.common.json_text import RawJSON
+from deadletters.common.json_text import Gap, JSONObject, RawJSON
 from deadletters.common.text import excerpt
 from deadletters.contents.payloads.letters import MaskedLetter
 from deadletters.models import SubjectRule
+from queues.masking.documents import Masked
 from queues.masking.text import MASK, mask_subject
 
 MAX_JOINED_LENGTH = 10_000
@@ -64,7 +66,16 @@ def read_document(view: MaskedLetter, keys: Set[str] | None = None) -> dict[str,
     It has "body" (the payload) and "arguments" (a task's arguments by name). Depending on the letter, it also has
     "args", "kwargs", "headers" and "properties". Pass the result of `list_keys` as `keys` to skip unused metadata.
     """
-    payload = _drop_masked(view.payload.value)
+    return _build_document(view, keys, _drop_masked)
+
+
+def read_unmasked_document(view: MaskedLetter, keys: Set[str] | None = None) -> dict[str, Any]:
+    """Return the dictionary of `read_document` with the original values. Nothing from it may be stored or shown."""
+    return _build_document(view, keys, _restore_masked)
+
+
+def _build_document(view: MaskedLetter, keys: Set[str] | None, convert: Callable[[Any], Any]) -> dict[str, Any]:
+    payload = convert(view.payload.value)
     document = {"arguments": _unwrap(name_arguments(payload, view.parameters))}
     match payload:
         case [args, dict(kwargs), _] | {"args": args, "kwargs": kwargs}:  # Celery's protocol 2 or 1.
@@ -72,23 +83,27 @@ def read_document(view: MaskedLetter, keys: Set[str] | None = None) -> dict[str,
     document["body"] = payload
     for name in ("headers", "properties"):
         if (keys is None or name in keys) and (part := view.metadata.get(name)):
-            document[name] = _drop_masked(part.value)
+            document[name] = convert(part.value)
     return document
 
 
-def evaluate(rule: SubjectRule, document: Mapping[str, Any], limit: int = DEFAULT_LIMITS.subjects) -> list[Subject]:
-    """Return up to `limit` distinct subjects that a rule finds in a `document` from `read_document`."""
+def find_ids(rule: SubjectRule, document: Mapping[str, Any]) -> list[str]:
+    """Return the distinct IDs that a rule finds in a document, including those that must not be shown."""
     try:
         result = jmespath.search(rule.expression, document, _OPTIONS)
     except (TypeError, ValueError, ArithmeticError):  # Such as length() of a missing field. A retry would not help.
         return []
     values = result if isinstance(result, list) else [result]
-    ids = dict.fromkeys(excerpt(str(value), DEFAULT_LIMITS.subject) for value in values if is_id(value))
+    return list(dict.fromkeys(excerpt(str(value), DEFAULT_LIMITS.subject) for value in values if is_id(value)))
+
+
+def evaluate(rule: SubjectRule, document: Mapping[str, Any], limit: int = DEFAULT_LIMITS.subjects) -> list[Subject]:
+    """Return up to `limit` distinct subjects that a rule finds in a `document` from `read_document`."""
     # Drop IDs that would be masked. An expression can join harmless values into a secret, and a subject type such as
     # "password" marks its ID as a secret.
     subjects = (
         Subject(rule.subject_type, subject_id)
-        for subject_id in ids
+        for subject_id in find_ids(rule, document)
         if mask_subject(rule.subject_type, subject_id) == subject_id
     )
     return list(islice(subjects, limit))
@@ -111,15 +126,35 @@ def _drop_masked(value: Any) -> Any:
         case str() if MASK in value:
             return None
         case RawJSON():
-            try:
-                return int(value.text) if value.text.lstrip("-").isdigit() else _DECIMALS.create_decimal(value.text)
-            except (ValueError, ArithmeticError):
-                return None
+            return _parse_number(value)
         case dict():
             return {key: _drop_masked(item) for key, item in value.items() if MASK not in key}
         case list():
             return [_drop_masked(item) for item in value]
     return value
+
+
+def _restore_masked(value: Any) -> Any:
+    """Return a copy of masked JSON in which each masked key and value is the original again, and numbers are parsed."""
+    match value:
+        case Masked():
+            return _restore_masked(value.original)
+        case Gap():
+            return None
+        case RawJSON():
+            return _parse_number(value)
+        case dict() | JSONObject():
+            return {_restore_masked(key): _restore_masked(item) for key, item in dict(value).items()}
+        case list():
+            return [_restore_masked(item) for item in value]
+    return value
+
+
+def _parse_number(number: RawJSON) -> int | Decimal | None:
+    try:
+        return int(number.text) if number.text.lstrip("-").isdigit() else _DECIMALS.create_decimal(number.text)
+    except (ValueError, ArithmeticError):
+        return None
 
 
 def _unwrap(value: Any) -> Any:

@@ -44,6 +44,7 @@ class Finding:
         edited_version: The number of the payload's current version, or None if the payload was never edited.
         reset_at: When the letter's contents last changed. The finding is not saved if they have changed again since.
         rules: The rules that match the letter's source and type.
+        masked_subjects: The (type, ID) pairs that masking keeps out of `subjects`. Only legal holds may use them.
         was_unregistered: A worker did not know the task, so its positional string arguments may be masked.
         problem: Why subjects may be missing, or "".
     """
@@ -58,6 +59,7 @@ class Finding:
     reset_at: datetime | None
     rules: Sequence[SubjectRule] = ()
     subjects: list[Subject] = field(default_factory=list)
+    masked_subjects: set[tuple[str, str]] = field(default_factory=set, repr=False)
     was_unregistered: bool = False
     problem: str = ""
 
@@ -132,6 +134,7 @@ def _examine_letter(finding: Finding, letter: Any, max_cost: int) -> None:
         for version in _iter_versions(letter, finding):
             _run_rules(finding, version, max_cost)
     finding.subjects = list(dict.fromkeys(finding.subjects))
+    finding.masked_subjects -= {(subject.type, subject.id) for subject in finding.subjects}
     if finding.problem:
         log.warning("subject_rules_failed", dead_letter_id=str(finding.letter_id), error=finding.problem)
 
@@ -155,19 +158,22 @@ def _run_rules(finding: Finding, letter: Any, max_cost: int) -> None:
     keys = expressions.list_keys(*(rule.expression for rule in finding.rules))
     view = mask_letter(letter, keys)
     finding.was_unregistered = view.was_unregistered
-    document = None
+    documents = None
     for rule in finding.rules:
         if size * estimate_growth(rule.expression) > max_cost:
             finding.problem = "too expensive"
             continue
         try:
-            if document is None:
-                document = expressions.read_document(view, keys)
+            if documents is None:
+                documents = expressions.read_document(view, keys), expressions.read_unmasked_document(view, keys)
+            document, unmasked_document = documents
             # Ask for one extra subject, to detect that there are too many.
             subjects = expressions.evaluate(rule, document, limit=DEFAULT_LIMITS.subjects + 1)
             finding.subjects += subjects[: DEFAULT_LIMITS.subjects]
             if len(subjects) > DEFAULT_LIMITS.subjects:
                 finding.problem = "too many subjects"
+            all_ids = expressions.find_ids(rule, unmasked_document)
+            finding.masked_subjects.update((rule.subject_type, subject_id) for subject_id in all_ids)
             # A decoder has failed, or only a part of the payload was examined. A payload that is wholly hidden for
             # another reason, such as an unknown format, does not count as a problem.
             if view.payload.has_decoder_error or (view.payload.hidden_reason and not view.payload.is_hidden):

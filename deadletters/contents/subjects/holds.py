@@ -2,21 +2,26 @@
 
 A letter is *legally held* if a hold covers it. It is *possibly held* if a hold may turn out to cover it, because its
 subjects or its final group are not known yet. The SQL function `deadletters_purge` skips both kinds.
+
+Masked subjects are not stored, so SQL counts every letter that has one as possibly held. `purge_unless_held` reads such
+a letter again, and compares those subjects with the holds.
 """
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from uuid import UUID
 
+from django.db import transaction
 from django.db.models import BooleanField, Func, Q, UUIDField
 
 from deadletters.audit import log
 from deadletters.contents.subjects import erased, scan
-from deadletters.contents.subjects.finding import find_subjects
+from deadletters.contents.subjects.finding import Finding, find_subjects
 from deadletters.contents.subjects.rules import load_rules, record_settings
-from deadletters.models import LegalHold, Occurrence
-from queues.db import fetch_all
+from deadletters.models import LegalHold, LetterSearchEntry, Occurrence
+from queues.db import execute, fetch_all
 from queues.models import InboxMessage
 
 RULE_SECONDS = 3
@@ -32,6 +37,7 @@ IS_POSSIBLY_HELD = _is_in(view="deadletters_possibly_held")
 IS_PROTECTED = Q(IS_LEGALLY_HELD) | Q(IS_POSSIBLY_HELD)
 
 
+@transaction.atomic(savepoint=False)
 def purge_unless_held(letter_ids: Sequence[UUID], *, unblock_streams: bool = False) -> dict[UUID, str]:
     """Delete letters, except those that must be kept, for example because of a legal hold.
 
@@ -44,11 +50,33 @@ def purge_unless_held(letter_ids: Sequence[UUID], *, unblock_streams: bool = Fal
     """
     record_settings()
     rules, version = load_rules()
+    findings: list[Finding] = []
     if LegalHold.objects.filter(lifted_at=None, subject_type__in=[rule.subject_type for rule in rules]).exists():
         # A rule could find a held subject in these letters, so run the rules now, even where they have run before. The
         # earlier run may have missed that subject, because a decoder failed or because the subject had been erased.
-        scan.save_findings(find_subjects(letter_ids, rules, seconds=RULE_SECONDS), version)
-    return dict(fetch_all("SELECT * FROM deadletters_purge(%s, %s)", [letter_ids, unblock_streams]))
+        findings = find_subjects(letter_ids, rules, seconds=RULE_SECONDS)
+    held_ids = _find_held_by_masked_subject(findings)
+    # Without their masked subjects, the other letters stop being possibly held.
+    cleared = [replace(finding, masked_subjects=set()) for finding in findings if finding.letter_id not in held_ids]
+    if cleared:
+        scan.save_findings(cleared, version)
+    other_ids = [letter_id for letter_id in letter_ids if letter_id not in held_ids]
+    outcomes = dict(fetch_all("SELECT * FROM deadletters_purge(%s, %s)", [other_ids, unblock_streams]))
+    outcomes |= dict.fromkeys(held_ids, "legal_hold")
+    # A later hold may cover a letter that remains, so record again that it has masked subjects.
+    kept = [finding for finding in findings if finding.masked_subjects and outcomes[finding.letter_id] != "purged"]
+    if kept:
+        scan.save_findings(kept, version)
+    return outcomes
+
+
+def _find_held_by_masked_subject(findings: Sequence[Finding]) -> set[UUID]:
+    """Return the letters that have a masked subject under a legal hold, and block new holds until the commit."""
+    if not any(finding.masked_subjects for finding in findings):
+        return set()
+    execute("LOCK TABLE deadletters_legal_holds IN SHARE MODE")
+    held_subjects = set(LegalHold.objects.filter(lifted_at=None).values_list("subject_type", "subject_id"))
+    return {finding.letter_id for finding in findings if finding.masked_subjects & held_subjects}
 
 
 def purge_erased(letter_ids: Sequence[UUID], sent_at: Mapping[UUID, datetime] | None = None) -> None:
@@ -73,6 +101,14 @@ def purge_erased(letter_ids: Sequence[UUID], sent_at: Mapping[UUID, datetime] | 
     InboxMessage.objects.filter(pk__in=[message_id for pk, message_id in hooks if pk in purged]).delete()
     entries = ({"dead_letter_id": pk, "after": {"erasure": erasures[pk].pk}} for pk in purged)
     log.record_many(entries, actor=log.Actor(name="erasure"), action="purge")
+
+
+def relies_on_rules(subject_type: str) -> bool:
+    """Return True if only the rules for a subject type may be linking some letters to a legal hold."""
+    if not LegalHold.objects.filter(lifted_at=None, subject_type=subject_type).exists():
+        return False
+    # The version is ignored, because the scan may not have reached these letters since another rule was added.
+    return LetterSearchEntry.objects.filter(subjects_version__endswith=scan.MASKED).exists()
 
 
 def protects_occurrences(fingerprint: str) -> bool:

@@ -19,6 +19,9 @@ from deadletters.contents.payloads.letters import get_view_version
 from deadletters.models import SubjectRule, SubjectSettings
 from queues.db import fetch_all
 
+VERSION = 2
+"""Increase this when the scan starts to store different results, so that it visits every letter again."""
+
 # Read the version and the rules in one statement, so that a concurrent change cannot make them disagree.
 _LOAD = """
 SELECT deadletters_rules_version(%(digest)s, %(subject_types)s), coalesce(json_agg(r ORDER BY r.id), '[]')::text
@@ -56,7 +59,7 @@ def describe_settings() -> dict[str, Any]:
     "digest" is a hash of those settings. "subject_types" lists the types in the SUBJECT_RULES setting.
     """
     rules = conf().subject_rules
-    text = json.dumps([get_view_version(), [sorted(rule.items()) for rule in rules]])
+    text = json.dumps([VERSION, get_view_version(), [sorted(rule.items()) for rule in rules]])
     return {"digest": sha256(text.encode()).hexdigest(), "subject_types": [rule["subject"] for rule in rules]}
 
 

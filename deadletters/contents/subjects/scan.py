@@ -34,16 +34,18 @@ ARRIVAL_SECONDS = 1
 ARRIVAL_COST = 1024 * 1024
 """A stricter limit than `finding.MAX_COST` on a rule's work, which applies while a letter is being stored."""
 FAILED = "!"
-"""Appended to a letter's `subjects_version` if the rules failed on it, so that the scan does not try them again.
+"""Appended to a letter's `subjects_version` if the rules failed on it, so that the scan does not try them again."""
+MASKED = "#"
+"""Appended instead if the letter has masked subjects, which SQL cannot compare with the legal holds.
 
-A letter is unseen if its `subjects_version` is outside the range from `version` to `version + FAILED`. That range
-contains no other version, because "!" sorts before every character of a version.
+A letter is unseen if its `subjects_version` is outside the range from `version` to `version + MASKED`. That range
+contains no other version, because "!" sorts before "#", and "#" before every character of a version.
 """
 
 # True if the scan has work. The subquery returns a row if there is nothing to do, which needs both of these:
 #
 # - The subject settings have not changed: the hash (`digest`) of this process's settings equals the stored hash.
-# - No letter is unseen: the lowest and the highest `subjects_version` lie between `version` and `version + FAILED`.
+# - No letter is unseen: the lowest and the highest `subjects_version` lie between `version` and `version + MASKED`.
 #   This reads only the two ends of an index. Without letters, both are NULL, which `IS NOT TRUE` accepts.
 _IS_NEEDED = """
 NOT EXISTS (
@@ -99,12 +101,12 @@ def list_unseen(version: str, limit: int) -> list[UUID]:
     # Query the versions below and above separately. Ordered ranges use the index regardless of planner statistics.
     entries = LetterSearchEntry.objects.order_by("subjects_version").values_list("pk", flat=True)
     letter_ids = list(entries.filter(subjects_version__lt=version)[:limit])
-    return letter_ids + list(entries.filter(subjects_version__gt=version + FAILED)[: limit - len(letter_ids)])
+    return letter_ids + list(entries.filter(subjects_version__gt=version + MASKED)[: limit - len(letter_ids)])
 
 
 def is_needed() -> Q:
     """Return an SQL condition that is true if the scan has work: the settings have changed, or letters are unseen."""
-    return Q(RawSQL(_IS_NEEDED, [describe_settings()["digest"], FAILED], BooleanField()))  # noqa: S611 - a constant
+    return Q(RawSQL(_IS_NEEDED, [describe_settings()["digest"], MASKED], BooleanField()))  # noqa: S611 - a constant
 
 
 def save_findings(findings: Sequence[Finding], version: str, *, is_arrival: bool = False) -> int:
@@ -119,7 +121,7 @@ def save_findings(findings: Sequence[Finding], version: str, *, is_arrival: bool
     letters = {
         str(finding.letter_id): {
             "reset_at": finding.reset_at,
-            "version": failed_version if finding.problem else version,
+            "version": failed_version if finding.problem else version + (MASKED if finding.masked_subjects else ""),
             "kept_types": _list_kept_types(finding, is_arrival=is_arrival),
             "subjects": [
                 {"type": subject.type, "id": subject.id, "is_erased": (finding.letter_id, subject) in erasures}

@@ -30,7 +30,8 @@ CREATE VIEW deadletters_legally_held AS
 -- The letters that are not yet known to be under a legal hold, but may turn out to be. They must not be purged yet.
 CREATE VIEW deadletters_possibly_held AS
     -- *Subject rules* find a letter's subjects, and subjects_version says which version of the rules last read the
-    -- letter. Here the current rules have not read it yet, and could find a subject of a type that has a legal hold.
+    -- letter. Here the current rules have not read it yet, or have not stored all of its subjects (see subjects.sql).
+    -- A missing subject could be of a type that has a legal hold.
     SELECT e.dead_letter_id FROM deadletters_search_entries e
      WHERE e.subjects_version <> (
            SELECT deadletters_rules_version(max(s.digest), max(s.subject_types)) FROM deadletters_subject_settings s)
