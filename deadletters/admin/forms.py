@@ -9,10 +9,11 @@ from django.core.exceptions import ValidationError
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db.models import Model
 
-from deadletters.base.digests import get_digest
+from deadletters.base.digests import get_digest, get_sort_salt
 from deadletters.base.exceptions import add_service_error
-from deadletters.base.fields import ReasonField
+from deadletters.base.fields import MaskedTextMixin, ReasonField
 from deadletters.triage.letters.forms import TriageForm
+from queues.masking.text import mask_text
 
 if TYPE_CHECKING:
     _ModelForm = forms.ModelForm[Any]
@@ -24,6 +25,11 @@ def serialize_row(obj: Model) -> dict[str, Any]:
     """Return the columns of a model instance as JSON-compatible values."""
     columns = {field.attname: field.value_from_object(obj) for field in obj._meta.concrete_fields}
     return dict(json.loads(json.dumps(columns, cls=DjangoJSONEncoder)))
+
+
+def _get_row_digest(obj: Model) -> str:
+    # Without the salt, a user could check a guess at a masked column by hashing the row.
+    return get_digest(get_sort_salt(), serialize_row(obj))
 
 
 class TriageAdminForm(_ModelForm):
@@ -43,7 +49,9 @@ class TriageAdminForm(_ModelForm):
 
     def get_initial_for_field(self, field: forms.Field, field_name: str) -> Any:
         # The triage fields are not in Meta.fields, so ModelForm does not read their values from the instance.
-        self.initial.setdefault(field_name, getattr(self.instance, field_name, None))
+        # Only the fields that the user changes are saved, so a mask that is left in place keeps its secret.
+        value = getattr(self.instance, field_name, None)
+        self.initial.setdefault(field_name, mask_text(value) if isinstance(value, str) else value)
         return super().get_initial_for_field(field, field_name)
 
     def clean(self) -> None:
@@ -62,7 +70,7 @@ def build_triage_form(service_form: type[TriageForm]) -> Any:
     return type(service_form.__name__, (TriageAdminForm,), fields)
 
 
-class OptimisticLockForm(_ModelForm):
+class OptimisticLockForm(MaskedTextMixin, _ModelForm):
     """A model form that rejects a submission if the row has changed since the form was rendered.
 
     It is for models without a version column. The hidden field `row_digest` holds a hash of the row instead.
@@ -73,13 +81,13 @@ class OptimisticLockForm(_ModelForm):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         if self.instance.pk:
-            self.initial["row_digest"] = get_digest(serialize_row(self.instance))
+            self.initial["row_digest"] = _get_row_digest(self.instance)
 
     def clean(self) -> None:
         super().clean()
         if digest := self.cleaned_data.get("row_digest"):
             # The admin validates and saves in one transaction, so this lock is held until the row is saved.
             current = type(self.instance).objects.select_for_update().filter(pk=self.instance.pk).first()
-            if current is None or digest != get_digest(serialize_row(current)):
+            if current is None or digest != _get_row_digest(current):
                 message = "This record has changed since you opened it. Nothing was saved. Reload the page."
                 self.add_error(None, ValidationError(message, code="stale"))

@@ -25,6 +25,7 @@ from deadletters.admin.forms import OptimisticLockForm
 from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange, add_service_error
 from deadletters.base.source_permissions import describe_sources
+from deadletters.common.text import truncate
 from deadletters.lifecycle.transitions import Cancellation
 from deadletters.models import DeadLetter, LegalHold, RecoveryPolicy
 from deadletters.recovery.policies import services as policies
@@ -33,7 +34,7 @@ from deadletters.recovery.policies.preview import describe_deletion, format_erro
 from deadletters.recovery.queries.build_retries import get_deploy_retries
 from deadletters.triage.queues import pauses as pause_services
 from queues.admin.base import MAX_LINE
-from queues.masking.text import mask_and_truncate
+from queues.masking.text import mask_and_truncate, mask_subject
 from queues.models import Source, SourcePause
 
 
@@ -256,7 +257,10 @@ class LegalHoldAdmin(AuditedAdmin):
     immutable_fields = ("dead_letter_id", "group_id", "subject_type", "subject_id")
     automatic_fields = ("placed_by", "placed_at", "lifted_by", "lifted_at")
     ordering = ("-id",)
-    list_display = ("id", *immutable_fields, comment, "placed_by", "placed_at", "lifted_at")
+    list_display = (
+        *("id", "dead_letter_id", "group_id", "subject_type", "masked_subject_id"),
+        *(comment, "placed_by", "placed_at", "lifted_at"),
+    )
     labels = {
         "id": "ID",
         "dead_letter_id": "Letter ID",
@@ -271,6 +275,19 @@ class LegalHoldAdmin(AuditedAdmin):
         "subject_id": "Such as “1042”.",
         "reason": "Why the letters must be retained.",
     }
+
+    @admin.display(description="Subject ID")
+    def masked_subject_id(self, hold: LegalHold) -> str | None:
+        if not hold.subject_id:
+            return None
+        return truncate(mask_subject(hold.subject_type or "", hold.subject_id), MAX_LINE)
+
+    def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
+        response = super().render_change_form(request, context, *args, **kwargs)
+        hold = kwargs.get("obj")
+        if hold and hold.subject_id:  # The superclass has replaced the form's instance with a copy for display.
+            context["adminform"].form.instance.subject_id = mask_subject(hold.subject_type, hold.subject_id)
+        return response
 
     def get_sources(self, obj: LegalHold) -> list[str] | None:
         """Return the sources that a legal hold affects, or None for every source.

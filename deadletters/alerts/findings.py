@@ -126,7 +126,7 @@ def build_notification(rule: AlertRule, finding: Finding) -> Notification:
     elif finding.action in (RETRYING, PAUSED):
         lines.insert(0, _describe_retry(finding))
     text = excerpt(mask_text("\n".join(filter(None, lines))), MAX_TEXT_LENGTH)
-    footer = f"Rule: {rule.name}"
+    footer = f"Rule: {mask_text(rule.name)}"
     source_tables = [rule.source] if rule.source else finding.sources
     sources = [SHORT_NAMES.get(table, table) for table in source_tables]
     if sources:

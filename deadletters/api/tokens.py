@@ -25,6 +25,7 @@ from deadletters.base.exceptions import field_error
 from deadletters.common.text import escape_controls
 from deadletters.models import TokenName
 from deadletters.reports.exports.formats import format_time
+from queues.masking.text import mask_text
 
 MAX_DAYS = 730
 MAX_NAME_LENGTH = 100
@@ -90,9 +91,10 @@ def list_tokens(*, user: Any) -> Sequence[dict[str, Any]]:
 
 
 def _describe(token: Any) -> dict[str, Any]:
+    name = TokenName.objects.filter(pk=token.token_key).values_list("name", flat=True).first()
     return {
         "id": token.token_key,
-        "name": TokenName.objects.filter(pk=token.token_key).values_list("name", flat=True).first() or "",
+        "name": mask_text(name or ""),
         "user": token.user.get_username(),
         "expires_at": format_time(token.expiry),
     }

@@ -15,6 +15,7 @@ Other programs can write to the audit table, so nothing here assumes a known act
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime
 from typing import Any, NamedTuple
 
@@ -23,13 +24,14 @@ from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
+from deadletters.audit.queries import MAX_JSON_LENGTH
 from deadletters.base.labels import get_label, get_title
 from deadletters.common.json_text import dump_json
 from deadletters.common.text import truncate
 from deadletters.models import Disposition, GroupState, OperatorAction, PolicyMode, RecoveryStatus
 from queues.core.sources import SHORT_NAMES
-from queues.masking.documents import mask
-from queues.masking.text import MASK, is_secret
+from queues.masking.documents import mask, mask_json
+from queues.masking.text import MASK, is_secret, mask_subject
 
 MAX_VALUE_LENGTH = 300
 
@@ -246,7 +248,7 @@ def get_changes(action: OperatorAction, exclude: Collection[str] = ()) -> list[F
     """Return the old and new value of each field that an audit entry recorded, with secrets masked."""
     if action.action == "note":  # Notes are shown on their letter or group.
         return []
-    before, after = _as_mapping(action.before), _as_mapping(action.after)
+    before, after = (_mask_subject_id(_as_mapping(values)) for values in (action.before, action.after))
     return [
         FieldChange(
             label=str(_FIELD_LABELS.get(name) or get_label(name)),
@@ -256,6 +258,24 @@ def get_changes(action: OperatorAction, exclude: Collection[str] = ()) -> list[F
         for name in {**before, **after}
         if name not in exclude
     ]
+
+
+def mask_values(text: str) -> str:
+    """Mask the JSON text of an entry's `before` or `after`, which is cut off if it exceeds `MAX_JSON_LENGTH`."""
+    document = mask_json(text, is_complete=len(text) <= MAX_JSON_LENGTH)
+    if isinstance(document.value, dict):
+        document = replace(document, value=_mask_subject_id(document.value))
+    return document.text
+
+
+def _mask_subject_id(values: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return recorded values with their "subject_id" masked according to their "subject_type", as for a legal hold."""
+    if not values.get("subject_id"):
+        return values
+    subject_type = str(values.get("subject_type") or MASK)
+    if MASK in subject_type:  # The type was cut off or is masked already, so assume that it makes the ID a secret.
+        return {**values, "subject_id": MASK}
+    return {**values, "subject_id": mask_subject(subject_type, str(values["subject_id"]))}
 
 
 def describe(action: OperatorAction) -> str:

@@ -1,4 +1,4 @@
-"""Form fields for times and comments, shared by the services, the pages, the admin and the API."""
+"""Form fields for times, names and comments, shared by the services, the pages, the admin and the API."""
 
 from datetime import UTC, datetime
 from typing import Any
@@ -6,6 +6,8 @@ from typing import Any
 from django import forms
 from django.core.exceptions import ValidationError
 from django.utils.translation import gettext_lazy as _
+
+from queues.masking.text import mask_text
 
 MAX_REASON = 500
 """Maximum length of a comment, in characters."""
@@ -37,3 +39,31 @@ class ReasonField(forms.CharField):
         kwargs.setdefault("max_length", MAX_REASON)
         kwargs.setdefault("required", False)
         super().__init__(**kwargs)
+
+
+class MaskedTextMixin:
+    """Masks the stored `name` and `reason` in a model form, because another user may have written them.
+
+    If the masked text is submitted unchanged, the stored text is kept.
+    """
+
+    instance: Any
+    initial: Any
+    cleaned_data: dict[str, Any]
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        for name in ("name", "reason"):
+            text = getattr(self.instance, name, None)
+            if text and isinstance(text, str):  # A new row can have an expression for its database default.
+                self.initial[name] = mask_text(text)
+
+    def clean_name(self) -> Any:
+        return self._restore("name")
+
+    def clean_reason(self) -> Any:
+        return self._restore("reason")
+
+    def _restore(self, name: str) -> Any:
+        stored, submitted = getattr(self.instance, name), self.cleaned_data[name]
+        return stored if isinstance(stored, str) and submitted == mask_text(stored) else submitted

@@ -7,6 +7,7 @@ raises `PermissionDenied`. Only a view's owner can change it. Each change is aud
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
+from urllib.parse import parse_qsl, urlencode
 
 from django.core.exceptions import ValidationError
 from django.db import IntegrityError, transaction
@@ -18,7 +19,7 @@ from django.utils.translation import gettext as _
 from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.base.exceptions import error_message
-from deadletters.base.filters import LetterFilter
+from deadletters.base.filters import LetterFilter, mask_term
 from deadletters.common.text import make_storable
 from deadletters.models import SavedView
 from queues.masking.text import mask_text
@@ -38,11 +39,13 @@ MAX_QUERY = 2_000
 class SavedViewRow:
     """A saved view, prepared for display to one user.
 
-    If the saved query string is no longer valid, `filters` is None and `error` says why.
+    `query` is the saved query string, which is masked unless the user owns the view. If it is no longer valid,
+    `filters` is None and `error` says why.
     """
 
     saved: SavedView
     is_own: bool
+    query: str
     filters: LetterFilter | None
     error: str = ""
 
@@ -148,9 +151,16 @@ def _get_audited_values(view: SavedView) -> dict[str, Any]:
     return {"view": view.name, "filter": mask_text(description), "shared": view.is_shared}
 
 
+def _mask_query(query: str) -> str:
+    """Mask the values in a query string. Searches read masked text, so the result still finds the masked values."""
+    return urlencode([(name, mask_term(name, value)) for name, value in parse_qsl(query)])
+
+
 def _build_row(view: SavedView, user: Any) -> SavedViewRow:
+    is_own = view.owner_id == str(user.pk)
+    query = view.query if is_own else _mask_query(view.query)
     try:
-        filters, error = _parse_query(view.query), ""
+        filters, error = _parse_query(query), ""
     except ValidationError as exc:
         filters, error = None, error_message(exc)
-    return SavedViewRow(saved=view, is_own=view.owner_id == str(user.pk), filters=filters, error=error)
+    return SavedViewRow(saved=view, is_own=is_own, query=query, filters=filters, error=error)

@@ -6,7 +6,6 @@ from deadletters.audit import descriptions
 from deadletters.audit.queries import MAX_JSON_LENGTH, AuditEntry
 from deadletters.common.text import escape_controls
 from deadletters.models import OperatorAction
-from queues.masking.documents import mask_json
 from queues.masking.text import mask_text
 
 register = template.Library()
@@ -29,4 +28,4 @@ def truncated_json(entry: AuditEntry) -> list[str]:
     texts = [text for text in (entry.before, entry.after) if text]
     if all(len(text) <= MAX_JSON_LENGTH for text in texts):
         return []
-    return [mask_json(text, is_complete=len(text) <= MAX_JSON_LENGTH).text for text in texts]
+    return [descriptions.mask_values(text) for text in texts]

@@ -25,7 +25,7 @@ To add a list, subclass `ListFilter`, choose a cursor from `pagination.py` and r
 """
 
 from deadletters.base.filters.audit import AuditFilter
-from deadletters.base.filters.base import SIZES, ListFilter
+from deadletters.base.filters.base import SIZES, ListFilter, mask_term
 from deadletters.base.filters.fields import parse_uuid
 from deadletters.base.filters.groups import GroupFilter
 from deadletters.base.filters.letters import (
@@ -73,6 +73,7 @@ __all__ = [
     "StreamFilter",
     "SubjectFilter",
     "get_source_table",
+    "mask_term",
     "parse_uuid",
     "reason_name",
 ]

@@ -30,12 +30,26 @@ from deadletters.base.filters.fields import (
     parse_uuid,
 )
 from deadletters.base.filters.pagination import AnyCursor, Cursor
-from queues.masking.text import mask_text
+from queues.masking.text import MASK, mask_subject, mask_text
 
 SIZES = (25, 50, 100)
 DEFAULT_SIZE = 50
 EXACT_TERMS = ("type", "source", "destination", "perspective", "generation", "owner", "subject_type")
 """The terms whose value is compared with an unmasked column, and so could be used to confirm a guess at a secret."""
+
+
+def mask_term(name: str, value: str) -> str:
+    """Return the value of the filter parameter `name` with its secrets masked."""
+    if parse_uuid(value):  # Pages never mask the ID of a group, run or stream.
+        return value
+    if name == "subject" and ":" in value:
+        subject_type, _colon, subject_id = value.partition(":")
+        return f"{mask_text(subject_type)}:{mask_subject(subject_type, subject_id)}"
+    masked = mask_text(value)
+    if name == "attribute" and masked != value:
+        # In free text, a secret ends at the first space. Here, it is the attribute's whole value.
+        return f"{masked.partition('=')[0]}={MASK}"
+    return masked
 
 
 def term(form_field: TextField) -> Any:
@@ -120,7 +134,7 @@ class Chip:
     remove_url: str
 
     def __str__(self) -> str:
-        return f"{self.label}: {self.value}"
+        return f"{self.label}: {mask_term(self.name, self.value)}"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -236,7 +250,7 @@ class ListFilter:
         ]
 
     def describe(self, display_values: Mapping[str, str] | None = None) -> str:
-        """Return an unmasked summary of the filter, such as "Dead letters (Status: Open, Owner: ann)".
+        """Return a masked summary of the filter, such as "Dead letters (Status: Open, Owner: ann)".
 
         `display_values` maps a parameter's name to text to show instead of its value, such as a group's title.
         """

@@ -240,7 +240,7 @@ def _format_preview(run: RecoveryRun, plan: Plan) -> Iterator[str]:
     preview = build_preview(run.run_id)
     left_out = run.items.filter(reason=ItemReason.NOT_PERMITTED).count()
     count = (run.snapshot_size or 0) - left_out
-    yield f"{run.scope_label}: {count:,} letter{pluralize(count)} in run {run.run_id}"
+    yield f"{mask_text(run.scope_label)}: {count:,} letter{pluralize(count)} in run {run.run_id}"
     if left_out:
         yield f"  Left out, because your permission does not cover their sources: {left_out:,}"
     yield from _format_contents(preview, plan)

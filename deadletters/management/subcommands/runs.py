@@ -82,7 +82,8 @@ def handle_list(context: Context) -> int:
     for row in islice(rows, get_limit(context.options)):
         run = row.run
         progress = describe_progress(run, row.totals)
-        line = f"{run.run_id}  {run.created_at:%Y-%m-%d %H:%M:%S}  {run.state:<8}  {run.scope_label}: {progress}"
+        scope = mask_text(run.scope_label)
+        line = f"{run.run_id}  {run.created_at:%Y-%m-%d %H:%M:%S}  {run.state:<8}  {scope}: {progress}"
         context.write_result(RUN.serialize(run, totals=row.totals), line)
     return SUCCESS
 
@@ -177,7 +178,7 @@ def _format_run(run: RecoveryRun, totals: Mapping[str, int], wait: Wait | None) 
     counts = ", ".join(f"{totals[state]:,} {get_label(state)}" for state in DISPLAY_ORDER if totals.get(state))
     lines = [
         f"Run {run.run_id}: {describe_progress(run, totals)}",
-        f"  {run.scope_label}, by {run.actor}",
+        f"  {mask_text(run.scope_label)}, by {run.actor}",
         f"  {counts or 'no letters'}",
     ]
     # A manual run has stopped because its canaries failed.

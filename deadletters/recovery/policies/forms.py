@@ -19,6 +19,7 @@ from django.utils.translation import gettext_lazy as _
 
 from deadletters.base.digests import get_digest
 from deadletters.base.display.sections import load_section
+from deadletters.base.fields import MaskedTextMixin
 from deadletters.base.labels import display_name, get_label, get_title, source_label
 from deadletters.connectors.celery.workers import has_workers
 from deadletters.connectors.registry import load_all_connectors
@@ -72,7 +73,7 @@ def describe_reason(source: str, reason: int) -> str:
     return get_reason_labels(source).get(reason) or get_reason_labels("").get(reason, str(reason))
 
 
-class PolicyForm(_ModelForm):
+class PolicyForm(MaskedTextMixin, _ModelForm):
     """Validates a new or changed policy. Save it with `services.save_policy(form.instance)`, not with `save`.
 
     If the change needs a review, `is_valid` returns False until the user has seen its `preview`, even though the form

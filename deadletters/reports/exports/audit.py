@@ -12,14 +12,13 @@ from django.utils import translation
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log, queries
-from deadletters.audit.descriptions import describe
+from deadletters.audit.descriptions import describe, mask_values
 from deadletters.base import permissions
 from deadletters.base.filters import AuditFilter
 from deadletters.common.json_text import RawJSON
 from deadletters.models import OperatorAction
 from deadletters.reports.exports.formats import ExportFormat, stream_export
 from deadletters.reports.shapes import Field, Id, Integer, Masked, Shape, Text, Time
-from queues.masking.documents import mask_json
 from queues.masking.text import mask_text
 
 MAX_ACTIONS = 100_000
@@ -87,11 +86,4 @@ def _describe_in_english(action: OperatorAction) -> str:
 
 
 def _mask_values(text: str | None) -> RawJSON | None:
-    """Mask the JSON text of an audit entry's `before` or `after` values. Return None if there is no text.
-
-    A text longer than `MAX_JSON_LENGTH` may have been cut off when it was loaded, so it is masked as incomplete JSON.
-    """
-    if not text:
-        return None
-    is_complete = len(text) <= queries.MAX_JSON_LENGTH
-    return RawJSON(mask_json(text, is_complete=is_complete).text)
+    return RawJSON(mask_values(text)) if text else None

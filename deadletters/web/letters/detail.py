@@ -58,7 +58,7 @@ from deadletters.web.common.params import allow_params, check_timestamp
 from deadletters.web.common.polling import skip_unchanged
 from deadletters.web.letters.action_forms import DownloadForm, RecoverForm, RevealForm, TriageActionForm
 from queues.masking.documents import MaskedJSON
-from queues.masking.text import MASK
+from queues.masking.text import MASK, mask_text
 
 LIST_PARAM = "in"
 """The query parameter that holds the query string of the list from which the letter was opened."""
@@ -363,11 +363,13 @@ def _get_triage_forms(request: HttpRequest, letter: DeadLetter, wait: LetterWait
         # A recovery run is going to send this held letter, when its turn comes or when a pause of all recovery ends.
         # Offer Hold anyway, because holding the letter again makes the run skip it.
         actions.insert(0, ACTIONS["hold"])
+    # An owner that contains a secret is not suggested, because submitting the form would store its mask.
+    owner = letter.owner if letter.owner and mask_text(letter.owner) == letter.owner else None
     forms = {}
     for action in actions:
         if action.is_permitted(request.user, letter):
             form = TriageActionForm(letter, action)
-            form.initial["owner"] = letter.owner or request.user.get_username()
+            form.initial["owner"] = owner or request.user.get_username()
             forms[action.name] = form
     return forms
 
