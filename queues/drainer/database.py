@@ -24,7 +24,7 @@ from queues.conf import conf
 from queues.core.exceptions import TransactionMisuse
 from queues.core.outcomes import Terminal
 from queues.db import create_connection, fetch_value, use_unpooled_connection
-from queues.drainer.delivery import running_delivery
+from queues.drainer.delivery import Callback, running_delivery
 from queues.workers.connections import IDLE_SECONDS, count_handler_connections
 
 MAX_TIMEOUT_MS = 2**31 - 1
@@ -182,6 +182,22 @@ class Session:
         """Mark the current transaction, so that `check_transaction` and `has_handler_committed` notice if it ends."""
         with self.connection.cursor() as cursor:
             cursor.execute(f"{_SET_IN_DELIVERY}; {_SET_HANDLER_COMMITTED}")
+
+    def count_callbacks(self) -> int:
+        """Return the number of on_commit() callbacks in the current transaction."""
+        return len(self.connection.run_on_commit)
+
+    def take_callbacks(self, *, after: int) -> list[Callback]:
+        """Remove and return the transaction's on_commit() callbacks, except for the first `after` of them.
+
+        Django would stop at the first callback that raises, and so skip those of the other messages in the transaction.
+        """
+        registered: list[Any] = self.connection.run_on_commit
+        if self.is_nested or len(registered) <= after:
+            return []
+        callbacks = [(function, robust) for _savepoints, function, robust in registered[after:]]
+        del registered[after:]
+        return callbacks
 
     def has_handler_committed(self) -> bool:
         """Return True if a failed atomic handler had committed the drainer's transaction before it raised its error.

@@ -48,6 +48,9 @@ _EVENTS = {
     ErrorAction.DELAY: Event.DELAYED,
 }
 
+Callback = tuple[Callable[[], object], bool]
+"""The arguments `func` and `robust` of a call of `transaction.on_commit()`."""
+
 failure_observer: ContextVar[Callable[["Result", Failure], None] | None] = ContextVar("failure_observer", default=None)
 """Set by `testing.drain`, to receive each failed result with its masked error."""
 running_delivery: ContextVar["Delivery | None"] = ContextVar("running_delivery", default=None)
@@ -320,6 +323,7 @@ class Result:
             was an outage or the message's fault.
         is_deleted: The handler's transaction, which is still open, has already deleted the successful message.
         is_retry_forbidden: The failure is terminal only because of `Delivery.forbids_automatic_recovery`.
+        callbacks: The on_commit() callbacks of a successful atomic handler that have yet to run.
     """
 
     delivery: Delivery
@@ -337,6 +341,7 @@ class Result:
     may_be_outage: bool = False
     is_deleted: bool = False
     is_retry_forbidden: bool = False
+    callbacks: Sequence[Callback] = ()
 
     @property
     def has_new_attempt(self) -> bool:

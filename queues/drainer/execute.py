@@ -13,7 +13,7 @@ enforce the time limit.
 which the drain loop saves when the job ends.
 
 In a Django TestCase, the drain runs inside the test's transaction (`session.is_nested`). Nothing commits there, so the
-runner registers no on_commit() callbacks of its own.
+runner leaves the on_commit() callbacks to the test.
 """
 
 import threading
@@ -70,10 +70,10 @@ class JobRunner:
                     self.journal.set_state(delivery.index, State.STARTING)
                     delivery.lease.record_start(delivery.row.message_id, runs_once=delivery.runs_once)
                     self.session.release_connection()
-                run = self.run_atomic if self.job.claim.lane.is_atomic else self.run_non_atomic
-                # Use copies of the context variables and Sentry scopes, so that changes by the handler's on_commit()
-                # callbacks do not reach the next message.
-                copy_context().run(sentry.isolate(partial(run, delivery), sentry.fork_scopes()))
+                if self.job.claim.lane.is_atomic:
+                    self.run_atomic(delivery)
+                else:
+                    self.run_non_atomic(delivery)
             except LeaseLost:
                 log.warning("lease_lost", message_id=str(delivery.row.message_id))
                 self.journal.set_state(delivery.index, State.IDLE)
@@ -150,12 +150,12 @@ class JobRunner:
         failures: list[Result] = []
         committed = False
 
-        # This is the first on_commit() callback, so it runs before those that the handler registers.
+        # This is the first on_commit() callback, so no error of another callback can prevent it.
         def after_commit() -> None:
             nonlocal committed
             committed = True
             self.journal.set_state(first.index, State.UNRECORDED)  # The handler's callbacks may yet cause a crash.
-            first.deadline = time.monotonic() + self.time_limit  # Limits the handler's own on_commit() callbacks.
+            first.deadline = time.monotonic() + self.time_limit  # Limits callbacks that no handler has registered.
 
         try:
             with transaction.atomic():
@@ -191,6 +191,23 @@ class JobRunner:
             first.deadline = None
         self.finish_atomic(successes, failures)
 
+    def run_callbacks(self, success: Result) -> None:
+        """Run the on_commit() callbacks of a committed message, within a new time limit.
+
+        As in Django, an error skips the message's remaining callbacks, unless the failing callback is `robust`.
+        """
+        delivery = success.delivery
+        delivery.deadline = time.monotonic() + self.time_limit
+        try:
+            for function, robust in success.callbacks:
+                transaction.on_commit(function, robust=robust)  # Outside a transaction, this calls the function.
+            self.session.check_no_transaction()
+        except BaseException:  # The message is already deleted, so the error cannot fail it.
+            log.exception("on_commit_callback_failed", message_id=str(delivery.row.message_id))
+        finally:
+            success.callbacks = ()  # The result may stay in memory much longer than its callbacks are needed.
+            delivery.deadline = None
+
     def next_in_batch(self, size: int, commit_by: float) -> Delivery | None:
         """Take the next message for a `batch_commit` transaction, or return None if the transaction should commit now.
 
@@ -214,10 +231,15 @@ class JobRunner:
         return failures  # The only message had already failed, and keeps its own error.
 
     def finish_atomic(self, successes: list[Result], failures: list[Result]) -> None:
-        """After the handler's transaction has ended, mark its successes as recorded and save its failures.
+        """After the handler's transaction has ended, run the callbacks of its successes and save its failures.
 
         If the handler committed the transaction itself and then failed, its failure is made terminal.
         """
+        for number, success in enumerate(result for result in successes if result.callbacks):
+            # Changes to the connection, the context variables and the Sentry scopes must not reach the next message.
+            if number:
+                self.session.clean_up()
+            copy_context().run(sentry.isolate(partial(self.run_callbacks, success), sentry.fork_scopes()))
         self.finish(successes)
         if len(failures) == 1 and not successes and self.session.has_handler_committed():
             failures = [_reject_after_commit(failures[0])]
@@ -299,10 +321,7 @@ class JobRunner:
             return call_or_result
 
         headers, delivery.headers = delivery.headers, None
-        if self.job.claim.lane.is_atomic and not self.session.is_nested:
-            # Several messages may share the transaction, and each handler's on_commit() callbacks must see the headers
-            # of their own message. Callbacks run in order, so this one restores the headers just before they run.
-            transaction.on_commit(partial(calling.current_headers.set, headers))
+        earlier_callbacks = self.session.count_callbacks()
         delivery.started_at = time.time()
         delivery.deadline = time.monotonic() + self.time_limit
         # Context variables that the handler sets, such as the active language, must not reach the next message.
@@ -326,6 +345,9 @@ class JobRunner:
         result = delivery.succeeded()
         if isinstance(returned, Skipped):  # The message is done, although it was not applied.
             result.skip_reason = returned.reason
+        if callbacks := self.session.take_callbacks(after=earlier_callbacks):
+            # Messages that the callbacks send inherit the request IDs in the headers.
+            result.callbacks = [(partial(calling.current_headers.set, headers), False), *callbacks]
         self.journal.set_state(delivery.index, State.UNRECORDED)
         return result
 
