@@ -8,13 +8,12 @@ committed or rolled back the drainer's transaction.
 import math
 import threading
 import time
-from contextlib import suppress
 from functools import cache
 from typing import Any
 
 import psycopg
 from django.conf import settings
-from django.db import DEFAULT_DB_ALIAS, Error, connections, reset_queries
+from django.db import DEFAULT_DB_ALIAS, connections, reset_queries
 from django.db.utils import load_backend
 
 from deadletters.common.failures.chain import walk
@@ -24,7 +23,9 @@ from queues.conf import conf
 from queues.core.exceptions import TransactionMisuse
 from queues.core.outcomes import Terminal
 from queues.db import create_connection, fetch_value, use_unpooled_connection
+from queues.drainer import extra_connections
 from queues.drainer.delivery import Callback, running_delivery
+from queues.drainer.extra_connections import is_in_transaction
 from queues.workers.connections import IDLE_SECONDS, count_handler_connections
 
 MAX_TIMEOUT_MS = 2**31 - 1
@@ -153,7 +154,7 @@ class Session:
         if pooled and not isinstance(connections[DEFAULT_DB_ALIAS], PauseTimeLimitMixin):
             connections[DEFAULT_DB_ALIAS] = create_pooled_connection()
         self.connection = connections[DEFAULT_DB_ALIAS]
-        self.other_connections = [other for other in connections.all() if other is not self.connection]
+        self.other_aliases = [alias for alias in connections if alias != DEFAULT_DB_ALIAS]
         self.is_nested = self.connection.in_atomic_block
         """True if the drain runs inside its caller's transaction, as it does in a TestCase."""
 
@@ -205,7 +206,7 @@ class Session:
         Call this after the drainer has rolled back. Returns False if the connection cannot be queried.
         """
         raw = self.connection.connection
-        if raw is None or _in_transaction(self.connection):
+        if raw is None or is_in_transaction(self.connection):
             return False
         try:
             row = raw.execute(_READ_HANDLER_COMMITTED).fetchone()
@@ -236,7 +237,7 @@ class Session:
             seconds: The time limit for the checks, which run any deferred triggers on the handler's writes. A value
                 below one second is raised to one second. The limit does not apply to `query`.
         """
-        if not _in_transaction(self.connection):
+        if not is_in_transaction(self.connection):
             # The handler has ended the transaction, so `query` would be committed at once. Run the check alone, which
             # raises.
             self._check([])
@@ -275,12 +276,12 @@ class Session:
 
     def check_no_transaction(self) -> None:
         """Raise `TransactionMisuse` if a handler has left a transaction open, because its writes would be lost."""
-        if not self.is_nested and _in_transaction(self.connection):
+        if not self.is_nested and is_in_transaction(self.connection):
             raise TransactionMisuse("The handler left a transaction open.")
 
     def clean_up(self) -> None:
         """Reset or replace the connection for the next message, and clean up as Django does after a request."""
-        if not self.is_nested and _in_transaction(self.connection):
+        if not self.is_nested and is_in_transaction(self.connection):
             self.replace_connection()
         else:
             self.reset_connection()
@@ -319,15 +320,6 @@ class Session:
             connection.close()
 
     def close_old_connections(self) -> None:
-        """Apply CONN_MAX_AGE and CONN_HEALTH_CHECKS to the project's other databases."""
-        for connection in self.other_connections:
-            with suppress(Error):
-                connection.close_if_unusable_or_obsolete()
-
-
-def _in_transaction(connection: Any) -> bool:
-    """Return True if a transaction is open or autocommit is off. If disconnected, look for an open `atomic` block."""
-    raw = connection.connection
-    if raw is None or raw.closed:
-        return bool(connection.in_atomic_block)
-    return not raw.autocommit or raw.info.transaction_status != psycopg.pq.TransactionStatus.IDLE
+        """Clean up this thread's connections to the project's other databases."""
+        if self.other_aliases:
+            extra_connections.close_old(connections[alias] for alias in self.other_aliases)

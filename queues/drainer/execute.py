@@ -31,7 +31,7 @@ from queues.conf import classifiers, conf
 from queues.core import calling, tuning
 from queues.core.exceptions import LeaseLost, TimeLimitExceeded, TransactionMisuse
 from queues.core.outcomes import OutcomeKind, Skipped, Terminal
-from queues.drainer import counts, dispatch, record, sentry
+from queues.drainer import counts, dispatch, extra_connections, record, sentry
 from queues.drainer.crash_journal import State
 from queues.drainer.database import Session, is_connection_error
 from queues.drainer.delivery import Delivery, Result, failure_observer, running_delivery
@@ -299,6 +299,8 @@ class JobRunner:
             # is unsafe to repeat: one that runs once, or a redelivery.
             if self.session.is_broken and not delivery.may_repeat:
                 result = delivery.unconfirmed(result)
+            if result.may_be_outage:
+                extra_connections.request_health_checks()
         self.journal.set_state(delivery.index, _get_state_after_error(result))
         return result
 

@@ -28,7 +28,7 @@ from queues import hooks, perspectives
 from queues.conf import conf
 from queues.core import tuning
 from queues.core.sources import INBOX, PERSPECTIVES, SOURCES, Queue
-from queues.drainer import watchdog
+from queues.drainer import extra_connections, watchdog
 from queues.drainer.crash_journal import open_journal
 from queues.drainer.crash_recovery import recover_crashed_drains, release_unknown_claims
 from queues.drainer.database import Session, build_reset_sql
@@ -85,6 +85,7 @@ def drain(
 
     def run() -> DrainReport:
         try:
+            extra_connections.request_health_checks()  # Any database may have restarted since the previous drain.
             _prepare(sources)
             with open_journal(conf().journal_dir, heartbeat.get_instance_id()) as directory:
                 state = ThreadedDrain(sources, directory, should_stop, threads, seconds, on_backlog, max_memory_kb)
@@ -287,9 +288,10 @@ class ThreadedDrain(Drain):
         self.resume_at = time.monotonic() + RESUME_SECONDS
 
     def reconnect(self) -> None:
-        """Replace the drain loop's connection, and those in the pool that are broken."""
+        """Replace the drain loop's connection, and those of the handlers that are broken."""
         connection.close()
         self.threads.discard_broken_connections()
+        extra_connections.request_health_checks()
         try:
             connection.ensure_connection()
         except Error:

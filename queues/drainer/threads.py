@@ -16,7 +16,7 @@ from kombu.utils import compat
 
 from queues.core.registry import MAX_CONCURRENCY
 from queues.db import use_unpooled_connection
-from queues.drainer import database
+from queues.drainer import database, extra_connections
 from queues.drainer.fairness import RecentUsage
 from queues.workers.connections import IDLE_SECONDS
 
@@ -41,6 +41,8 @@ class Threads:
         self.drain_loop = ThreadPoolExecutor(1, "queues-drain")
         self._workers = ThreadPoolExecutor(2 * MAX_CONCURRENCY, "queues-worker")
         self._event_loop = asyncio.new_event_loop()
+        # This executor serves `asyncio.to_thread()` and `sync_to_async(thread_sensitive=False)` in async handlers.
+        self._event_loop.set_default_executor(extra_connections.ClosingExecutor(thread_name_prefix="queues-to-thread"))
         self._event_thread = threading.Thread(target=self._run_event_loop, name="queues-async", daemon=True)
         self._event_thread.start()
         self._is_closing = False
@@ -104,6 +106,7 @@ class Threads:
         if connection.connection is None:
             use_unpooled_connection()
             self.reset_sql = database.build_reset_sql()
+            self.discard_broken_connections()  # PostgreSQL may have restarted while this thread had no connection.
 
     def close_connection_when_idle(self) -> None:
         """Close the drain loop's connection after IDLE_SECONDS, unless this is called again before then."""
