@@ -84,13 +84,20 @@ def get_server_start() -> float:
     return time.time() - float(uptime)
 
 
-class PauseTimeLimitMixin:
-    """A `DatabaseWrapper` mixin that pauses a handler's time limit while the handler waits for a pooled connection.
+class HandlerConnectionMixin:
+    """A `DatabaseWrapper` mixin for the pooled connection on which a handler runs.
 
-    A non-atomic handler connects at its first query, and has to wait if other handlers hold all connections. Without
-    the pause, the waiting handler could exceed its time limit. The watchdog would then end the process, which
-    interrupts the other handlers too. The pool's own timeout still limits the wait.
+    The handler's time limit is paused while the handler waits for this connection. A non-atomic handler connects at its
+    first query, and has to wait if other handlers hold all connections. Without the pause, the waiting handler could
+    exceed its time limit. The watchdog would then end the process, which interrupts the other handlers too. The pool's
+    own timeout still limits the wait.
     """
+
+    def copy(self, alias: str | None = None) -> Any:
+        """Return a copy that bypasses the pool. Otherwise a handler could wait for the connection that it holds."""
+        copy = super().copy(alias)  # type: ignore[misc]
+        copy.settings_dict["OPTIONS"].pop("pool", None)
+        return copy
 
     def get_new_connection(self, conn_params: dict[str, Any]) -> Any:
         connect = super().get_new_connection  # type: ignore[misc]
@@ -100,7 +107,9 @@ class PauseTimeLimitMixin:
         if delivery is None or delivery.deadline is None or delivery.thread_id != threading.get_ident():
             return connect(conn_params)
         remaining = delivery.deadline - time.monotonic()
-        if remaining <= 0:  # The watchdog must keep seeing an overdue handler.
+        own_connection: object = connections[DEFAULT_DB_ALIAS]
+        # The watchdog must keep seeing an overdue handler, and one that waits for a second connection.
+        if remaining <= 0 or self is not own_connection:
             return connect(conn_params)
         delivery.deadline = math.inf
         try:
@@ -112,7 +121,7 @@ class PauseTimeLimitMixin:
 @cache
 def _get_wrapper_class(engine: str) -> Any:
     """Return a subclass of the project's database backend, which may itself be a subclass, such as PostGIS."""
-    return type("DatabaseWrapper", (PauseTimeLimitMixin, load_backend(engine).DatabaseWrapper), {})
+    return type("DatabaseWrapper", (HandlerConnectionMixin, load_backend(engine).DatabaseWrapper), {})
 
 
 def create_pooled_connection() -> Any:
@@ -151,7 +160,7 @@ class Session:
         self.reset_sql = reset_sql
         self.pooled = pooled
         self.keep_open = keep_open
-        if pooled and not isinstance(connections[DEFAULT_DB_ALIAS], PauseTimeLimitMixin):
+        if pooled and not isinstance(connections[DEFAULT_DB_ALIAS], HandlerConnectionMixin):
             connections[DEFAULT_DB_ALIAS] = create_pooled_connection()
         self.connection = connections[DEFAULT_DB_ALIAS]
         self.other_aliases = [alias for alias in connections if alias != DEFAULT_DB_ALIAS]

@@ -2,16 +2,18 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 
 import pytest
 from asgiref.sync import sync_to_async
-from django.db import connection, connections, transaction
+from django.db import OperationalError, connection, connections, transaction
 
 from queues import handles
 from queues.core.sources import SOURCES
 from queues.db import execute, fetch_value
 from queues.drainer import drain, threads
 from tests.support.rows import send_numbers
+from tests.support.threads import drain_threaded
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("handlers")]
 
@@ -156,3 +158,31 @@ def test_restart_of_an_idle_worker_fails_no_handler_that_uses_the_pool_of_the_pr
     end_sessions()
 
     assert deliver(5) == {"success": 5}
+
+
+@pytest.mark.parametrize("atomic", [True, False])
+def test_copy_of_the_connection_does_not_wait_for_the_pool(configure, atomic):
+    configure(MAX_CONNECTIONS=4, TIME_LIMIT_SECONDS=3)  # The pool's timeout has the same value.
+
+    @handles("test.N", atomic=atomic, max_attempts=1, time_limit=20)
+    def handler(message):
+        execute("SELECT 1")
+        with closing(connection.copy()) as copy, copy.cursor() as cursor:
+            cursor.execute("SELECT 1")
+
+    send_numbers(1)
+
+    assert drain_threaded().counts == {"success": 1}
+
+
+def test_wait_for_a_second_connection_counts_towards_the_time_limit(configure):
+    configure(MAX_CONNECTIONS=4, TIME_LIMIT_SECONDS=0.5)
+
+    @handles("test.N", max_attempts=1, time_limit=0.4)
+    def handler(message):
+        with suppress(OperationalError):
+            type(connections["default"])(connection.settings_dict).ensure_connection()
+
+    send_numbers(1)
+
+    assert len(drain_threaded().timeouts) == 1
