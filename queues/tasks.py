@@ -12,20 +12,24 @@ Tasks pile up in the broker while workers are stopped or busy. To clear them che
 would probably find nothing to do: it skips the work, and requests one task for a moment later instead.
 """
 
-from functools import partial
+import ctypes
+import mmap
+from collections.abc import Callable
+from functools import partial, wraps
 from typing import Any
 
 from celery import Task, shared_task
-from celery.signals import worker_process_shutdown, worker_ready
+from celery.signals import celeryd_after_setup, worker_process_shutdown, worker_ready
 from django.db.models import Exists, Q
 
 from queues import drainer
 from queues.conf import conf
 from queues.drainer.threads import get_threads
-from queues.maintenance import deduplication, main_process, merging, periodic, poller, polling, stranded, ticks
+from queues.maintenance import deduplication, main_process, merging, periodic, poller, polling, runner, stranded, ticks
 from queues.maintenance.periodic import PeriodicJob
 from queues.models import CounterDelta
 from queues.perspectives import subscriptions
+from queues.setup import readiness
 from queues.store import counters, partitions
 from queues.workers import heartbeat, schedule, shutdown, wakeups
 from queues.workers.connections import connect_for_short_queries
@@ -33,15 +37,30 @@ from queues.workers.connections import connect_for_short_queries
 TIME_LIMIT = 7 * 24 * 3600
 """One week, so that the project's Celery time limits never apply. Handlers and periodic jobs have their own limits."""
 
-queues_task = partial(
-    shared_task,
-    is_queues_task=True,  # Tells Deadletters' Celery client not to capture the failures of these tasks.
-    bind=True,
-    acks_late=False,
-    ignore_result=True,
-    time_limit=TIME_LIMIT,
-    soft_time_limit=TIME_LIMIT,
-)
+_is_waiting = ctypes.c_bool.from_buffer(mmap.mmap(-1, 1))
+"""True while the worker's main process waits until the database is ready. The pool processes share this memory."""
+
+
+def queues_task(*, name: str) -> Callable[[Callable[..., None]], Any]:
+    """Return a decorator that registers a Celery task, which a worker skips until the database is ready."""
+
+    def register(function: Callable[..., None]) -> Any:
+        @wraps(function)
+        def run_if_ready(*args: Any, **kwargs: Any) -> None:
+            if not _is_waiting.value:
+                function(*args, **kwargs)
+
+        return shared_task(
+            name=name,
+            is_queues_task=True,  # Tells Deadletters' Celery client not to capture the failures of these tasks.
+            bind=True,
+            acks_late=False,
+            ignore_result=True,
+            time_limit=TIME_LIMIT,
+            soft_time_limit=TIME_LIMIT,
+        )(run_if_ready)
+
+    return register
 
 
 @queues_task(name=wakeups.DRAIN_TASK)
@@ -114,21 +133,32 @@ def run_due(task: Task) -> None:
     poller.poll_or_merge(task)
 
 
+@celeryd_after_setup.connect
+def check_database(**_: Any) -> None:
+    """Check the database before the worker receives its first task."""
+    _is_waiting.value = not readiness.is_ready()
+
+
 @worker_ready.connect
-def create_partitions(**_: Any) -> None:
+def start_main_process_threads(**_: Any) -> None:
+    """Start the heartbeat and monitoring threads of the worker's main process, once the database is ready."""
+    worker = heartbeat.CeleryWorker.current
+
+    def start() -> None:
+        if worker is None or (_is_waiting.value and not readiness.wait_until_ready(worker.stopping)):
+            return
+        worker.start()
+        _is_waiting.value = False
+        main_process.start_watching(worker.get_queues())
+        create_partitions()
+
+    runner.start_thread(start)
+
+
+def create_partitions() -> None:
     """Create the delivery log's monthly partitions before the worker needs them."""
     with connect_for_short_queries():
         partitions.create_upcoming(conf().delivery_log_months_ahead)
-
-
-@worker_ready.connect
-def start_watching(sender: Any, **_: Any) -> None:
-    """Start a monitoring thread in the worker's main process.
-
-    The thread watches Celery beat. It also reads this host's crash journals, the files that show which messages a
-    process was running when it crashed.
-    """
-    main_process.start_watching(set(sender.app.amqp.queues.consume_from))
 
 
 @worker_process_shutdown.connect

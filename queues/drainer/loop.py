@@ -423,7 +423,7 @@ class ThreadedDrain(Drain):
 
     def renew_leases(self) -> None:
         """Renew the lease of each claim that has reached its `renew_at`."""
-        # A renewal updates the leased rows, which would abort a handler that uses REPEATABLE READ or SERIALIZABLE. So
+        # A renewal updates the leased rows, which would abort a handler that sets a higher isolation level. So
         # each claim has its own timer, and a claim that finishes within RENEWAL_SECONDS is never renewed.
         for claim in self.claims:
             if time.monotonic() >= claim.renew_at:

@@ -1,7 +1,8 @@
 """Install the queues in a project and its database: `migrate`, SQL definitions, system checks and fixtures.
 
 Migrations create only the tables. `migrating` extends `migrate` so that it also installs the SQL functions, through
-`definitions`, and `bootstrap` then creates the initial rows. Start reading at `migrating`.
+`definitions`, and `bootstrap` then creates the initial rows. `readiness` makes workers wait for all this. Start
+reading at `migrating`.
 
 Terms:
 

@@ -25,7 +25,7 @@ from deadletters.common.connections import HEARTBEAT_SECONDS, get_broker_timeout
 from deadletters.common.text import escape_controls
 from queues.conf import UNVERSIONED, conf, dead_letter_store, parse_route
 from queues.core.registry import registry as handlers
-from queues.db import get_missing_options
+from queues.db import fetch_value, get_missing_options
 from queues.maintenance import stranded
 from queues.masking.text import mask_text
 from queues.models import Perspective, Stage
@@ -120,16 +120,32 @@ def check_database_settings(**_: Any) -> list[CheckMessage]:
             "routers must not refuse these apps on the default database. With django-tenants, add them to SHARED_APPS."
         )
         messages.append(checks.Error(message, hint=hint, id="queues.E003"))
-    options = connection.settings_dict["OPTIONS"]
-    if options.get("isolation_level", IsolationLevel.READ_COMMITTED) != IsolationLevel.READ_COMMITTED:
-        message = "Concurrent workers cause serialization failures at isolation levels above READ COMMITTED."
-        hint = 'Remove "isolation_level" from the OPTIONS of the default database.'
-        messages.append(checks.Warning(message, hint=hint, id="queues.W003"))
-    if options.get("server_side_binding"):
+    if connection.settings_dict["OPTIONS"].get("server_side_binding"):
         message = "Deadletters does not support server-side parameter binding."
         hint = 'Remove "server_side_binding" from the OPTIONS of the default database.'
         messages.append(checks.Warning(message, hint=hint, id="queues.W004"))
     return messages
+
+
+@register()
+def check_isolation_level(*, databases: Sequence[str] | None = None, **_: Any) -> list[CheckMessage]:
+    """Check that transactions use READ COMMITTED. If `databases` allows a query, also check PostgreSQL's default.
+
+    At a higher level, a handler's transaction cannot delete a message whose lease was renewed while the handler ran.
+    Lowering the level for workers instead would silently remove a guarantee that the project's code may rely on.
+    """
+    if connection.vendor != "postgresql":
+        return []
+    option = connection.settings_dict["OPTIONS"].get("isolation_level")
+    default = fetch_value("SHOW default_transaction_isolation") if DEFAULT_DB_ALIAS in (databases or ()) else None
+    if option in (IsolationLevel.REPEATABLE_READ, IsolationLevel.SERIALIZABLE):
+        hint = 'Remove "isolation_level" from the OPTIONS of the default database.'
+    elif default in ("repeatable read", "serializable"):
+        hint = "Set default_transaction_isolation to 'read committed' for the role or the options of this connection."
+    else:
+        return []
+    message = "The default database uses an isolation level above READ COMMITTED, at which slow handlers always fail."
+    return [checks.Error(message, hint=hint, id="queues.E010")]
 
 
 @register(deploy=True)

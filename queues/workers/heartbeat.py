@@ -39,7 +39,7 @@ from typing import Any
 from uuid import UUID
 
 from celery.concurrency import prefork
-from celery.signals import worker_init, worker_ready, worker_shutdown
+from celery.signals import worker_init, worker_shutdown
 from celery.worker import state
 from django.db import Error
 from django.db.models import Q, QuerySet
@@ -143,19 +143,14 @@ def identify_celery_worker(sender: Any, **_: Any) -> None:
     CeleryWorker.current = CeleryWorker(sender)
 
 
-@worker_ready.connect  # type: ignore[untyped-decorator]
-def start_celery_heartbeats(**_: Any) -> None:
-    if CeleryWorker.current:
-        CeleryWorker.current.start()
-
-
 @worker_shutdown.connect  # type: ignore[untyped-decorator]
 def stop_celery_heartbeats(**_: Any) -> None:
     worker = CeleryWorker.current
     CeleryWorker.current = None
-    if worker and worker.is_alive():
+    if worker:
         worker.stopping.set()
-        worker.join(STOP_SECONDS)
+        if worker.is_alive():
+            worker.join(STOP_SECONDS)
 
 
 def beat(sources: Sequence[str] = (), *, draining: str | None = None, running: RunningMessage | None = None) -> None:

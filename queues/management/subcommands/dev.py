@@ -26,6 +26,7 @@ from queues.logs import get_logger
 from queues.maintenance import periodic, runner, ticks
 from queues.management import reloading
 from queues.management.subcommands.drain import drain_until_stopped
+from queues.setup import readiness
 from queues.workers import heartbeat, wakeups
 from queues.workers.connections import connect_for_short_queries
 
@@ -62,11 +63,13 @@ class Command(BaseCommand):
         """
         if any(message.is_serious() and not message.is_silenced() for message in checks.run_checks()):
             self.check()
-        with suppress(Error):  # The drainer reports an unavailable database, and waits for it.
+        with suppress(Error):  # `run_worker` reports an unavailable database, and waits for it.
             self.check_migrations()
 
     def run_worker(self, stop: threading.Event) -> None:
         """Drain all queues and run the periodic jobs until `stop` is set."""
+        if not readiness.wait_until_ready(stop):
+            return
         wakeups.disable()
         _print_failures()
         self.write_line("Draining all queues and running the periodic jobs. Quit with Ctrl-C.")

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
-from django.core.management.base import BaseCommand
+from django.core.management.base import BaseCommand, CommandError
 from django.db import Error, connection
 
 from queues.conf import conf
@@ -16,6 +16,7 @@ from queues.core.sources import SHORT_NAMES
 from queues.drainer import drain
 from queues.drainer.threads import close_threads
 from queues.logs import get_logger
+from queues.setup import readiness
 from queues.store import partitions
 from queues.transports.kombu import close_all
 from queues.workers import capacity, heartbeat
@@ -40,6 +41,8 @@ class Command(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         sources = [source for source, name in SHORT_NAMES.items() if options["source"] in ("all", name)]
+        if options["until_empty"] and (problem := readiness.find_problem()):
+            raise CommandError(f"{problem.cause} {problem.remedy}")
         stop = threading.Event()
 
         def request_stop(*_: object) -> None:
@@ -50,6 +53,8 @@ class Command(BaseCommand):
 
         previous_handlers = {number: signal.signal(number, request_stop) for number in STOP_SIGNALS}
         try:
+            if not options["until_empty"]:
+                readiness.wait_until_ready(stop)
             counts = drain_until_stopped(
                 sources, stop, poll_seconds=conf().poll_interval_seconds, until_empty=options["until_empty"]
             )

@@ -116,7 +116,7 @@ def test_unsupported_setting_is_reported(settings, name, value, check_id):
 
 @pytest.mark.parametrize(
     ("name", "value", "check_id"),
-    [("isolation_level", IsolationLevel.SERIALIZABLE, "queues.W003"), ("server_side_binding", True, "queues.W004")],
+    [("isolation_level", IsolationLevel.SERIALIZABLE, "queues.E010"), ("server_side_binding", True, "queues.W004")],
 )
 def test_unsupported_database_option_is_reported(monkeypatch, name, value, check_id):
     monkeypatch.setitem(connection.settings_dict["OPTIONS"], name, value)

@@ -1,0 +1,70 @@
+"""Keep a worker from starting its work on a database that is not ready, where every task would fail or misbehave.
+
+Celery discards the messages of system checks, so a worker has to look for itself. It logs the cause once, and starts
+when the cause is gone. A worker that has started does not look again.
+"""
+
+import threading
+from dataclasses import dataclass
+
+from django.db import DEFAULT_DB_ALIAS, Error, ProgrammingError, connection
+from psycopg.errors import InsufficientPrivilege
+
+from queues.logs import get_logger
+from queues.setup.checks import check_isolation_level
+from queues.setup.migrating import describe_drift
+from queues.workers.connections import connect_for_short_queries
+
+log = get_logger(__name__)
+
+RETRY_SECONDS = 2
+_logged_remedies: set[str] = set()
+
+
+@dataclass(frozen=True)
+class Problem:
+    cause: str
+    remedy: str
+
+
+def find_problem() -> Problem | None:
+    """Return why workers cannot use the default database, or None. Raises django.db.Error if it is unavailable."""
+    if connection.vendor != "postgresql":
+        return None
+    with connect_for_short_queries():
+        for message in check_isolation_level(databases=[DEFAULT_DB_ALIAS]):
+            if not message.is_silenced():
+                return Problem(message.msg, message.hint or "")
+        try:
+            drift = describe_drift()
+        except ProgrammingError as error:
+            if not isinstance(error.__cause__, InsufficientPrivilege):
+                raise
+            return None  # A worker needs no access to Django's table of migrations.
+    if drift is None:
+        return None
+    cause = f"The database does not match this version of Deadletters. {drift}."
+    return Problem(cause, "Run `manage.py migrate` with the newest installed version.")
+
+
+def is_ready() -> bool:
+    """Return True if workers can use the database. Otherwise log the problem, unless it has been logged before."""
+    try:
+        problem = find_problem()
+    except Error as error:
+        problem = Problem(f"The database is unavailable: {error}", "Check PostgreSQL and the DATABASES setting.")
+    if problem is None:
+        return True
+    # The remedy identifies the problem, because the list of missing migrations changes while `migrate` runs.
+    if problem.remedy not in _logged_remedies:
+        _logged_remedies.add(problem.remedy)
+        log.error("database_not_ready", cause=problem.cause, remedy=problem.remedy)
+    return False
+
+
+def wait_until_ready(stop: threading.Event) -> bool:
+    """Wait until workers can use the database, and return True. Return False if `stop` is set first."""
+    while not is_ready():
+        if stop.wait(RETRY_SECONDS):
+            return False
+    return True
