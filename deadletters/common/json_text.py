@@ -28,6 +28,9 @@ _TOKEN = re.compile(
     re.VERBOSE,
 )
 """Matches the next JSON token after any whitespace. The possessive quantifiers (`*+`) prevent backtracking."""
+_FLAT_CONTAINER = re.compile(r"""[\[{] (?> [^\[\]{}"]++ | " (?> [^"\\]++ | \\. )*+ " )*+ [\]}]""", re.VERBOSE)
+"""Matches an array or object that contains no other."""
+_MAX_FLAT_LENGTH = 2_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,14 +86,14 @@ class JSONReader:
         return root[0] if root else self.gap
 
     def _read_value(self, stack: list[list[Any]]) -> bool:
-        """Read up to the end of the next scalar or empty container. Return False if reading has stopped at a gap.
+        """Read up to the end of the next scalar or flat container. Return False if reading has stopped at a gap.
 
         `stack` holds the open containers, outermost first. Each container that opens on the way is pushed onto it.
         """
         kind, token = self._next()
         while True:
             value = self._read_member(stack, kind, token)
-            if not isinstance(value, list):
+            if not isinstance(value, list) or value:
                 return not self.gap
             kind, token = self._next()
             if token == _get_closer(value):
@@ -100,7 +103,8 @@ class JSONReader:
     def _read_member(self, stack: list[list[Any]], kind: str | None, token: str) -> Any:
         """Read the array item or object member that starts with `token`, and add it to the innermost open container.
 
-        Return the value, or a `Gap` if reading has stopped. A nested container is returned empty, and filled later.
+        Return the value, or a `Gap` if reading has stopped. A container is returned either whole, or empty to be
+        filled later.
         """
         parent = stack[-1]
         key = None
@@ -140,11 +144,30 @@ class JSONReader:
         if kind == "number" and (self.is_complete or self.index < len(self.text) - 2):
             return RawJSON(token)
         if token in ("[", "{"):
-            return [] if token == "[" else JSONObject()  # noqa: S105 - a token of the syntax
+            return self._read_flat() or ([] if token == "[" else JSONObject())  # noqa: S105 - a token of the syntax
         if token in _CONSTANTS or token in ("NaN", "Infinity", "-Infinity"):  # Python writes the last three.
             return _CONSTANTS.get(token, token)
         self._stop()
         return self.gap
+
+    def _read_flat(self) -> list[Any] | None:
+        """Read the container that has just opened with the much faster standard parser, or return None.
+
+        The container must be short, contain no other, and be clear of the limits, so that the result is the same.
+        """
+        start = self.index - 1
+        match = _FLAT_CONTAINER.match(self.text, start, min(start + _MAX_FLAT_LENGTH, len(self.text) - 2))
+        if match is None:
+            return None
+        try:
+            container: list[Any] = _DECODER.decode(match[0])
+        except ValueError:
+            return None
+        if not container or self.values + len(container) + 1 >= self.max_values:
+            return None
+        self.values += len(container)
+        self.index = match.end()
+        return container
 
     def _next(self) -> tuple[str | None, str]:
         """Consume a token, and return its group name in `_TOKEN` and its text, or (None, "") if none can be read."""
