@@ -16,6 +16,7 @@ Terms:
 
 import json
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
 from uuid import UUID
 
 from django.db.models import OuterRef
@@ -31,7 +32,7 @@ from deadletters.connectors.importing.evidence import settle_awaited
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.transport import find_token_secrets, load_letters
 from deadletters.contents.payloads.page_errors import hide_in_message_errors
-from deadletters.contents.payloads.secrets import load_letter_secrets, load_message_secrets
+from deadletters.contents.payloads.secrets import load_letter_secrets, load_message_secrets, remember_secrets
 from deadletters.contents.subjects.finding import find_subjects
 from deadletters.contents.subjects.rules import load_rules
 from deadletters.lifecycle import creation
@@ -257,6 +258,10 @@ class Store:
             return [hidden[message_id, error] if error else error for message_id, error in errors]
         secrets = load_message_secrets(source, {message_id for message_id, error in errors if error})
         return [secrets[message_id].hide(error) for message_id, error in errors]
+
+    def remember_secrets(self) -> AbstractContextManager[None]:
+        """Return a context manager within which the secrets of each message are loaded only once."""
+        return remember_secrets()
 
     def add_rejected(self, messages: Sequence[RejectedMessage]) -> None:
         """Create dead letters for messages from a broker that cannot be stored in the inbox."""

@@ -10,6 +10,7 @@ A *policy* is a rule in the dashboard that recovers letters automatically.
 """
 
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 from uuid import UUID
@@ -243,6 +244,10 @@ class DeadLetterStore(Protocol):
         Returns:
             The masked error texts, in the order of `errors`.
         """
+        ...
+
+    def remember_secrets(self) -> AbstractContextManager[None]:
+        """Return a context manager within which `hide_secrets` and `move` load each message only once."""
         ...
 
     def add_rejected(self, messages: Sequence[RejectedMessage]) -> None:

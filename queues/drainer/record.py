@@ -8,6 +8,7 @@ delivery log.
 import json
 import random
 from collections.abc import Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -112,8 +113,9 @@ def save(results: list[Result]) -> list[Result]:
     """
     if not results:
         return []
+    store = dead_letter_store()
     try:
-        with transaction.atomic():
+        with transaction.atomic(), store.remember_secrets() if store else nullcontext():
             reports = monitoring.prepare(results)
             write(results)
     except Exception as error:

@@ -50,13 +50,19 @@ from deadletters.common.json_text import (
 from deadletters.common.text import join_pointer, make_storable
 from queues.masking.text import MASK, MAX_STEPS, TOO_COMPLEX, Budget, find_secret_keys, is_secret_item, mask_text
 
-WALKER_VERSION = 5
+WALKER_VERSION = 6
 """Increase this when this module or `quoted` starts to mask differently, so that stored results are not reused."""
 
 # The maximum number of values that are read from a document. JSON inside its strings gets the same allowance again.
 MAX_VALUES = 50_000
 # The maximum number of characters that are examined in a document, over all its keys and values.
 MAX_CHARACTERS = 1_000_000
+# Masking a value takes many times as long as parsing it. So a document that is shown or indexed is masked in full only
+# up to these lower limits. Beyond them, it gets a *preview* of about as much as a page has room for.
+MAX_SHOWN_VALUES = 10_000
+MAX_SHOWN_LENGTH = 400_000
+PREVIEW_VALUES = 1_000
+PREVIEW_CHARACTERS = 50_000
 
 _MAX_DIGITS = 4_000
 """A longer number is hidden, because clients such as `json.loads` would reject the whole response."""
@@ -82,6 +88,8 @@ _REPR_HEADERS = {"argsrepr": "(...)", "kwargsrepr": "{...}"}
 # members secret. For example, {"name": "password"} makes "value" secret. "kty" identifies a JSON Web Key, and
 # "__type__" and "properties" identify Base64 content.
 _UNREAD_SIBLINGS = {"name": "password", "kty": "RSA", "__type__": "base64", "properties": {"body_encoding": "base64"}}
+OPAQUE_MARKERS = ("base64", "$text", "argsrepr", "kty")
+"""One of these is in the text of any document in which a value is masked although no name is secret."""
 _REASONS = {
     Gap.TOO_DEEP: "Values that are nested too deeply to be masked are hidden.",
     Gap.TOO_LARGE: "Values beyond the size that can be masked are hidden.",
@@ -121,6 +129,8 @@ class MaskedJSON:
         is_decoded: True if the payload was not JSON, and a decoder from the settings has converted it to this document.
         has_decoder_error: True if such a decoder has raised an exception. A later attempt may succeed.
         secrets: All the masked values, so that `masking.quoted` can hide them in the message's errors too.
+        unexamined: The whole unmasked text if a limit was exceeded, so that `secrets` is incomplete. Otherwise "".
+        parameters: The names of a task's positional arguments, as passed to `mask_json`.
     """
 
     value: Any
@@ -128,6 +138,8 @@ class MaskedJSON:
     is_decoded: bool = False
     has_decoder_error: bool = False
     secrets: Sequence[Masked] = field(default=(), compare=False, repr=False)
+    unexamined: str = field(default="", compare=False, repr=False)
+    parameters: str = field(default="", compare=False, repr=False)
 
     @cached_property
     def text(self) -> str:
@@ -170,6 +182,7 @@ def mask_json(
     max_steps: int = MAX_STEPS,
     parameters: str = "",
     only: Set[str] | None = None,
+    is_shown: bool = False,
 ) -> MaskedJSON:
     """Parse a JSON text and mask its secrets. Invalid JSON is hidden, as are parts that exceed the limits.
 
@@ -181,15 +194,29 @@ def mask_json(
             password". See `deadletters.common.calls`.
         only: The keys that the caller needs, at any depth. Other members may be left out of the result, which saves
             time. None keeps all members.
+        is_shown: The result is for a page, an export or the search index, so a large document gets only a preview.
     """
-    value, gap = read_document(text, max_values=MAX_VALUES, is_complete=is_complete)
+    max_values, max_characters = MAX_VALUES, MAX_CHARACTERS
+    if is_shown and _needs_preview(text):
+        max_values, max_characters = min(max_values, PREVIEW_VALUES), min(max_characters, PREVIEW_CHARACTERS)
+    value, gap = read_document(text, max_values=max_values, is_complete=is_complete)
     if gap is Gap.INVALID:
         return MaskedJSON(None, _REASONS[gap])
     if isinstance(value, Gap):
-        return MaskedJSON(None, _REASONS[value])
-    walker = _Walker(characters_left=MAX_CHARACTERS, values_left=MAX_VALUES, budget=Budget(max_steps), only=only)
+        return MaskedJSON(None, _REASONS[value], unexamined=text, parameters=parameters)
+    walker = _Walker(characters_left=max_characters, values_left=max_values, budget=Budget(max_steps), only=only)
     masked = walker.visit_payload(value, parameters)
-    return MaskedJSON(masked, _REASONS[gap or walker.hidden_reason], secrets=walker.secrets)
+    reason = _REASONS[gap or walker.hidden_reason]
+    return MaskedJSON(masked, reason, secrets=walker.secrets, unexamined=text if reason else "", parameters=parameters)
+
+
+def _needs_preview(text: str) -> bool:
+    if len(text) > MAX_SHOWN_LENGTH:
+        return True
+    # Each value but the first follows a comma or an opening bracket. Counting those spares most texts the parsing.
+    if sum(map(text.count, ",[{")) < MAX_SHOWN_VALUES:
+        return False
+    return read_document(text, max_values=MAX_SHOWN_VALUES)[1] is Gap.TOO_LARGE
 
 
 def mask(value: Any, parameters: str = "") -> Any:

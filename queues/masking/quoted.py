@@ -9,13 +9,16 @@ more a secret looks like an ordinary word, the fewer places are searched for it:
 - A long or random-looking secret is hidden even inside other words and in the source lines of a traceback.
 - Any other secret is hidden only as a whole word, and not in stack frames.
 - A very short secret must also be delimited like a value, for example by quotes.
+
+If a payload is too large to mask in full, its secrets are not known. Each of its words then counts as a secret, unless
+the payload has no sign of any. See `unexamined`.
 """
 
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from functools import cached_property
-from itertools import islice
+from functools import cache, cached_property, partial
+from itertools import chain, groupby, islice
 from typing import Any
 from urllib.parse import quote, quote_plus, unquote
 
@@ -25,12 +28,12 @@ from queues.masking.documents import Masked, MaskedJSON
 from queues.masking.secrets.formats import Span
 from queues.masking.secrets.values import is_empty, is_known_word, looks_generated
 from queues.masking.text import MASK, MAX_TEXT_LENGTH, TOO_COMPLEX, mask_text
+from queues.masking.unexamined import PART_LENGTH, Unexamined, split_words
 
 _MIN_LENGTH = 3  # Shorter secrets are not searched for.
 # An error may shorten a secret, as in "its start..." or "...its end". Such a copy is recognised by the first or last
-# `_PART_LENGTH` characters of the secret, and is masked up to the ellipsis. The characters in between are not
+# `PART_LENGTH` characters of the secret, and is masked up to the ellipsis. The characters in between are not
 # compared: if the mask grew with each matching character, a sender could guess the secret one character at a time.
-_PART_LENGTH = 8
 _MAX_CUT_DISTANCE = 8_000  # How far from those characters the ellipsis of a truncated secret may be.
 # An error that exceeds either of these limits is replaced with `TOO_COMPLEX`.
 _MAX_SEARCHED_CHARACTERS = 200_000_000  # The length of the error, times the number of strings to search for.
@@ -60,10 +63,13 @@ _FRAME = re.compile(
     """,
     re.MULTILINE | re.VERBOSE,
 )
+# A part of an error that is masked as a whole if it comes from an unexamined document, such as `ann@shop.example`.
+_TERM = re.compile(r"""(?> [^\s'"`,;:=()\[\]{}<>/&•….] | (?<=\w)\.(?=\w) )++""", re.VERBOSE)
+_MIN_SHARED_LENGTH = 4  # A term that has other words too must share this many characters with that document.
 _ELLIPSIS = re.compile(r"\.\.\.|…")
 # Deadletters leaves the marker "… (truncated, " where it has truncated a text. This matches the characters just before
-# the marker. They could be the start of a secret, but too short a part of it to be recognised (see `_PART_LENGTH`).
-_BEFORE_OUR_CUT = re.compile(rf"[^•\n]{{1,{_PART_LENGTH - 1}}}(?=\n?… \(truncated, )")
+# the marker. They could be the start of a secret, but too short a part of it to be recognised (see `PART_LENGTH`).
+_BEFORE_OUR_CUT = re.compile(rf"[^•\n]{{1,{PART_LENGTH - 1}}}(?=\n?… \(truncated, )")
 
 
 class Secrets:
@@ -74,7 +80,14 @@ class Secrets:
     """
 
     def __init__(self, *documents: MaskedJSON) -> None:
-        self._masks = [masked for document in documents for masked in document.secrets]
+        self._masks = [
+            masked
+            for document in documents
+            for masked in document.secrets
+            # Where reading has stopped, values are masked on suspicion. `_unexamined` covers the real secrets.
+            if not (document.unexamined and masked.is_by_position)
+        ]
+        self._unexamined = [Unexamined(document) for document in documents if document.unexamined]
         self.has_decoder_error = any(document.has_decoder_error for document in documents)
         """True if a payload decoder has failed, so that a later attempt could find more secrets."""
 
@@ -96,20 +109,21 @@ class Secrets:
     @property
     def is_empty(self) -> bool:
         """True if there are no secrets to search for, so that `hide` returns every text unchanged."""
-        return not self._spellings
+        return not self._spellings and not self._unexamined
 
     def hide(self, text: str) -> str:
         """Return an error text with the message's secrets masked.
 
         The caller must still pass the result to `mask_text`, because the text can contain other secrets.
         """
-        if not text or not self._spellings:
+        if not text or self.is_empty:
             return text
         # `mask_text` hides everything after `MAX_TEXT_LENGTH`. Search further, in case a secret crosses that limit.
         head = text[: 2 * MAX_TEXT_LENGTH]
         if len(self._spellings) * len(head) > _MAX_SEARCHED_CHARACTERS:
             return TOO_COMPLEX
-        spans = list(islice(self._find(head), _MAX_MATCHES))
+        shared = (span for document in self._unexamined for span in _find_shared(head, document))
+        spans = list(islice(chain(self._find(head), shared), _MAX_MATCHES))
         if len(spans) == _MAX_MATCHES:
             return TOO_COMPLEX
         spans = [(start, end) for start, end in spans if start < end]
@@ -117,13 +131,13 @@ class Secrets:
 
     def hide_in_json(self, value: Any) -> Any:
         """Return a copy of an already masked JSON value, with `hide` applied to every key and value."""
-        if not self._masks:
+        if self.is_empty:
             return value
         if isinstance(value, dict):
             return {self.hide_in_json(key): self.hide_in_json(item) for key, item in value.items()}
         if isinstance(value, list):
             return [self.hide_in_json(item) for item in value]
-        text = str(getattr(value, "text", value))  # A `RawJSON` number keeps its digits in `text`.
+        text = _get_text(value)
         hidden = self.hide(text)
         if hidden == text:
             return value
@@ -139,10 +153,7 @@ class Secrets:
             yield from (match.span() for match in _BEFORE_OUR_CUT.finditer(text))
         if not any(_may_quote(text, secret) for secret in self._spellings):
             return
-        # Exclude the stack frames from the search by overwriting them with line breaks, which keeps the offsets valid.
-        without_frames = _FRAME.sub(lambda frame: "\n" * len(frame[0]), text)
-        # This copy keeps the frames' source code, where a distinctive secret is unlikely to occur by chance.
-        with_source = _FRAME.sub(lambda frame: (frame["source"] or "").rjust(len(frame[0]), "\n"), text)
+        without_frames, with_source = _remove_frames(text)
         has_ellipsis = _ELLIPSIS.search(without_frames)
         for secret in self._spellings:
             is_distinctive = _DISTINCTIVE.match(secret)
@@ -150,7 +161,7 @@ class Secrets:
             for start, end in _find_all(searched_text, secret):
                 is_accepted = is_distinctive or _stands_alone(text, start, end)
                 yield (start, end) if is_accepted else (start, start)
-            if has_ellipsis and len(secret) > _PART_LENGTH:
+            if has_ellipsis and len(secret) > PART_LENGTH:
                 yield from _find_truncated(without_frames, secret)
 
 
@@ -166,6 +177,68 @@ class _UnknownSecrets(Secrets):
 
 
 UNKNOWN_SECRETS: Secrets = _UnknownSecrets()
+
+
+def iter_texts(value: Any) -> Iterator[str]:
+    """Yield the texts of a masked JSON value to which `Secrets.hide_in_json` applies `hide`."""
+    if isinstance(value, dict | list):
+        for child in chain.from_iterable(value.items()) if isinstance(value, dict) else value:
+            yield from iter_texts(child)
+    else:
+        yield _get_text(value)
+
+
+def _get_text(value: Any) -> str:
+    return str(getattr(value, "text", value))  # A `RawJSON` number keeps its digits in `text`.
+
+
+def _remove_frames(text: str) -> tuple[str, str]:
+    """Return two copies of `text` in which line breaks overwrite the stack frames, so that the offsets stay valid.
+
+    The second copy keeps the frames' source code, where a distinctive secret is unlikely to occur by chance.
+    """
+    without_frames = _FRAME.sub(lambda frame: "\n" * len(frame[0]), text)
+    with_source = _FRAME.sub(lambda frame: (frame["source"] or "").rjust(len(frame[0]), "\n"), text)
+    return without_frames, with_source
+
+
+def _find_shared(text: str, document: Unexamined) -> Iterator[Span]:
+    """Yield the offsets of the parts of `text` that could be secrets of `document`, because it has the same words.
+
+    Adjacent terms are judged together, so that the short and common words of a passphrase are hidden with the others.
+    """
+    without_frames, with_source = _remove_frames(text)
+    is_shared = cache(partial(_is_shared, document=document))
+    for has_shared_words, run in groupby(_TERM.finditer(with_source), key=lambda term: is_shared(term[0])):
+        if not has_shared_words:
+            continue
+        terms = [
+            term
+            for term in run
+            if without_frames[term.start()] != "\n" or any(map(_DISTINCTIVE.match, split_words(term[0])))
+        ]
+        for start, end in _join_lines(text, terms):
+            part = text[start:end]
+            could_be_secret = len(part) >= _MIN_LENGTH and not is_empty(part) and not is_known_word(part)
+            if could_be_secret and _stands_alone(text, start, end) and document.may_have_secrets:
+                yield start, end
+
+
+def _is_shared(term: str, document: Unexamined) -> bool:
+    words = split_words(term)
+    shared = set(filter(document.has_word, words))
+    return shared == words or sum(map(len, shared)) >= _MIN_SHARED_LENGTH
+
+
+def _join_lines(text: str, terms: Iterable[re.Match[str]]) -> list[Span]:
+    """Return one span for the `terms` of each line."""
+    spans: list[Span] = []
+    for term in terms:
+        if spans and "\n" not in text[spans[-1][1] : term.start()]:
+            spans[-1] = spans[-1][0], term.end()
+        else:
+            spans.append(term.span())
+    return spans
 
 
 def _iter_hidden(masked: Masked) -> Iterator[str]:
@@ -200,7 +273,7 @@ def _iter_hidden(masked: Masked) -> Iterator[str]:
         elif isinstance(value, list | tuple):
             pending += value
         elif not isinstance(value, Gap):  # A `Gap` stands for a part of the JSON that was not read.
-            yield str(getattr(value, "text", value))
+            yield _get_text(value)
 
 
 def _spell(value: str) -> Iterable[str]:
@@ -223,7 +296,7 @@ def _may_quote(text: str, secret: str) -> bool:
     """Return True if `text` might contain `secret`, whole or truncated. This is a quick test before a full search."""
     # `_find` searches copies of `text` in which line breaks replace the stack frames. A secret with a line break could
     # match in such a copy without being in `text`.
-    return "\n" in secret or secret[:_PART_LENGTH] in text or secret[-_PART_LENGTH:] in text
+    return "\n" in secret or secret[:PART_LENGTH] in text or secret[-PART_LENGTH:] in text
 
 
 def _find_all(text: str, part: str) -> Iterator[Span]:
@@ -251,9 +324,9 @@ def _find_truncated(text: str, secret: str) -> Iterator[Span]:
     """
     # A shortened copy is no longer than the secret, so its ellipsis must be within this distance.
     reach = min(len(secret), _MAX_CUT_DISTANCE) + len("...") - 1
-    for start, end in _find_all(text, secret[:_PART_LENGTH]):
+    for start, end in _find_all(text, secret[:PART_LENGTH]):
         ellipsis = _ELLIPSIS.search(text, end, start + reach + 1)
         yield (start, ellipsis.start()) if ellipsis else (start, start)
-    for start, end in _find_all(text, secret[-_PART_LENGTH:]):
+    for start, end in _find_all(text, secret[-PART_LENGTH:]):
         ellipsis = _ELLIPSIS.search(text, max(end - reach, 0), start)
         yield (ellipsis.end(), end) if ellipsis else (end, end)

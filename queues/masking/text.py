@@ -154,6 +154,19 @@ def mentions_secret(text: str) -> bool:
     return bool(_URL_WITH_SECRET.search(text))
 
 
+def may_contain_secret(text: str) -> bool:
+    """Return True if a text may contain a secret that is recognised by its name or its context, and not by its format.
+
+    This is slower than `mentions_secret`, but also finds secrets without a name, such as the one in `mysql -px`.
+    """
+    if not text:
+        return False
+    if _get_rules().patterns or mentions_secret(text):  # Any of MASK_PATTERNS could depend on the context.
+        return True
+    lowercase = fold_case(text)
+    return any(find_by_syntax(text, lowercase, count_triggers(lowercase)))
+
+
 def find_secret_keys(items: Collection[tuple[Any, Any]]) -> set[Any]:
     """Return the keys of an object whose values must be masked, given its (key, value) `items`.
 

@@ -62,8 +62,8 @@ from deadletters.connectors.importing.records import MAX_WARNINGS
 from deadletters.connectors.importing.sightings import DeliveryCount, Side, Sightings, get_message_key
 from deadletters.connectors.receipts import IssuedToken
 from deadletters.contents.errors.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
-from deadletters.contents.payloads.letters import mask_column
-from deadletters.contents.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
+from deadletters.contents.payloads.letters import is_beyond_search, mask_column
+from deadletters.contents.payloads.masked import mask_payload
 from deadletters.contents.payloads.secrets import load_letter_secrets
 from deadletters.models import Erasure
 from deadletters.models.origin import Origin
@@ -71,7 +71,7 @@ from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
 from queues.core.outcomes import Cause
 from queues.core.payloads import build_placeholder, encode_bytes
-from queues.masking.quoted import Secrets
+from queues.masking.quoted import UNKNOWN_SECRETS, Secrets
 from queues.masking.text import mask_tokens, mentions_secret
 
 MAX_BUILD_LENGTH = 150  # Leaves room for the truncation marker.
@@ -323,7 +323,9 @@ class RowBuilder:
         if letter and letter.digest != arrival.digest:
             # The message may be an edited version of the letter, so use the secrets of the stored letter.
             return load_letter_secrets([letter.id])[letter.id]
-        body = message.body[: MAX_PAYLOAD_BYTES + 1]
+        body = message.body
+        if is_beyond_search(body, metadata):
+            return UNKNOWN_SECRETS
         text = worker_view or body.decode(errors="replace")
         # The quick search works only for JSON. It would also miss the arguments that an `argsrepr` header hides,
         # because their names need not look secret.

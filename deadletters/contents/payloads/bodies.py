@@ -20,14 +20,16 @@ from deadletters.contents.payloads.letters import (
     MAX_JSON_LENGTH,
     PARAMETERS,
     SMALL_BYTES,
+    is_beyond_search,
     mask_column,
     select_json,
     select_payload,
     select_size,
 )
-from deadletters.contents.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
+from deadletters.contents.payloads.masked import MAX_PAYLOAD_BYTES, MAX_SEARCHED_BYTES, mask_payload
 from queues.core.sources import PERSPECTIVES
 from queues.masking.documents import MaskedJSON
+from queues.masking.quoted import UNKNOWN_SECRETS, Secrets
 from queues.models import StoredEvent
 from queues.models.messages import MODELS
 
@@ -64,6 +66,13 @@ class MaskedBody:
     def metadata(self) -> MaskedJSON:
         return mask_column(self._metadata)
 
+    @property
+    def secrets(self) -> Secrets:
+        """The secrets to hide in the message's errors. The body must have been read with `is_whole`."""
+        if is_beyond_search(self._data, self._metadata):
+            return UNKNOWN_SECRETS
+        return Secrets(self.payload, self.metadata)
+
 
 def get_body_column(source: str) -> str:
     """Return the field of a queued message that identifies the row with its payload."""
@@ -81,27 +90,29 @@ def find_large_bodies(source: str, body_ids: Collection[UUID]) -> set[UUID]:
     return {pk for pk, total in zip(sizes, accumulate(sizes.values()), strict=True) if total > LARGE_BYTES_PER_PAGE}
 
 
-def read_bodies(source: str, body_ids: Collection[UUID]) -> Iterator[MaskedBody]:
+def read_bodies(source: str, body_ids: Collection[UUID], *, is_whole: bool = False) -> Iterator[MaskedBody]:
     """Yield a `MaskedBody` for each of `body_ids` that exists, smallest first.
 
-    One query reads all the small bodies. Each large body needs a query of its own.
+    One query reads all the small bodies. Each large body needs a query of its own. With `is_whole`, that query also
+    reads the parts that are too large to show.
     """
     model = BODY_MODELS[source]
     type_field = "event_type" if source == PERSPECTIVES else "message_type"
 
-    def select(ids: Collection[UUID], length: int) -> QuerySet[Any, Any]:
+    def select(ids: Collection[UUID], length: int, metadata_length: int) -> QuerySet[Any, Any]:
         # Select one byte or character more than `length`, so that a longer value can be recognized.
         payload = select_payload(F("event_data"), length + 1)
-        metadata = select_json(F("metadata"), min(length, MAX_JSON_LENGTH) + 1)
+        metadata = select_json(F("metadata"), metadata_length + 1)
         rows: QuerySet[Any] = model.objects.filter(pk__in=ids)
         # The columns follow the fields of `MaskedBody`. `PARAMETERS` selects the names of a task's arguments.
         return rows.values_list("pk", type_field, PARAMETERS, payload, metadata)
 
     # Read the start of every body. If the start shows that a body is large, read that body again in full.
-    for row in select(body_ids, SMALL_BYTES).order_by(select_size("event_data")):
+    lengths = (MAX_SEARCHED_BYTES, MAX_SEARCHED_BYTES) if is_whole else (MAX_PAYLOAD_BYTES, MAX_JSON_LENGTH)
+    for row in select(body_ids, SMALL_BYTES, SMALL_BYTES).order_by(select_size("event_data")):
         pk, _message_type, _parameters, data, metadata = row
         is_large = any(len(part or "") > SMALL_BYTES for part in (data, metadata))
-        full_rows = select([pk], MAX_PAYLOAD_BYTES) if is_large else [row]
+        full_rows = select([pk], *lengths) if is_large else [row]
         for columns in full_rows:
             yield MaskedBody(source, *columns)
 

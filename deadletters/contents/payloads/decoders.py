@@ -58,6 +58,14 @@ class DecoderError(PayloadUnreadable):
     """A configured decoder has raised an exception."""
 
 
+class DecodedTooLarge(PayloadUnreadable):
+    """A body exceeds `LIMITS`. `text` is the body without its compression, as far as it can be read as text."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(_TOO_LARGE)
+        self.text = text
+
+
 @dataclass(frozen=True, kw_only=True)
 class EncodedBody:
     """The argument of a decoder.
@@ -132,7 +140,7 @@ def decode_body(
         raise PayloadUnreadable("The body is not JSON, and no decoder is configured for its content type.")
     view = build_view(value, LIMITS)
     if not view.is_complete:
-        raise PayloadUnreadable(_TOO_LARGE)
+        raise DecodedTooLarge(data.decode(errors="replace"))
     return json.dumps(view.value, ensure_ascii=False)
 
 
@@ -227,12 +235,12 @@ def _check_json_size(text: str) -> None:
     # Estimate the size without parsing. A key and its value need up to four quotes. Allow twice as many, because
     # escaped quotes are counted too.
     if text.count('"') > 8 * LIMITS.values:
-        raise PayloadUnreadable(_TOO_LARGE)
+        raise DecodedTooLarge(text)
     # Outside strings, each comma or opening bracket stands for about one value.
     structure = _JSON_STRING.sub("", text)
     value_count = sum(map(structure.count, ",[{"))
     if value_count > LIMITS.values or exceeds_depth(structure, LIMITS.depth):
-        raise PayloadUnreadable(_TOO_LARGE)
+        raise DecodedTooLarge(text)
 
 
 def _read_json(data: bytes) -> str | None:
@@ -280,7 +288,7 @@ def read_msgpack(data: bytes) -> object:
         length = unpacker.read_array_header() if marker in _MSGPACK_ARRAYS else unpacker.read_map_header()
         remaining -= length
         if remaining < 0 or depth == LIMITS.depth:
-            raise PayloadUnreadable(_TOO_LARGE)
+            raise DecodedTooLarge(data.decode(errors="replace"))
         if marker in _MSGPACK_ARRAYS:
             return [read(depth + 1) for _ in range(length)]
         pairs = ((read(depth + 1), read(depth + 1)) for _ in range(length))

@@ -12,6 +12,7 @@ Masking never raises: a part that cannot be processed is hidden, and `MaskedJSON
 
 import re
 from collections.abc import Iterator, Sequence, Set
+from copy import copy
 from dataclasses import dataclass, replace
 from functools import cache, cached_property
 from hashlib import sha256
@@ -42,10 +43,10 @@ from psycopg import errors
 from deadletters.common.calls import BUILD_SEPARATOR, HIDDEN, MAX_HIDDEN_LENGTH, MAX_PARAMETERS_LENGTH, UNREGISTERED
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.contents.payloads.decoders import describe_decoders
-from deadletters.contents.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
+from deadletters.contents.payloads.masked import MAX_PAYLOAD_BYTES, MAX_SEARCHED_BYTES, mask_payload
 from deadletters.models import DeadLetter, DeadLetterPayload
 from queues.masking.documents import WALKER_VERSION, MaskedJSON, mask_json
-from queues.masking.quoted import Secrets
+from queues.masking.quoted import UNKNOWN_SECRETS, Secrets, iter_texts
 from queues.masking.text import Budget, get_rules_version, mask_and_truncate
 
 VERSION = 7
@@ -108,44 +109,68 @@ class MaskedLetter:
     """The masked contents of a letter. Each part is masked when it is first used.
 
     `_letter` has the annotations of `with_contents`. `_only` lists the JSON keys that are needed, or is None for all.
+    For `_is_shown`, see `mask_json`.
     """
 
     _letter: Any
     _only: Set[str] | None = None
+    _is_shown: bool = True
 
     @cached_property
     def payload(self) -> MaskedJSON:
-        return self._mask_payload(self._letter.payload_start, self._only)
-
-    @cached_property
-    def secrets(self) -> Secrets:
-        """The values that are masked in the payload and metadata, for hiding them in errors that quote them.
-
-        For an edited letter, the original payload is used. Otherwise a user could put a guessed secret into the
-        payload, and see whether it disappears from the error.
-        """
-        letter = self._letter
-        original = None
-        if letter.edited_version:
-            versions = DeadLetterPayload.objects.filter(dead_letter=letter.pk, version=1)
-            original = versions.values_list(select_payload(LETTER_PAYLOAD), flat=True).first()
-        if original is None and self._only is None:  # The cached parts are complete, so they can be reused.
-            return Secrets(self.payload, self._metadata)
-        # Mask again, because the cached parts have the edited payload, or may lack the keys outside `_only`.
-        payload = self._mask_payload(letter.payload_start if original is None else original)
-        return Secrets(payload, mask_column(letter.metadata_start))
-
-    def _mask_payload(self, data: bytes, only: Set[str] | None = None) -> MaskedJSON:
         letter = self._letter
         return mask_payload(
-            data,
+            letter.payload_start,
             source=letter.source_table,
             message_type=letter.message_type,
             metadata=letter.metadata_start,
             worker_view=letter.worker_view,
             parameters=letter.parameters,
-            only=only,
+            only=self._only,
+            is_shown=self._is_shown,
         )
+
+    @property
+    def is_too_large(self) -> bool:
+        """True if the payload or the metadata exceeds a limit of masking."""
+        return bool(self.payload.unexamined or self._metadata.unexamined)
+
+    @cached_property
+    def secrets(self) -> Secrets:
+        return self.read_secrets()
+
+    def read_secrets(self) -> Secrets:
+        """Return the values that are masked in the payload and metadata, for hiding them in errors that quote them.
+
+        For an edited letter, the original payload is used. Otherwise a user could put a guessed secret into the
+        payload, and see whether it disappears from the error.
+        """
+        letter = self._letter
+        length = MAX_SEARCHED_BYTES if self._is_shown else MAX_PAYLOAD_BYTES
+        changes: dict[str, Any] = {}
+        if self._is_shown and _is_truncated(letter):
+            row = with_contents(DeadLetter.objects.filter(pk=letter.pk), length)
+            whole = row.values_list("payload_start", "worker_view", select_json(F("metadata"), length + 1)).first()
+            if whole is None:
+                return UNKNOWN_SECRETS
+            changes["payload_start"], changes["worker_view"], changes["metadata_start"] = whole
+        if letter.edited_version:
+            versions = DeadLetterPayload.objects.filter(dead_letter=letter.pk, version=1)
+            for original in versions.values_list(select_payload(LETTER_PAYLOAD, length + 1), flat=True):
+                changes["payload_start"] = original
+        if is_beyond_search(*changes.values()):
+            return UNKNOWN_SECRETS
+
+        view = self
+        # The cached parts may be truncated, have the edited payload, or lack the keys outside `_only`.
+        if changes or self._only is not None:
+            view = MaskedLetter(copy(letter), None, self._is_shown)
+            for name, value in changes.items():
+                setattr(view._letter, name, value)
+        documents = (view.payload, view._metadata)
+        if not self._is_shown:  # Hiding every word of a large payload in the headers would cost a rule its subjects.
+            return Secrets(*(replace(document, unexamined="") for document in documents))
+        return Secrets(*documents)
 
     @property
     def parameters(self) -> str:
@@ -162,7 +187,7 @@ class MaskedLetter:
 
     @cached_property
     def _metadata(self) -> MaskedJSON:
-        return mask_column(self._letter.metadata_start, self._only)
+        return mask_column(self._letter.metadata_start, self._only, is_shown=self._is_shown)
 
     @cached_property
     def metadata(self) -> MaskedJSON:
@@ -170,12 +195,22 @@ class MaskedLetter:
 
         A consumer may have recorded its error in a header, so the payload's secrets are also hidden in such headers.
         """
+        if not self._error_headers:
+            return self._metadata
+        hidden = {name: self.secrets.hide_in_json(value) for name, value in self._error_headers.items()}
+        metadata = self._metadata.value
+        return replace(self._metadata, value=metadata | {"headers": metadata["headers"] | hidden})
+
+    @cached_property
+    def _error_headers(self) -> dict[str, Any]:
         headers = self._metadata.get("headers")
         if not headers or not isinstance(headers.value, dict):
-            return self._metadata
-        names = filter(_ERROR_HEADER.search, headers.value)
-        hidden = {name: self.secrets.hide_in_json(headers.value[name]) for name in names}
-        return replace(self._metadata, value=self._metadata.value | {"headers": headers.value | hidden})
+            return {}
+        return {name: value for name, value in headers.value.items() if _ERROR_HEADER.search(name)}
+
+    def list_detail_texts(self) -> list[str]:
+        """Return the keys and values in which `metadata` and `detail` hide the message's secrets."""
+        return [*iter_texts(self._error_headers), *iter_texts(mask_column(self._letter.detail_start).value)]
 
     @cached_property
     def detail(self) -> MaskedJSON:
@@ -268,8 +303,11 @@ def read_batch(
     If a letter's contents make the query fail, each letter is read separately, and the exception is yielded in place of
     the letter that caused it.
     """
-    fields = ("source_table", "message_type", "edited_version", "occurrence_count", "error_class", "error_code")
-    rows = with_contents(_filter_letters(letter_ids, skip_large=skip_large).only(*fields, "cause", "failure_reason"))
+    fields = (
+        "source_table", "source_id", "message_type", "edited_version", "occurrence_count", "error_class", "error_code",
+        "cause", "failure_reason",
+    )  # fmt: skip
+    rows = with_contents(_filter_letters(letter_ids, skip_large=skip_large).only(*fields))
     try:
         with transaction.atomic():
             letters = rows.annotate(error_start=Left("error_text", 2 * MAX_FIELD_LENGTH)).in_bulk()
@@ -300,13 +338,14 @@ def _filter_letters(letter_ids: Sequence[UUID], *, skip_large: bool) -> QuerySet
     return letters
 
 
-def mask_letter(letter: DeadLetter, only: Set[str] | None = None) -> MaskedLetter:
+def mask_letter(letter: DeadLetter, only: Set[str] | None = None, *, is_shown: bool = True) -> MaskedLetter:
     """Return the masked view of a letter that was loaded with `with_contents` or `read_letters`.
 
-    `only` lists the JSON keys that the caller will read. Other members may then be left out, which saves time. If the
-    query for the letter's page has already stored a view in `letter.masked_view`, that view is returned.
+    `only` lists the JSON keys that the caller will read. Other members may then be left out, which saves time. For
+    `is_shown`, see `mask_json`. If the query for the letter's page has already stored a view in `letter.masked_view`,
+    that view is returned.
     """
-    return getattr(letter, "masked_view", None) or MaskedLetter(letter, only)
+    return getattr(letter, "masked_view", None) or MaskedLetter(letter, only, is_shown)
 
 
 def select_size(payload_column: str, *other_columns: str) -> Any:
@@ -340,16 +379,31 @@ def select_payload(column: Expression | F, length: int = MAX_PAYLOAD_BYTES + 1) 
     return Substr(Coalesce("envelope_raw", encoded), 1, length, output_field=BinaryField())
 
 
-def mask_column(text: str | None, only: Set[str] | None = None) -> MaskedJSON:
-    """Mask the JSON text that `select_json` has loaded, which may be truncated. For `only`, see `mask_letter`."""
+def mask_column(text: str | None, only: Set[str] | None = None, *, is_shown: bool = True) -> MaskedJSON:
+    """Mask the JSON text that `select_json` has loaded, which may be truncated. For the options, see `mask_json`."""
     if text is None:
         return MaskedJSON(None)
-    return mask_json(text, is_complete=0 < len(text) <= MAX_JSON_LENGTH, max_steps=MAX_JSON_STEPS, only=only)
+    is_complete = 0 < len(text) <= MAX_JSON_LENGTH
+    return mask_json(text, is_complete=is_complete, max_steps=MAX_JSON_STEPS, only=only, is_shown=is_shown)
+
+
+def _is_truncated(letter: Any) -> bool:
+    """Return True if `with_contents` has loaded only the start of a letter's payload or metadata."""
+    payload_length = max(len(letter.payload_start), len(letter.worker_view or ""))
+    return payload_length > MAX_PAYLOAD_BYTES or len(letter.metadata_start or "") > MAX_JSON_LENGTH
+
+
+def is_beyond_search(*contents: bytes | str | None) -> bool:
+    """Return True if a payload or its metadata is too long to search for the words that an error quotes."""
+    return any(len(content or "") > MAX_SEARCHED_BYTES for content in contents)
 
 
 def mask_detail(text: str | None, secrets: Secrets) -> MaskedJSON:
     """Mask the JSON text of a `failure_detail` column, and hide any of the payload's `secrets` that it quotes."""
     detail = mask_column(text)
+    if isinstance(detail.value, dict) and detail.value.keys() <= {"subjects", "other_subjects", "detail"}:
+        # These keys are ours. They must stay, even if a large payload has the same words.
+        return replace(detail, value={key: secrets.hide_in_json(part) for key, part in detail.value.items()})
     return replace(detail, value=secrets.hide_in_json(detail.value))
 
 

@@ -8,14 +8,17 @@ import codecs
 from collections.abc import Set
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 from deadletters.common.json_view import LIMIT_NOTICE
-from deadletters.contents.payloads.decoders import DecoderError, decode_body
+from deadletters.contents.payloads.decoders import DecodedTooLarge, DecoderError, decode_body
 from queues.core.exceptions import PayloadUnreadable
 from queues.masking.documents import MaskedJSON, mask_json
 
 MAX_PAYLOAD_BYTES = 4 * 1024 * 1024
-"""How much of a payload is read. The rest is hidden."""
+"""How much of a payload is parsed. The rest is hidden."""
+MAX_SEARCHED_BYTES = 64 * 1024 * 1024
+"""How much of a payload is searched for the words of its errors. The errors of a larger payload are hidden."""
 
 
 def mask_payload(
@@ -27,40 +30,52 @@ def mask_payload(
     worker_view: str | None = None,
     parameters: str = "",
     only: Set[str] | None = None,
+    is_shown: bool = True,
 ) -> MaskedJSON:
     """Return a payload as masked JSON.
 
     A payload in another format is converted to JSON first. If that fails, the result has only a `hidden_reason`.
 
     Args:
-        data: The stored bytes. More than `MAX_PAYLOAD_BYTES` means that the payload was truncated.
+        data: The stored bytes. They may be truncated after `MAX_PAYLOAD_BYTES` + 1, unless the caller needs the
+            payload's `Secrets`.
         source: The message's source, which helps to select a decoder.
         message_type: The message type or task name, which helps to select a decoder.
         metadata: The metadata as JSON text. It declares the content type and the compression.
         worker_view: The JSON form of the payload that the consuming worker has reported, if any.
         parameters: The names of a task's positional arguments. See `common.calls`.
         only: The JSON keys that the caller will read. Other members may be left out.
+        is_shown: See `mask_json`.
     """
     data = bytes(data)
+    start = data[: MAX_PAYLOAD_BYTES + 1]
+    mask = partial(mask_json, parameters=parameters, is_shown=is_shown)
+    decode = partial(decode_body, source=source, message_type=message_type, metadata=metadata, worker_view=worker_view)
     is_complete = len(data) <= MAX_PAYLOAD_BYTES
+    unread = "" if is_complete else data.decode(errors="replace")
     # First try to read the payload as JSON.
     with suppress(UnicodeDecodeError):
-        text = _read_utf8(data, is_complete=is_complete)
-        document = mask_json(text, is_complete=is_complete, parameters=parameters, only=only)
+        document = mask(_read_utf8(start, is_complete=is_complete), is_complete=is_complete, only=only)
         if not document.is_hidden:
-            return document
+            return replace(document, unexamined=unread) if unread else document
     # The payload could not be shown as JSON, so it needs a decoder. A decoder cannot read truncated bytes. In that
     # case, pass no bytes, so that `decode_body` falls back to `worker_view`.
     if worker_view and not is_complete:
-        data = b""
+        start = b""
     try:
-        text = decode_body(data, source=source, message_type=message_type, metadata=metadata, worker_view=worker_view)
+        text = decode(start)
+    except DecodedTooLarge as error:
+        return MaskedJSON(None, error.reason, unexamined=error.text, parameters=parameters)
     except PayloadUnreadable as error:
-        return MaskedJSON(None, error.reason, has_decoder_error=isinstance(error, DecoderError))
-    document = replace(mask_json(text, parameters=parameters), is_decoded=True)
+        is_decoder_error = isinstance(error, DecoderError)
+        return MaskedJSON(
+            None, error.reason, has_decoder_error=is_decoder_error, unexamined=unread, parameters=parameters
+        )
+    document = replace(mask(text), is_decoded=True)
     # In `worker_view`, a notice replaces each value that was too large. Report such a document as incomplete.
     if not document.hidden_reason and LIMIT_NOTICE.search(document.text):
-        return replace(document, hidden_reason="Values that exceed the worker's size limit are omitted.")
+        reason = "Values that exceed the worker's size limit are omitted."
+        return replace(document, hidden_reason=reason, unexamined=f"{text} {data.decode(errors='replace')}")
     return document
 
 

@@ -7,9 +7,12 @@ An error can quote a secret from its message's payload, so hiding it normally me
    hash of the original error, so an outdated copy is never found.
 2. Read the payload, if it is small.
 3. Replace the error with a notice that refers the user to the page of the letter or message.
+
+A letter's own page always shows its errors. If the letter is large, `PageLetter` also tries the index first.
 """
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
+from functools import cache, cached_property
 from hashlib import sha256
 from uuid import UUID
 
@@ -17,14 +20,17 @@ from django.db.models.functions import Left
 from django.utils.translation import gettext as _
 
 from deadletters.contents.payloads import secrets
-from deadletters.contents.payloads.letters import get_view_version
+from deadletters.contents.payloads.letters import MaskedLetter, get_view_version
 from deadletters.models import DeadLetter, LetterSearchEntry
 from queues.masking.quoted import UNKNOWN_SECRETS, Secrets
+from queues.models import DeliveryLogEntry
 
 MAX_ERROR_LENGTH = 70_000
 """How many characters of an error are indexed and returned. This is more than a page shows."""
 MAX_OCCURRENCES = 50
 """How many of a letter's failures (occurrences) have their errors indexed, starting with the newest."""
+MAX_ATTEMPTS = 200
+"""How many attempts of a large letter have their errors indexed."""
 ERROR_START = Left("error_text", MAX_ERROR_LENGTH)
 """The expression with which to select an error for this module. A shorter prefix would not match the indexed hash."""
 
@@ -32,20 +38,63 @@ Error = tuple[UUID, str]
 """The ID of a letter or message, and one of its errors as it is stored."""
 
 
-def index_errors(letter: DeadLetter, letter_secrets: Secrets) -> dict[str, str | None]:
+class PageLetter(MaskedLetter):
+    """A masked view that searches a large message for the words of an error only if the index lacks that error."""
+
+    @cached_property
+    def secrets(self) -> Secrets:
+        if not self.is_too_large:
+            return self.read_secrets()
+        entries = LetterSearchEntry.objects.filter(pk=self._letter.pk, rules_version=get_view_version())
+        return _IndexedSecrets(entries.values_list("errors", flat=True).first() or {}, self.read_secrets)
+
+
+class _IndexedSecrets(Secrets):
+    """Looks up each error in a `LetterSearchEntry.errors`, and calls `read_secrets` if one is missing."""
+
+    is_empty = False
+
+    def __init__(self, errors: dict[str, str | None], read_secrets: Callable[[], Secrets]) -> None:
+        super().__init__()
+        self._errors = errors
+        self._read_secrets = cache(read_secrets)
+
+    def hide(self, text: str) -> str:
+        if not text:
+            return text
+        if (key := _hash(text)) in self._errors:
+            return self._errors[key] or text
+        return self._read_secrets().hide(text)
+
+
+def index_errors(letter: DeadLetter, view: MaskedLetter) -> dict[str, str | None]:
     """Return the value for `LetterSearchEntry.errors`: the letter's errors with their secrets hidden.
 
     Each key is the hash of an original error. The value is None if that error quotes no secret. `letter` must come from
     `read_letters`.
     """
+    letter_secrets = view.secrets
     # Without secrets, there is nothing to hide. After a decoder error, the secrets are not known.
     if letter_secrets.is_empty or letter_secrets.has_decoder_error:
         return {}
     errors = {(letter.error_text or "")[:MAX_ERROR_LENGTH], letter.error_class, letter.error_code}
     if letter.occurrence_count > 1:
         errors.update(letter.occurrences.order_by("-number").values_list(ERROR_START, flat=True)[:MAX_OCCURRENCES])
+    if view.is_too_large:
+        errors.update(_list_page_errors(letter, view))
     hidden = {error: letter_secrets.hide(error) for error in errors if error}
     return {_hash(error): None if text == error else text for error, text in hidden.items()}
+
+
+def _list_page_errors(letter: DeadLetter, view: MaskedLetter) -> list[str]:
+    """Return the other texts in which the letter's own page hides secrets."""
+    occurrences = letter.occurrences.order_by("-number")
+    attempts = DeliveryLogEntry.objects.filter(message_id=letter.source_id).order_by("-logged_at")
+    return [
+        *occurrences.values_list(Left("last_reported_error", MAX_ERROR_LENGTH), flat=True)[:MAX_OCCURRENCES],
+        *attempts.values_list(Left("failure_message", MAX_ERROR_LENGTH), flat=True)[:MAX_ATTEMPTS],
+        *view.list_detail_texts(),
+    ]
 
 
 def hide_in_letter_errors(errors: Collection[Error]) -> dict[Error, str]:
@@ -112,4 +161,4 @@ def _hide(text: str, message_secrets: Secrets) -> str:
 
 
 def _hash(error: str) -> str:
-    return sha256(error.encode()).hexdigest()[:32]
+    return sha256(error.encode(errors="surrogatepass")).hexdigest()[:32]

@@ -10,7 +10,9 @@ Loading secrets reads and decodes payloads. A page that does not show payloads u
 import math
 import time
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
 from uuid import UUID
 
 from django.db.models import F, Q
@@ -25,6 +27,8 @@ from queues.models.messages import MODELS
 
 PAGE_SECONDS = 2
 """The time limit for loading the secrets of the messages on one page."""
+
+_remembered: ContextVar[dict[tuple[str, UUID], Secrets] | None] = ContextVar("remembered_secrets", default=None)
 
 
 def load_letter_secrets(
@@ -91,6 +95,16 @@ class LazySecrets:
         return hide_secrets(letter_id, error) if secrets is UNKNOWN_SECRETS else secrets.hide(error)
 
 
+@contextmanager
+def remember_secrets() -> Iterator[None]:
+    """Make `load_message_secrets` read each message only once within a block."""
+    token = _remembered.set({})
+    try:
+        yield
+    finally:
+        _remembered.reset(token)
+
+
 def load_message_secrets(
     source: str, message_ids: Collection[UUID], seconds: float | None = None
 ) -> defaultdict[UUID, Secrets]:
@@ -102,11 +116,16 @@ def load_message_secrets(
     if seconds is None:
         seconds = PAGE_SECONDS
     deadline = time.monotonic() + seconds
-    body_ids, letter_ids = find_payloads(source, message_ids)
+    remembered = _remembered.get()
+    if remembered is None:
+        remembered = {}
+    body_ids, letter_ids = find_payloads(source, [pk for pk in message_ids if (source, pk) not in remembered])
     by_body = load_body_secrets(source, body_ids.values(), seconds)
     by_letter = load_letter_secrets(letter_ids.values(), deadline - time.monotonic())
     secrets = defaultdict(Secrets, {pk: by_body[body_id] for pk, body_id in body_ids.items()})
     secrets.update({pk: by_letter[letter_id] for pk, letter_id in letter_ids.items()})
+    remembered.update({(source, pk): loaded for pk, loaded in secrets.items() if loaded is not UNKNOWN_SECRETS})
+    secrets.update({pk: remembered[source, pk] for pk in message_ids if (source, pk) in remembered})
     return secrets
 
 
@@ -150,8 +169,8 @@ def load_body_secrets(
     deadline = time.monotonic() + seconds
     readable = set(body_ids) - find_large_bodies(source, body_ids) if skip_large else body_ids
     secrets = {}
-    for body in read_bodies(source, readable):
-        secrets[body.id] = Secrets(body.payload, body.metadata)
+    for body in read_bodies(source, readable, is_whole=True):
+        secrets[body.id] = body.secrets
         if time.monotonic() >= deadline:
             break
     else:

@@ -156,7 +156,7 @@ def _run_rules(finding: Finding, letter: Any, max_cost: int) -> None:
     """Run the rules on one version of a letter's payload, and add the subjects and any problem to `finding`."""
     size = len(letter.worker_view or letter.payload_start) + len(letter.metadata_start)
     keys = expressions.list_keys(*(rule.expression for rule in finding.rules))
-    view = mask_letter(letter, keys)
+    view = mask_letter(letter, keys, is_shown=False)
     finding.was_unregistered = view.was_unregistered
     documents = None
     for rule in finding.rules:

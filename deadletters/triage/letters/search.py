@@ -356,7 +356,7 @@ def _build_entry(letter: DeadLetter, group: FailureGroup | None) -> LetterSearch
         error_line=view.error and error_line[:MAX_LINE_LENGTH],
         # If a payload decoder has failed, the secrets are unknown, so assume that there are some.
         has_secrets=view.secrets.has_decoder_error or not view.secrets.is_empty,
-        errors=index_errors(letter, view.secrets),
+        errors=index_errors(letter, view),
         text="\n".join([text, *map(encode_identifier, find_identifiers(view.metadata))]),
         payload="" if payload.is_hidden else fold("\n".join(texts)),
         hidden_reason=make_storable(payload.hidden_reason),

@@ -25,6 +25,7 @@ from deadletters.base import permissions
 from deadletters.base.digests import get_digest
 from deadletters.base.filters import SOURCES, InboxFilter, MessageFilter, OutboxFilter, PerspectiveFilter
 from deadletters.base.source_permissions import get_allowed_sources
+from deadletters.contents.payloads.secrets import remember_secrets
 from deadletters.triage.letters.queries import timeline
 from deadletters.triage.queues import bulk, services
 from deadletters.triage.queues.pauses import get_affected_sources
@@ -148,6 +149,7 @@ def _apply(
     return _render_message(request, source, message_id, {action: form}, status=form.status_code)
 
 
+@remember_secrets()
 def _render_message(
     request: HttpRequest,
     source: str,

@@ -21,8 +21,8 @@ from deadletters.client.messaging.messages import EXPECTED_KEY
 from deadletters.common.stack_traces import MAX_TEXT_LENGTH
 from deadletters.connectors import destinations
 from deadletters.connectors.celery import task_queues
-from deadletters.contents.payloads.letters import CONTENT_COLUMNS, MaskedLetter, mask_letter, with_contents
-from deadletters.contents.payloads.page_errors import hide_in_letter_error
+from deadletters.contents.payloads.letters import CONTENT_COLUMNS, mask_letter, with_contents
+from deadletters.contents.payloads.page_errors import PageLetter, hide_in_letter_error
 from deadletters.models import (
     DeadLetter,
     DeadLetterPayload,
@@ -100,7 +100,7 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     if lock:
         letters = letters.select_for_update()
     letter: Any = letters.get(pk=dead_letter_id)
-    letter.masked_view = MaskedLetter(copy(letter))  # The copy keeps the original error.
+    letter.masked_view = PageLetter(copy(letter))  # The copy keeps the original error.
     letter.error_text = letter.masked_view.secrets.hide(letter.error_text)
     letter.logged_warning = letter.masked_view.secrets.hide(letter.logged_warning or "")
     # `refusal` says why the last recovery could not be sent or run. It is a property that reads `refused_token`.

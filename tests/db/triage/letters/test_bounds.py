@@ -11,12 +11,15 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 
+from deadletters.contents.payloads.masked import MAX_SEARCHED_BYTES
 from deadletters.models import DeadLetter, Note, OperatorAction
+from deadletters.triage.letters.search import update_index
 from queues import InvalidMessage, NewMessage, Subject, Terminal, attribute, detail, send, send_many
 from queues.conf import conf
 from queues.core.payloads import PLACEHOLDER_KEY
 from queues.models import DeliveryLogEntry, InboxMessage
 from tests.support import roundtrip
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.draining import drain
 from tests.support.factories import create_letter
 from tests.support.html import HTMX
@@ -80,6 +83,7 @@ def test_pages_load_only_the_start_of_an_offloaded_payload():
     register_failing_handler()
     send(roundtrip.TYPE, {"text": "x" * 10 * MIB})
     letter = drain_until_dead_lettered()
+    update_index(AMPLE_SECONDS)
     reader = logged_in_client("Viewers")
     urls = [
         reverse(f"deadletters:{name}", args=[letter.pk]) for name in ("letter_detail", "letter_status", "letter_export")
@@ -93,6 +97,7 @@ def test_pages_load_only_the_start_of_an_offloaded_payload():
     read = [query["sql"] for query in queries if "envelope_raw" in stored_size.sub("", query["sql"])]
     assert all('"envelope_raw" IS NOT NULL' in sql for sql in read)
     assert not any('"envelope_raw", "' in sql for sql in read)  # In a list of selected columns.
+    assert not any(str(MAX_SEARCHED_BYTES + 1) in sql for sql in read)
     assert "data-hidden" in responses[0].text
 
 
@@ -125,8 +130,7 @@ def test_huge_text_column_keeps_pages_small(column):
     ],
     ids=lambda fields: f"{next(iter(fields))} {len(str(fields)):,}",
 )  # fmt: skip
-def test_huge_structure_keeps_pages_small(fields, monkeypatch):
-    monkeypatch.setattr("queues.masking.documents.MAX_VALUES", 10_000)  # Still ten times the lines that a page shows.
+def test_huge_structure_keeps_pages_small(fields):
     letter = create_letter(**fields)
 
     views = render_all_views(letter)

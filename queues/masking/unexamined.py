@@ -1,0 +1,105 @@
+r"""Say which words of an error could be secrets from a document that was too large to mask in full.
+
+Finding a document's secrets takes far longer than parsing it. `Unexamined` therefore answers two cheaper questions, for
+which it reads the document as plain text: which words its values contain, and whether it has any sign of a secret.
+
+A *word* is a run of letters and digits. Escapes are decoded before a text is split into words, so `p%40ss`, `p\u0040ss`
+and `p@ss` have the same words.
+"""
+
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import cached_property
+from typing import NamedTuple
+from urllib.parse import unquote
+
+from deadletters.common.calls import HIDDEN, UNREGISTERED
+from queues.masking.documents import OPAQUE_MARKERS, MaskedJSON
+from queues.masking.text import is_secret, may_contain_secret
+
+PART_LENGTH = 8
+"""An error may shorten a secret. Such a copy is recognised by this many of the secret's first or last characters."""
+
+# The text is read in overlapping chunks, which limits the memory that its words take.
+_CHUNK_LENGTH = 200_000
+_OVERLAP = 4_000
+_WORD = re.compile(r"[^\W_]++")
+# An ordinary key, such as "user_name":. Any other key may be data, such as an e-mail address.
+_FIELD_NAME = re.compile(r'"([A-Za-z_-]++\d?)":')
+_OTHER_BACKSLASH = re.compile(r"\\(?![nrt]|u[0-9a-fA-F]{4}|x[0-9a-fA-F]{2})")
+_PUNCTUATION = bytes(byte for byte in range(128) if not chr(byte).isalnum() and chr(byte) != "%")
+_TO_SPACES = bytes.maketrans(_PUNCTUATION, b" " * len(_PUNCTUATION))
+
+
+class _Contents(NamedTuple):
+    words: set[str]
+    """The short words of a document's values, and both ends of the long ones."""
+    field_names: set[str]
+
+
+class Unexamined:
+    """The text of a document that exceeds a limit of masking. It is read only when a question is asked."""
+
+    def __init__(self, document: MaskedJSON) -> None:
+        self._text = document.unexamined
+        self._parameters = document.parameters
+
+    @cached_property
+    def may_have_secrets(self) -> bool:
+        """False if the document can only have secrets, such as card numbers, that an error's own masking recognises."""
+        has_hidden_arguments = re.search(rf"{re.escape(HIDDEN)}\w", self._parameters)
+        if has_hidden_arguments or self._parameters.endswith(UNREGISTERED) or may_contain_secret(self._parameters):
+            return True
+        if any(map(is_secret, self._contents.field_names)):  # The usual sign, which spares the slower search.
+            return True
+        for chunk in map(_unescape, self._iter_chunks()):
+            if any(marker in chunk for marker in OPAQUE_MARKERS) or may_contain_secret(chunk):
+                return True
+        return False
+
+    def has_word(self, word: str) -> bool:
+        """Return True if a value of the document contains `word`, or the start or end of a long word is in `word`."""
+        words = self._contents.words
+        if len(word) < PART_LENGTH:
+            # The password in `mysql -px` is not a word of its own.
+            return not words.isdisjoint((word, f"p{word}", f"P{word}"))
+        starts = range(len(word) - PART_LENGTH + 1)
+        return not words.isdisjoint(word[start : start + PART_LENGTH] for start in starts)
+
+    @cached_property
+    def _contents(self) -> _Contents:
+        contents = _Contents(words=set(), field_names=set())
+        for chunk in self._iter_chunks():
+            parts = _FIELD_NAME.split(chunk)
+            contents.field_names.update(parts[1::2])
+            words = split_words(" ".join(parts[::2]))
+            contents.words.update([word[:PART_LENGTH] for word in words])
+            contents.words.update([word[-PART_LENGTH:] for word in words if len(word) > PART_LENGTH])
+        return contents
+
+    def _iter_chunks(self) -> Iterator[str]:
+        for start in range(0, len(self._text), _CHUNK_LENGTH):
+            yield self._text[start : start + _CHUNK_LENGTH + _OVERLAP]
+
+
+def split_words(text: str) -> set[str]:
+    """Return the words of a text, with its backslash escapes and percent-encoding decoded."""
+    # Splitting bytes is several times faster than a regular expression, which then has to read only the distinct parts.
+    spaced = _unescape(text).encode(errors="replace").translate(_TO_SPACES).decode()
+    parts = set(spaced.split())
+    if spaced.isascii() and "%" not in spaced:
+        return parts
+    distinct = " ".join(parts)
+    return set(_WORD.findall(unquote(unquote(distinct))))
+
+
+def _unescape(text: str) -> str:
+    """Decode the escapes of JSON and of Python's `repr()`, however often they have been escaped again."""
+    if "\\" not in text:
+        return text
+    decoded = _OTHER_BACKSLASH.sub("", text).encode("latin-1", "backslashreplace").decode("unicode_escape")
+    if "\\x" in text:  # The `repr()` of bytes escapes each byte of a character.
+        with suppress(UnicodeError):
+            return decoded.encode("latin-1").decode()
+    return decoded
