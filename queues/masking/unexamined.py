@@ -8,15 +8,13 @@ and `p@ss` have the same words.
 """
 
 import re
-from collections.abc import Iterator
 from contextlib import suppress
 from functools import cached_property
-from typing import NamedTuple
 from urllib.parse import unquote
 
 from deadletters.common.calls import HIDDEN, UNREGISTERED
 from queues.masking.documents import OPAQUE_MARKERS, MaskedJSON
-from queues.masking.text import is_secret, may_contain_secret
+from queues.masking.text import may_contain_secret
 
 PART_LENGTH = 8
 """An error may shorten a secret. Such a copy is recognised by this many of the secret's first or last characters."""
@@ -32,12 +30,6 @@ _PUNCTUATION = bytes(byte for byte in range(128) if not chr(byte).isalnum() and 
 _TO_SPACES = bytes.maketrans(_PUNCTUATION, b" " * len(_PUNCTUATION))
 
 
-class _Contents(NamedTuple):
-    words: set[str]
-    """The short words of a document's values, and both ends of the long ones."""
-    field_names: set[str]
-
-
 class Unexamined:
     """The text of a document that exceeds a limit of masking. It is read only when a question is asked."""
 
@@ -51,16 +43,15 @@ class Unexamined:
         has_hidden_arguments = re.search(rf"{re.escape(HIDDEN)}\w", self._parameters)
         if has_hidden_arguments or self._parameters.endswith(UNREGISTERED) or may_contain_secret(self._parameters):
             return True
-        if any(map(is_secret, self._contents.field_names)):  # The usual sign, which spares the slower search.
-            return True
-        for chunk in map(_unescape, self._iter_chunks()):
+        field_names, values = self._chunks
+        for chunk in map(_unescape, field_names + values):  # A field's name is the usual sign, so try those first.
             if any(marker in chunk for marker in OPAQUE_MARKERS) or may_contain_secret(chunk):
                 return True
         return False
 
     def has_word(self, word: str) -> bool:
         """Return True if a value of the document contains `word`, or the start or end of a long word is in `word`."""
-        words = self._contents.words
+        words = self._words
         if len(word) < PART_LENGTH:
             # The password in `mysql -px` is not a word of its own.
             return not words.isdisjoint((word, f"p{word}", f"P{word}"))
@@ -68,19 +59,24 @@ class Unexamined:
         return not words.isdisjoint(word[start : start + PART_LENGTH] for start in starts)
 
     @cached_property
-    def _contents(self) -> _Contents:
-        contents = _Contents(words=set(), field_names=set())
-        for chunk in self._iter_chunks():
-            parts = _FIELD_NAME.split(chunk)
-            contents.field_names.update(parts[1::2])
-            words = split_words(" ".join(parts[::2]))
-            contents.words.update([word[:PART_LENGTH] for word in words])
-            contents.words.update([word[-PART_LENGTH:] for word in words if len(word) > PART_LENGTH])
-        return contents
+    def _words(self) -> set[str]:
+        """The short words of the document's values, and both ends of the long ones."""
+        _field_names, values = self._chunks
+        ends: set[str] = set()
+        for words in map(split_words, values):
+            ends.update([word[:PART_LENGTH] for word in words])
+            ends.update([word[-PART_LENGTH:] for word in words if len(word) > PART_LENGTH])
+        return ends
 
-    def _iter_chunks(self) -> Iterator[str]:
+    @cached_property
+    def _chunks(self) -> tuple[list[str], list[str]]:
+        """The distinct field names of each chunk of the text, and the distinct texts between them."""
+        field_names, values = [], []
         for start in range(0, len(self._text), _CHUNK_LENGTH):
-            yield self._text[start : start + _CHUNK_LENGTH + _OVERLAP]
+            parts = _FIELD_NAME.split(self._text[start : start + _CHUNK_LENGTH + _OVERLAP])
+            field_names.append("\n".join(dict.fromkeys(parts[1::2])))
+            values.append("\n".join(dict.fromkeys(parts[::2])))
+        return field_names, values
 
 
 def split_words(text: str) -> set[str]:
