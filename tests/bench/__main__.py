@@ -54,6 +54,7 @@ ON_REQUEST = {
     "kafka_import": "tests.bench.imports.kafka_import",
     "kafka_outbox": "tests.bench.outbox.kafka_outbox",
     "large_letters": "tests.bench.large_letters.large_letters",
+    "large_messages": "tests.bench.large_messages.large_messages",
     "mail_outage": "tests.bench.mail_outage.mail_outage",
     "masking": "tests.bench.masking.masking",
     "moves": "tests.bench.moves.moves",

@@ -3,7 +3,7 @@
 import os
 import time
 
-from queues import handles
+from queues import Terminal, handles
 from tests.bench import work
 
 
@@ -84,3 +84,9 @@ def call_dependency(message):
 @handles("bench.ChargeCard", max_attempts=1)
 def decline(message):
     raise ValueError(f"The card of order {message.payload['order_id']} was declined.")
+
+
+@handles("bench.large")
+def take_large(message):
+    if error := message.headers.get("error"):
+        raise Terminal(error * int(message.headers.get("repeats", 1)))
