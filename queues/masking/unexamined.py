@@ -25,6 +25,7 @@ _OVERLAP = 4_000
 _WORD = re.compile(r"[^\W_]++")
 # An ordinary key, such as "user_name":. Any other key may be data, such as an e-mail address.
 _FIELD_NAME = re.compile(r'"([A-Za-z_-]++\d?)":')
+_HIDDEN_ARGUMENTS = re.compile(rf"{re.escape(HIDDEN)}\w")
 _OTHER_BACKSLASH = re.compile(r"\\(?![nrt]|u[0-9a-fA-F]{4}|x[0-9a-fA-F]{2})")
 _PUNCTUATION = bytes(byte for byte in range(128) if not chr(byte).isalnum() and chr(byte) != "%")
 _TO_SPACES = bytes.maketrans(_PUNCTUATION, b" " * len(_PUNCTUATION))
@@ -40,7 +41,7 @@ class Unexamined:
     @cached_property
     def may_have_secrets(self) -> bool:
         """False if the document can only have secrets, such as card numbers, that an error's own masking recognises."""
-        has_hidden_arguments = re.search(rf"{re.escape(HIDDEN)}\w", self._parameters)
+        has_hidden_arguments = _HIDDEN_ARGUMENTS.search(self._parameters)
         if has_hidden_arguments or self._parameters.endswith(UNREGISTERED) or may_contain_secret(self._parameters):
             return True
         field_names, values = self._chunks
