@@ -19,6 +19,7 @@ from tests.bench.harness import Bench
 
 EXEMPT = {
     "deadletters.client.replay.command._VARIABLE_TEXT": "It reads at most 200 characters.",
+    "deadletters.common.json_text._FLAT_CONTAINER": "It reads at most 2,000 characters.",
     "queues.setup.definitions._STATEMENT": "It reads our own SQL files.",
 }
 ROOT = Path(__file__).parents[2]
