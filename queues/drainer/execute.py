@@ -155,7 +155,8 @@ class JobRunner:
             nonlocal committed
             committed = True
             self.journal.set_state(first.index, State.UNRECORDED)  # The handler's callbacks may yet cause a crash.
-            first.deadline = time.monotonic() + self.time_limit  # Limits callbacks that no handler has registered.
+            # Django now runs any callbacks that were registered outside the handlers, such as by a signal receiver.
+            first.deadline = time.monotonic() + self.time_limit
 
         try:
             with transaction.atomic():
@@ -199,8 +200,14 @@ class JobRunner:
         delivery = success.delivery
         delivery.deadline = time.monotonic() + self.time_limit
         try:
-            for function, robust in success.callbacks:
-                transaction.on_commit(function, robust=robust)  # Outside a transaction, this calls the function.
+            # `transaction.on_commit` would apply the same rules, but it fails if the database is down.
+            for function, is_robust in success.callbacks:
+                try:
+                    function()
+                except Exception:
+                    if not is_robust:
+                        raise
+                    log.exception("robust_callback_failed", message_id=str(delivery.row.message_id))
             self.session.check_no_transaction()
         except BaseException:  # The message is already deleted, so the error cannot fail it.
             log.exception("on_commit_callback_failed", message_id=str(delivery.row.message_id))

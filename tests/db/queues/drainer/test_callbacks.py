@@ -4,12 +4,13 @@ from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 
+import psycopg
 import pytest
 from django.db import DataError, connection, transaction
 
 from queues import append_event, handles, projects, testing
 from queues.db import execute, fetch_value
-from queues.drainer import watchdog
+from queues.drainer import database, watchdog
 from queues.drainer.lanes import Lane
 from queues.perspectives import subscribe
 from tests.support.rows import send_numbers
@@ -118,3 +119,29 @@ def test_callbacks_of_each_message_get_their_own_time_limit(monkeypatch):
 
     assert len(deadlines) == 8
     assert deadlines == {message_id: [message_id] for message_id in deadlines}
+
+
+def test_callbacks_run_although_the_database_has_gone_down(monkeypatch):
+    committed, notified = [], []
+    connect = database.HandlerConnectionMixin.get_new_connection
+
+    def refuse_until_notified(self, params):
+        if 4 in notified and notified != committed:
+            raise psycopg.OperationalError("the database system is starting up")
+        return connect(self, params)
+
+    def notify(payload):
+        notified.append(payload)
+        if payload == 4:
+            monkeypatch.setattr(database.HandlerConnectionMixin, "get_new_connection", refuse_until_notified)
+            execute("SELECT pg_terminate_backend(pg_backend_pid())")
+
+    @handles("test.N", batch_commit=True)
+    def handler(message):
+        committed.append(message.payload)
+        transaction.on_commit(partial(notify, message.payload))
+
+    send_numbers(8, stream="s")
+    drain_threaded()
+
+    assert notified == list(range(8))
