@@ -43,12 +43,15 @@ def _list_layers(function: Any) -> list[Any]:
     """Return the functions that a call of `function` passes through, from the outermost wrapper inwards."""
     layers = []
     for _ in range(MAX_WRAPPERS):
+        wrapped = getattr(function, "__wrapped__", None)
         if isinstance(function, partial):
-            function = function.func
-            continue
+            if wrapped is None or wrapped is function.func:
+                function = function.func
+                continue
+            function = function.func  # A wrapper such as `wraps(ship)(partial(timed, ship))`.
         layer = function if hasattr(function, "__code__") else type(function).__call__
         layers.append(layer)
-        function = getattr(function, "__wrapped__", getattr(layer, "__wrapped__", None))
+        function = wrapped or getattr(layer, "__wrapped__", None)
         if function is None:
             break
     return layers

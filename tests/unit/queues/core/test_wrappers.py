@@ -93,6 +93,7 @@ REFUSED = {
     "marked as async": markcoroutinefunction(timed(ship)),
     "partial outside": partial(timed(ship)),
     "partial inside": timed(partial(ship)),
+    "partial as the wrapper": wraps(ship)(partial(lambda function, message: function(message) and None, ship)),
     "async object": timed(Awaiting(ship)),
     "method": TimedShipper().ship,
     "callable object": TimedShipper(),
