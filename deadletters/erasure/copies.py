@@ -309,12 +309,13 @@ def get_subject_types(subject_id: str) -> Func:
 def list_messages(letter_ids: Sequence[UUID]) -> list[tuple[UUID, UUID, str]]:
     """Return the messages behind these letters, as `(letter id, message id, queue table)`.
 
-    One letter can have several entries, because each version of its payload records a message id.
+    One letter can have several entries, because its message gets a new id after an edit, or if its id was reused.
     """
     letters = DeadLetter.objects.filter(pk__in=letter_ids)
     versions = DeadLetterPayload.objects.filter(dead_letter__in=letter_ids)
     return [
         *letters.values_list("pk", "source_id", "source_table"),
+        *letters.exclude(original_id=None).values_list("pk", "original_id", "source_table"),
         *versions.values_list("dead_letter", "message_id", "dead_letter__source_table"),
         # For a letter from a broker, also look for the same message id in the inbox.
         *letters.filter(source_table=BROKER).values_list("pk", "source_id", Value(INBOX)),

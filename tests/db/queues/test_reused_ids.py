@@ -9,13 +9,16 @@ import pytest
 from django.db import transaction
 from django.db.models.functions import Now
 
+from deadletters.erasure.services import erase_subject
 from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter, RecoveryStatus
-from queues import NewMessage, Terminal, handles, publish, send, send_many
+from queues import NewMessage, Subject, Terminal, attributed, handles, on_dead_letter, publish, send, send_many
+from queues.hooks import subscribe
 from queues.maintenance.deduplication import delete_expired
 from queues.models import DeliveryLogEntry, InboxMessage, OutboxMessage, SeenMessage
 from queues.receiving import store_batch
 from queues.transports.incoming import IncomingMessage
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.draining import drain
 from tests.support.rows import insert_row, move_with_sql
 from tests.support.unrelated import own
@@ -33,7 +36,8 @@ class Shop:
 
     def __call__(self, message):
         if self.is_broken:
-            raise Terminal(f"Cannot ship {message.payload}")
+            with attributed(Subject("parcel", message.payload)):
+                raise Terminal(f"Cannot ship {message.payload}")
         self.shipped.append(message.payload)
 
 
@@ -94,11 +98,36 @@ def test_recovered_letter_keeps_its_payload_when_its_id_is_reused(shop):
     assert DeadLetter.objects.get(original_id=message_id).recovery_status == RecoveryStatus.PENDING
 
 
-def test_both_letters_of_an_id_can_be_recovered_together(shop):
+def fail_two_messages_with_one_id():
     message_id = send(TYPE, "first").message_id
     drain()
     insert_row("wh_inbox", message_id=message_id, message_type=TYPE, event_data='"second"', stream_id=None, attempts=0)
     drain()
+    return message_id
+
+
+def test_hook_gets_the_id_that_the_sender_chose(shop):
+    letters = []
+    on_dead_letter(TYPE)(letters.append)
+    subscribe()
+
+    message_id = fail_two_messages_with_one_id()
+    drain()
+
+    assert [letter.message_id for letter in letters] == [message_id, message_id]
+
+
+def test_erasure_finds_the_attempts_that_were_logged_under_the_reused_id(shop, lead):
+    fail_two_messages_with_one_id()
+
+    erase_subject(user=lead, subject_type="parcel", subject_id="second", reason="request", seconds=AMPLE_SECONDS)
+
+    assert list_payloads() == ["first"]
+    assert "second" not in str(list(DeliveryLogEntry.objects.values()))
+
+
+def test_both_letters_of_an_id_can_be_recovered_together(shop):
+    fail_two_messages_with_one_id()
 
     for shop.is_broken in (True, False):
         assert list_payloads() == ["first", "second"]

@@ -22,7 +22,9 @@ BEGIN
            SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = p.id LIMIT 1) l
       JOIN queues_dead_letter_subscriptions s ON s.message_type = l.message_type
      CROSS JOIN LATERAL (SELECT jsonb_build_object(
-               'dead_letter_id', l.dead_letter_id, 'source', l.source_table, 'message_id', l.source_id,
+               'dead_letter_id', l.dead_letter_id, 'source', l.source_table,
+               -- Without an edit, original_id is the id that a sender has reused. See deadletters_create_letters_wh_inbox.
+               'message_id', coalesce(CASE WHEN l.edited_version IS NULL THEN l.original_id END, l.source_id),
                'type', l.message_type, 'perspective', l.perspective_name,
                'stream_id', deadletters_get_own_stream(l.dead_letter_id, l.stream_id),
                'cause', l.cause, 'reason', l.failure_reason, 'attempts', l.attempts_when_dlq,

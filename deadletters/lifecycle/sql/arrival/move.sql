@@ -120,7 +120,7 @@ BEGIN
                     WHEN m.failure_detail IS NULL AND m.include_stored_error THEN w.failure_detail
                     ELSE queues_merge_details(w.failure_detail, m.failure_detail, true) END AS failure_detail,
                w.recovery_item_id AS item_id, existing.id IS NULL AS is_new, w.letter_type AS message_type,
-               namesake.is_same IS FALSE AS is_id_taken,
+               namesake.is_same IS FALSE AS is_id_taken,  -- is_same is NULL if no letter has the id.
                -- Choose the letter. `existing` is cases 1 and 2 above, and the other arguments are cases 3 to 5.
                coalesce(existing.id, w.dead_letter_id,
                         CASE WHEN m.dead_letter_id <> ALL (p_letters) THEN m.dead_letter_id END,

@@ -9,7 +9,7 @@
 -- A canary (a run's test letter) gets a single attempt, so that the run learns the outcome without waiting for retries.
 --
 -- p_messages: array of {dead_letter_id, item_id, message_id, original_id, source}. Only those whose source is {{work}}
---     are used. original_id is the message id before the payload was edited. The caller has locked the letters.
+--     are used. See deadletters_check_requests. The caller has locked the letters.
 -- p_generation: the only build that may handle the messages, or NULL for any.
 -- Returns the ids of the letters whose message was inserted. A letter is omitted if its message is already queued.
 CREATE FUNCTION deadletters_emit_{{work}}(p_messages jsonb, p_generation text, p_now timestamptz)

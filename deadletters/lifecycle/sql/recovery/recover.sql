@@ -136,7 +136,7 @@ END $$;
 --
 -- Returns one row for each request:
 --     message_id: the id for the message. An edited payload has its own id.
---     original_id: the message id before the payload was edited, or NULL.
+--     original_id: the message's first id if that differs, or NULL.
 --     source: the table of the queue to send the message to, or 'connector' for an imported letter.
 --     rejection: why the letter may not be sent, or NULL. See rules/rejections.sql.
 CREATE FUNCTION deadletters_check_requests(p_requests jsonb, p_kind text, p_now timestamptz)
