@@ -17,8 +17,8 @@ from deadletters.triage.letters.queries.sources import get_source_choices
 PREVIEW_BUTTON = "_preview"
 """Name of the "Preview" submit button."""
 NEEDED_BY_HOLD = (
-    "A legal hold on a subject of this type needs this rule to recognize masked IDs. Lift the hold first, or add"
-    " another rule instead."
+    "A legal hold on a subject of this type needs this rule, because the subjects of some letters are masked or not"
+    " known yet. Lift the hold first, or add another rule instead."
 )
 
 

@@ -50,7 +50,7 @@ from deadletters.common.json_text import (
 from deadletters.common.text import join_pointer, make_storable
 from queues.masking.text import MASK, MAX_STEPS, TOO_COMPLEX, Budget, find_secret_keys, is_secret_item, mask_text
 
-WALKER_VERSION = 6
+WALKER_VERSION = 7
 """Increase this when this module or `quoted` starts to mask differently, so that stored results are not reused."""
 
 # The maximum number of values that are read from a document. JSON inside its strings gets the same allowance again.
@@ -130,6 +130,7 @@ class MaskedJSON:
         has_decoder_error: True if such a decoder has raised an exception. A later attempt may succeed.
         secrets: All the masked values, so that `masking.quoted` can hide them in the message's errors too.
         unexamined: The whole unmasked text if a limit was exceeded, so that `secrets` is incomplete. Otherwise "".
+        is_searchable: False if the payload is too large to decompress, so that even `unexamined` is not available.
         parameters: The names of a task's positional arguments, as passed to `mask_json`.
     """
 
@@ -139,6 +140,7 @@ class MaskedJSON:
     has_decoder_error: bool = False
     secrets: Sequence[Masked] = field(default=(), compare=False, repr=False)
     unexamined: str = field(default="", compare=False, repr=False)
+    is_searchable: bool = field(default=True, compare=False)
     parameters: str = field(default="", compare=False, repr=False)
 
     @cached_property
@@ -150,6 +152,11 @@ class MaskedJSON:
     def is_hidden(self) -> bool:
         """True if no part of the document can be shown. `hidden_reason` says why."""
         return self.value is None and bool(self.hidden_reason)
+
+    @property
+    def is_too_large(self) -> bool:
+        """True if the document exceeds a limit of masking."""
+        return bool(self.unexamined) or not self.is_searchable
 
     def get(self, key: str) -> "MaskedJSON | None":
         """Return the value under `key` as a document, or None if this is not an object or lacks the key."""
@@ -465,6 +472,8 @@ class _Walker:
         if self.linked_parameters:
             self.mark_signature(pairs)
         self.mark_hidden_signature(pairs)
+        if depth > 1 and _is_cut_off(pairs):  # The part that was not read may have the options that hide the arguments.
+            self.mark_hidden(pairs, REPR_HEADERS)
         kept, keys = self.visit_keys(pairs, depth)
         # A key that is too long to examine might be a secret name, so its value is masked.
         unread = {original for key, (original, _) in zip(keys, kept, strict=True) if key == _placeholder(Gap.TOO_LARGE)}
@@ -588,15 +597,22 @@ def _unwrap(value: Any) -> Any:
     return value
 
 
+def _is_cut_off(pairs: Sequence[tuple[Any, Any]]) -> bool:
+    """Return True if `JSONReader` or `to_json_safe` has left out members of an object, and added the key "…" instead.
+
+    A "…" that only stands for a syntax error does not count.
+    """
+    return any(key == "…" and value is not Gap.INVALID for key, value in pairs)
+
+
 def _find_secret_members(pairs: Sequence[tuple[Any, Any]], unread: Set[Any]) -> set[Any]:
     """Return the keys of an object whose values must be masked.
 
     `unread` has the keys that were too long to examine. They are always part of the result.
     """
     items = [(key, _unwrap(value)) for key, value in pairs if key not in unread]
-    # If some members are unknown, assume that they make the known members secret. `JSONReader` and `to_json_safe` add
-    # the key "…" to an object when they leave out members. A "…" that only stands for a syntax error does not count.
-    if unread or any(key == "…" and value is not Gap.INVALID for key, value in pairs):
+    # If some members are unknown, assume that they make the known members secret.
+    if unread or _is_cut_off(pairs):
         items += _UNREAD_SIBLINGS.items()
     keys = find_secret_keys(items) | _find_opaque_keys(items) | unread
     members = dict(items)

@@ -88,6 +88,7 @@ class Secrets:
             if not (document.unexamined and masked.is_by_position)
         ]
         self._unexamined = [Unexamined(document) for document in documents if document.unexamined]
+        self._is_searchable = all(document.is_searchable for document in documents)
         self.has_decoder_error = any(document.has_decoder_error for document in documents)
         """True if a payload decoder has failed, so that a later attempt could find more secrets."""
 
@@ -109,7 +110,7 @@ class Secrets:
     @property
     def is_empty(self) -> bool:
         """True if there are no secrets to search for, so that `hide` returns every text unchanged."""
-        return not self._spellings and not self._unexamined
+        return self._is_searchable and not self._spellings and not self._unexamined
 
     def hide(self, text: str) -> str:
         """Return an error text with the message's secrets masked.
@@ -118,6 +119,8 @@ class Secrets:
         """
         if not text or self.is_empty:
             return text
+        if not self._is_searchable:
+            return f"{MASK} (hidden: the payload was not read)"
         # `mask_text` hides everything after `MAX_TEXT_LENGTH`. Search further, in case a secret crosses that limit.
         head = text[: 2 * MAX_TEXT_LENGTH]
         if len(self._spellings) * len(head) > _MAX_SEARCHED_CHARACTERS:
@@ -165,18 +168,8 @@ class Secrets:
                 yield from _find_truncated(without_frames, secret)
 
 
-class _UnknownSecrets(Secrets):
-    """Stands in for the secrets of a payload that was not read. Any error might quote one, so it is hidden whole."""
-
-    is_empty = False
-
-    def hide(self, text: str) -> str:
-        if not text:
-            return text
-        return f"{MASK} (hidden: the payload was not read)"
-
-
-UNKNOWN_SECRETS: Secrets = _UnknownSecrets()
+UNKNOWN_SECRETS = Secrets(MaskedJSON(None, is_searchable=False))
+"""Stands in for the secrets of a payload that was not read. Any error might quote one, so it is hidden whole."""
 
 
 def iter_texts(value: Any) -> Iterator[str]:

@@ -2,7 +2,7 @@
 --
 -- failure_detail is a JSON object that describes the latest failure. Its "subjects" array names the affected entities,
 -- such as an order. Subjects accumulate over all attempts, so that a search for any of them finds the message. Those of
--- the latest failure come first, and the key "other_subjects" counts the rest, if there are any. The newest 100 are
+-- the latest failure come first, and the key "other_subject_count" counts the rest, if there are any. The newest 100 are
 -- kept, which is also the limit for a single failure.
 --
 -- p_old: the stored detail.
@@ -19,7 +19,7 @@ BEGIN
         RETURN v_detail;
     END IF;
     v_own := jsonb_path_query_array(coalesce(v_detail, '{}'), 'strict $.subjects[0 to last - $others]', silent => true,
-                                    vars => jsonb_build_object('others', coalesce(v_detail -> 'other_subjects', '0')));
+                                    vars => jsonb_build_object('others', coalesce(v_detail -> 'other_subject_count', '0')));
     v_others := to_jsonb(ARRAY(
         SELECT s.subject
           FROM jsonb_path_query(jsonb_build_array(p_new, p_old), '$[*].subjects ? (@.type() == "object")')
@@ -30,5 +30,5 @@ BEGIN
         RETURN v_detail;
     END IF;
     RETURN CASE WHEN jsonb_typeof(v_detail) = 'object' THEN v_detail ELSE '{}' END
-           || jsonb_build_object('subjects', v_own || v_others, 'other_subjects', jsonb_array_length(v_others));
+           || jsonb_build_object('subjects', v_own || v_others, 'other_subject_count', jsonb_array_length(v_others));
 END $$;

@@ -106,7 +106,7 @@ class Failure:
         """Rebuild a failure from the stored values of `text` and `structure()`. Malformed parts are ignored.
 
         The message is the text before the first Python traceback. In a text without a traceback, it is the first line.
-        If the structure counts its last subjects as "other_subjects", they belong to other attempts, and are left out.
+        The last "other_subject_count" subjects of the structure belong to other attempts, and are left out.
         """
         full_text = text or ""
         message, header, rest = full_text.partition(f"\n{HEADER}\n")
@@ -115,7 +115,7 @@ class Failure:
             message, _, trace = full_text.partition("\n")
         parts = structure if isinstance(structure, Mapping) else {}
         stored = parts.get("detail")
-        subjects, other_count = parts.get("subjects"), parts.get("other_subjects")
+        subjects, other_count = parts.get("subjects"), parts.get("other_subject_count")
         if isinstance(subjects, list) and isinstance(other_count, int) and other_count > 0:
             subjects = subjects[:-other_count]
         return cls(

@@ -30,6 +30,10 @@ for _module in ("backports.zstd", "compression.zstd"):  # Python has Zstandard f
         _DECOMPRESSORS[b"\x28\xb5\x2f\xfd"] = import_module(_module).ZstdDecompressor
 
 
+class TooLargeToUnpack(PayloadUnreadable):
+    """A compressed or Base64-encoded body exceeds a size limit, so nothing is known about its content."""
+
+
 def is_compressed(data: bytes) -> bool:
     """Return True if the data begins like gzip, zlib, bzip2, xz or, if it is installed, Zstandard."""
     return any(map(data.startswith, _DECOMPRESSORS))
@@ -46,7 +50,7 @@ def decompress(data: bytes, max_bytes: int) -> bytes:
         except Exception:  # Each library has its own errors.
             raise PayloadUnreadable("The compressed body is damaged.") from None
         if len(content) > max_bytes:
-            raise PayloadUnreadable(f"The decompressed body has more than {max_bytes:,} bytes.")
+            raise TooLargeToUnpack(f"The decompressed body has more than {max_bytes:,} bytes.")
         if not decompressor.eof:
             raise PayloadUnreadable("The compressed body is incomplete.")
         if not (data := decompressor.unused_data.lstrip(b"\x00")):  # Zeros can pad a member.

@@ -26,7 +26,7 @@ from deadletters.client.messaging.messages import READABLE_TYPES
 from deadletters.common.introspect import class_name
 from deadletters.common.json_view import ViewLimits, build_view
 from deadletters.conf import conf
-from deadletters.contents.payloads.compression import GZIP_MAGIC, decompress, is_compressed
+from deadletters.contents.payloads.compression import GZIP_MAGIC, TooLargeToUnpack, decompress, is_compressed
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.payloads import exceeds_depth, read_metadata
 from queues.core.sources import SHORT_NAMES
@@ -215,9 +215,12 @@ def _unwrap(data: bytes, formats: list[str], encodings: str) -> bytes:
 
     SQS needs Base64 for any binary body. A declared encoding is ignored if the data does not actually have it.
     """
-    if len(data) > MAX_BYTES:
-        raise PayloadUnreadable(f"The body has more than {MAX_BYTES:,} bytes, so it is not decoded.")
     declares_compression = bool(_COMPRESSION_NAME.search(" ".join([encodings, *formats])))
+    if len(data) > MAX_BYTES:
+        reason = f"The body has more than {MAX_BYTES:,} bytes, so it is not decoded."
+        if declares_compression or "base64" in encodings or data.startswith((GZIP_MAGIC, _BASE64_GZIP_MAGIC)):
+            raise TooLargeToUnpack(reason)
+        raise PayloadUnreadable(reason)
     # Try Base64 if it is declared, if the content should be binary, or if the data starts like gzip in Base64.
     if "base64" in encodings or "msgpack" in formats or declares_compression or data.startswith(_BASE64_GZIP_MAGIC):
         with suppress(ValueError):

@@ -133,7 +133,7 @@ class MaskedLetter:
     @property
     def is_too_large(self) -> bool:
         """True if the payload or the metadata exceeds a limit of masking."""
-        return bool(self.payload.unexamined or self._metadata.unexamined)
+        return self.payload.is_too_large or self._metadata.is_too_large
 
     @cached_property
     def secrets(self) -> Secrets:
@@ -169,7 +169,7 @@ class MaskedLetter:
                 setattr(view._letter, name, value)
         documents = (view.payload, view._metadata)
         if not self._is_shown:  # Hiding every word of a large payload in the headers would cost a rule its subjects.
-            return Secrets(*(replace(document, unexamined="") for document in documents))
+            return Secrets(*(replace(document, unexamined="", is_searchable=True) for document in documents))
         return Secrets(*documents)
 
     @property
@@ -401,7 +401,7 @@ def is_beyond_search(*contents: bytes | str | None) -> bool:
 def mask_detail(text: str | None, secrets: Secrets) -> MaskedJSON:
     """Mask the JSON text of a `failure_detail` column, and hide any of the payload's `secrets` that it quotes."""
     detail = mask_column(text)
-    if isinstance(detail.value, dict) and detail.value.keys() <= {"subjects", "other_subjects", "detail"}:
+    if isinstance(detail.value, dict) and detail.value.keys() <= {"subjects", "other_subject_count", "detail"}:
         # These keys are ours. They must stay, even if a large payload has the same words.
         return replace(detail, value={key: secrets.hide_in_json(part) for key, part in detail.value.items()})
     return replace(detail, value=secrets.hide_in_json(detail.value))

@@ -11,6 +11,7 @@ from dataclasses import replace
 from functools import partial
 
 from deadletters.common.json_view import LIMIT_NOTICE
+from deadletters.contents.payloads.compression import TooLargeToUnpack
 from deadletters.contents.payloads.decoders import DecodedTooLarge, DecoderError, decode_body
 from queues.core.exceptions import PayloadUnreadable
 from queues.masking.documents import MaskedJSON, mask_json
@@ -66,6 +67,8 @@ def mask_payload(
         text = decode(start)
     except DecodedTooLarge as error:
         return MaskedJSON(None, error.reason, unexamined=error.text, parameters=parameters)
+    except TooLargeToUnpack as error:
+        return MaskedJSON(None, error.reason, is_searchable=False)
     except PayloadUnreadable as error:
         is_decoder_error = isinstance(error, DecoderError)
         return MaskedJSON(

@@ -174,9 +174,8 @@ def _run_rules(finding: Finding, letter: Any, max_cost: int) -> None:
                 finding.problem = "too many subjects"
             all_ids = expressions.find_ids(rule, unmasked_document)
             finding.masked_subjects.update((rule.subject_type, subject_id) for subject_id in all_ids)
-            # A decoder has failed, or only a part of the payload was examined. A payload that is wholly hidden for
-            # another reason, such as an unknown format, does not count as a problem.
-            if view.payload.has_decoder_error or (view.payload.hidden_reason and not view.payload.is_hidden):
+            # A payload that is hidden for another reason, such as an unknown format, does not count as a problem.
+            if view.payload.has_decoder_error or view.payload.is_too_large:
                 finding.problem = "payload not fully read"
         # Record only the class, because the exception's message could quote the letter's contents.
         except Exception as error:

@@ -57,16 +57,16 @@ def purge_unless_held(letter_ids: Sequence[UUID], *, unblock_streams: bool = Fal
         findings = find_subjects(letter_ids, rules, seconds=RULE_SECONDS)
     held_ids = _find_held_by_masked_subject(findings)
     # Without their masked subjects, the other letters stop being possibly held.
-    cleared = [replace(finding, masked_subjects=set()) for finding in findings if finding.letter_id not in held_ids]
-    if cleared:
-        scan.save_findings(cleared, version)
+    not_held = [replace(finding, masked_subjects=set()) for finding in findings if finding.letter_id not in held_ids]
+    if not_held:
+        scan.save_findings(not_held, version)
     other_ids = [letter_id for letter_id in letter_ids if letter_id not in held_ids]
     outcomes = dict(fetch_all("SELECT * FROM deadletters_purge(%s, %s)", [other_ids, unblock_streams]))
     outcomes |= dict.fromkeys(held_ids, "legal_hold")
     # A later hold may cover a letter that remains, so record again that it has masked subjects.
-    kept = [finding for finding in findings if finding.masked_subjects and outcomes[finding.letter_id] != "purged"]
-    if kept:
-        scan.save_findings(kept, version)
+    remaining = [finding for finding in findings if finding.masked_subjects and outcomes[finding.letter_id] != "purged"]
+    if remaining:
+        scan.save_findings(remaining, version)
     return outcomes
 
 
@@ -104,11 +104,15 @@ def purge_erased(letter_ids: Sequence[UUID], sent_at: Mapping[UUID, datetime] | 
 
 
 def relies_on_rules(subject_type: str) -> bool:
-    """Return True if only the rules for a subject type may be linking some letters to a legal hold."""
+    """Return True if a legal hold on a subject of this type needs the rules to recognize its letters.
+
+    That is the case while some letter's subjects are not all stored, because they are masked or not known yet.
+    """
     if not LegalHold.objects.filter(lifted_at=None, subject_type=subject_type).exists():
         return False
-    # The version is ignored, because the scan may not have reached these letters since another rule was added.
-    return LetterSearchEntry.objects.filter(subjects_version__endswith=scan.MASKED).exists()
+    version = load_rules().version
+    # Unlike `exclude()`, two ranges can use the index.
+    return LetterSearchEntry.objects.filter(Q(subjects_version__lt=version) | Q(subjects_version__gt=version)).exists()
 
 
 def protects_occurrences(fingerprint: str) -> bool:

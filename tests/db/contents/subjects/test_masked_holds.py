@@ -1,5 +1,6 @@
 """A legal hold keeps the letters of a subject whose ID is masked, and only those."""
 
+import gzip
 import json
 from itertools import permutations
 
@@ -7,11 +8,13 @@ import pytest
 from django.utils import timezone
 
 from deadletters import periodic_work
+from deadletters.contents.payloads.masked import MAX_PAYLOAD_BYTES
 from deadletters.contents.subjects import holds, scan
 from deadletters.erasure.services import erase_subject
 from deadletters.models import DeadLetter, DeadLetterSubject, LegalHold, RecoveryStatus, SubjectRule
 from deadletters.triage.letters.services.purge import SKIP_REASONS, purge_letters
 from queues.db import fetch_all
+from queues.masking.documents import MAX_VALUES
 from tests.support.admin_rows import admin_url
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter
@@ -173,7 +176,35 @@ def test_admin_keeps_a_rule_that_a_hold_relies_on(settings, admin_client, is_mas
     changed = admin_client.post(
         admin_url(SubjectRule, "change", rule_id), {"subject_type": "customer", "expression": "body.id"}
     )
+    scan.continue_scan()
     admin_client.post(admin_url(SubjectRule, "delete", rule_id), {"post": "yes"})
 
     assert changed.status_code == (200 if is_masked else 302)
     assert list(SubjectRule.objects.values_list("expression", flat=True)) == (["body.email"] if is_masked else [])
+
+
+@pytest.mark.parametrize("is_scanned", [True, False], ids=["read in part", "not read yet"])
+def test_admin_keeps_a_rule_while_subjects_are_unknown(admin_client, is_scanned):
+    create_rule()
+    create_letter(payload=json.dumps({"lines": [0] * (MAX_VALUES if is_scanned else 1), "email": ANN}))
+    if is_scanned:
+        scan.continue_scan()
+    hold()
+
+    admin_client.post(admin_url(SubjectRule, "delete", SubjectRule.objects.get().pk), {"post": "yes"})
+
+    assert SubjectRule.objects.exists()
+
+
+@pytest.mark.parametrize("build_padding", [lambda: [0] * MAX_VALUES, lambda: "x" * MAX_PAYLOAD_BYTES])
+def test_hold_covers_a_compressed_letter_that_is_too_large_to_read(lead, build_padding):
+    create_rule()
+    letter = create_letter()
+    DeadLetter.objects.update(envelope_raw=gzip.compress(json.dumps({"email": ANN, "x": build_padding()}).encode()))
+    scan.continue_scan()
+    legal_hold = hold()
+    assert purge(lead, [letter]).purged == 0
+
+    legal_hold.delete()
+
+    assert purge(lead, [letter]).purged == 1

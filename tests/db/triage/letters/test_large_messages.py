@@ -3,6 +3,7 @@
 import gzip
 import json
 import logging
+import os
 
 import pytest
 
@@ -146,3 +147,30 @@ def test_error_of_a_payload_that_is_too_large_to_search_is_hidden(monkeypatch):
     DeadLetter.objects.update(envelope_raw=json.dumps(build_payload("x" * MAX_PAYLOAD_BYTES)).encode())
 
     assert get_letter(letter.pk).error_text.startswith(MASK)
+
+
+@pytest.mark.parametrize(
+    "build_padding", [lambda: "x" * MAX_PAYLOAD_BYTES, lambda: os.urandom(MAX_PAYLOAD_BYTES).hex()]
+)
+def test_error_of_a_payload_that_is_too_large_to_decompress_is_hidden(build_padding):
+    letter = create_letter(error=ERROR)
+    body = gzip.compress(json.dumps(build_payload(build_padding())).encode(), compresslevel=1)
+    DeadLetter.objects.update(envelope_raw=body)
+
+    page = logged_in_client("Viewers").get(letter.get_absolute_url())
+
+    assert SECRET not in page.text
+    assert select(page, "[data-error-hidden]")
+
+
+@pytest.mark.parametrize("first_key", ["task", "args"])
+def test_hidden_arguments_of_a_signature_stay_hidden_if_its_options_are_not_read(first_key):
+    signature = {"task": "login", "args": [SECRET, [0] * MAX_SHOWN_VALUES], "options": {"argsrepr": "(***)"}}
+    chain = [{first_key: None} | signature]
+    letter = create_letter()
+    DeadLetter.objects.update(envelope_raw=json.dumps([["visible-order"], {}, {"chain": chain}]).encode())
+
+    page = logged_in_client("Viewers").get(letter.get_absolute_url())
+
+    assert SECRET not in page.text
+    assert "visible-order" in page.text
