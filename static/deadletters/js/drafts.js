@@ -115,7 +115,7 @@
     deleteDrafts((draft) => draft?.userId !== userId || draft.savedAt < signedOutAt());
     if (status >= 400 && !FORM_ERROR_STATUSES.includes(status)) markDraftsForRestore();
     if (navigation?.type === "back_forward" && readDraft(pageKey())) markDraftsForRestore();
-    // A submitted form has arrived only if this page answers it. Otherwise another page did, such as a project's login page.
+    // Restore a submitted draft unless this page is the response to its form. A login page may have discarded the form.
     const answeredKey = navigation?.type === "reload" ? null : pageKey(document.referrer);
     markDraftsForRestore((draft, key) => draft.isSubmitted && key !== answeredKey);
     restorePage();
