@@ -61,17 +61,18 @@ def test_reduced_motion_stops_animations(open_page):
 
 
 def test_copying_works_without_the_clipboard_api(open_page):
-    create_letter()
+    letter = create_letter()
     page = open_page()
     page.add_init_script("Object.defineProperty(navigator, 'clipboard', {value: undefined})")  # as without HTTPS
     sign_in(page, "olga")
+    page.goto(letter.get_absolute_url())
     page.evaluate("document.addEventListener('copy', () => { window.copied = document.activeElement.value })")
 
-    page.get_by_text("Command line").click()
-    page.get_by_role("button", name="Copy the command").first.click()
+    page.get_by_text("Replay locally").click()
+    page.get_by_role("button", name="Copy the replay command").click()
 
     expect(page.locator(".toast")).to_be_visible()
-    assert page.evaluate("window.copied") == page.locator(".commands code").first.inner_text()
+    assert page.evaluate("window.copied") == page.locator("#replay li code").inner_text()
 
 
 def test_markdown_is_copied_without_the_clipboard_api(open_page):

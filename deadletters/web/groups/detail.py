@@ -47,7 +47,6 @@ from deadletters.triage.letters.queries import timeline
 from deadletters.triage.letters.queries.detail import get_notes
 from deadletters.triage.letters.queries.rows import with_subjects
 from deadletters.triage.letters.services.notes import select_group_letters
-from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import report_cancellation, wants_fragment
@@ -342,7 +341,6 @@ def _render_page(
         "runs": list_group_runs(group.pk, all_ids)[:MAX_RUNS],
         "timeline": timeline.for_group(all_ids),
         "audit_query": AuditFilter(group=str(group.pk)).query(),
-        "commands": cli_hints.for_group(request, header["row"], header["source"]),
         **extra_context,
     }
     return render(request, "deadletters/groups/detail.html", context, status=status)

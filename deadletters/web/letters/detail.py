@@ -51,12 +51,12 @@ from deadletters.triage.letters.queries.attempts import count_attempts
 from deadletters.triage.letters.queries.notes import get_related_notes
 from deadletters.triage.letters.services.edit import get_edit_restriction
 from deadletters.triage.letters.tasks import describe_task
-from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, check_timestamp
 from deadletters.web.common.polling import skip_unchanged
 from deadletters.web.letters.action_forms import DownloadForm, RecoverForm, RevealForm, TriageActionForm
+from deadletters.web.letters.replay import get_replay_hint
 from queues.masking.documents import MaskedJSON
 from queues.masking.text import MASK, mask_text
 
@@ -339,8 +339,7 @@ def _get_actions_context(
         "is_editable": not get_edit_restriction(letter) and not letter.unrecoverable_reason and not is_decoded,
         "triage_forms": _get_triage_forms(request, letter, wait),
         "download_form": DownloadForm(),
-        "commands": cli_hints.for_letter(request, letter),
-        "replay": cli_hints.for_replay(letter, contents),
+        "replay": get_replay_hint(letter, contents),
     }
 
 

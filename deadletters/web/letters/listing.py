@@ -29,7 +29,6 @@ from deadletters.triage.groups.queries.filter_objects import get_filter_objects
 from deadletters.triage.letters.queries import counts, listing
 from deadletters.triage.letters.queries.rows import get_newest_rows
 from deadletters.triage.letters.queries.sources import check_source
-from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import get_list_url, wants_fragment
@@ -196,6 +195,5 @@ def _render_list(
         "has_letters": bool(page.rows) or DeadLetter.objects.exists(),
         "can_act": can_act(request.user),
         "page_sizes": SIZES,
-        "commands": cli_hints.for_list(request, filters),
     }
     return render(request, "deadletters/letters/list.html", context)

@@ -22,7 +22,6 @@ from deadletters.triage.letters.actions import ACTIONS
 from deadletters.triage.letters.queries import versions
 from deadletters.triage.letters.queries.released import find_released_messages
 from deadletters.triage.letters.services import edit as editing
-from deadletters.web.common.cli_hints import build_command
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.params import allow_params
 from deadletters.web.letters.action_forms import EditForm, PurgeForm, RestoreForm
@@ -90,10 +89,11 @@ def _render_restriction(
     """Explain why a payload cannot be edited in the browser. If it is too large, show the commands that edit it."""
     context = {**context, "restriction": error_message(error), "unsaved_text": request.POST.get("payload")}
     if error.error_dict["payload"][0].code == "too_large":
-        context["replace_command"] = build_command("edit", letter.pk, file="payload.json", comment="…")
+        command = f"python manage.py dead_letters edit {letter.pk}"
+        context["replace_command"] = f"{command} --file=payload.json --comment=…"
         # `edit --show` prints the payload, but only up to its own size limit.
         can_show = (letter.envelope_bytes or 0) <= editing.MAX_PAYLOAD_BYTES
-        context["command"] = build_command("edit", letter.pk, show=True) if can_show else ""
+        context["command"] = f"{command} --show" if can_show else ""
     status = HTTPStatus.CONFLICT if request.method == "POST" else HTTPStatus.OK
     return render(request, "deadletters/letters/edit.html", context, status=status)
 

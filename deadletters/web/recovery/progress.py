@@ -32,7 +32,6 @@ from deadletters.triage.letters.queries import timeline
 from deadletters.triage.letters.queries.counts import count_letters
 from deadletters.triage.letters.queries.rows import get_newest_rows
 from deadletters.triage.letters.queries.sources import get_filter_value
-from deadletters.web.common import cli_hints
 from queues.masking.text import mask_text
 from queues.store.controls import database_now
 from queues.workers import heartbeat
@@ -103,7 +102,6 @@ def get_run_context(
         "filters": filters,
         "timeline": timeline.for_run(run),
         "audit_query": f"run={run.pk}",
-        "commands": cli_hints.for_run(request, run),
         "can_recover": get_allowed_sources(request.user, permissions.RECOVER).covers(run.sources),
         "can_triage": get_allowed_sources(request.user, permissions.TRIAGE).covers(run.sources),
         "can_edit": get_allowed_sources(request.user, permissions.EDIT_PAYLOAD).covers(run.sources),

@@ -31,7 +31,6 @@ from deadletters.triage.letters.queries.detail import get_notes
 from deadletters.triage.letters.queries.notes import get_related_notes
 from deadletters.triage.letters.services.notes import explain_subject_refusal
 from deadletters.triage.queues.queries.messages import MessagePage, get_first_messages
-from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.params import allow_params
@@ -114,7 +113,6 @@ def get_page_context(
         "timeline": subject_detail.get_timeline(page.rows, notes_context["notes"]),
         "streams": subject_detail.get_streams(page.rows),
         "filters": filters,
-        "commands": cli_hints.for_list(request, filters) if filters else (),
     }
 
 

@@ -256,10 +256,3 @@ def test_purged_letter_is_404(lead, letter, name):
 
     assert lead.get(get_url(name, letter)).status_code == 404
     assert submit(lead, name, letter, reason="x").status_code == 404
-
-
-def test_purge_command_is_shown_only_with_permission(page, lead, letter):
-    command = f"dead_letters purge {letter.pk}"
-
-    assert command in get_text(lead.get(letter.get_absolute_url()), ".commands")
-    assert command not in get_text(page.get(letter.get_absolute_url()), ".commands")
