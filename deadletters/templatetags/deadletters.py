@@ -37,7 +37,7 @@ from deadletters.base.labels import (
 from deadletters.common.text import escape_controls
 from deadletters.conf import conf
 from deadletters.contents.errors.tracebacks import ChainedException, Relation, split_traceback
-from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoveryRun, RecoveryStatus, RunKind
+from deadletters.models import DeadLetter, FailureGroup, GroupState, Note, RecoveryRun, RecoveryStatus, RunKind
 from deadletters.recovery.progress import format_duration
 from deadletters.shortcuts import get_subject_url
 from deadletters.triage.letters.actions import BULK_ACTIONS, Action
@@ -55,9 +55,11 @@ MAX_ERROR = 64_000
 MAX_COUNTED = 10_000
 """The default limit of the `capped` filter, above which a count is shown as "10,000+"."""
 
+SHOWN_NOTES = 5
+
 # This is a format string, because rendering a template for every timestamp would be several times slower.
 _TIME_HTML = '<time class="{}" datetime="{}" title="{}">{}</time>'
-# For each recovery status, the name that its CSS class and icon use.
+# For each recovery status, the name that its CSS class uses.
 _STATUS_SLUGS = {status: name.replace("_", "-") for name, status in STATUSES.items()}
 # The keys are the values of `DeadLetter.cause`, which says why a message was dead-lettered.
 _CAUSE_LABELS = {
@@ -118,8 +120,7 @@ def absolute_time(timestamp: datetime) -> SafeString:
 @register.inclusion_tag("deadletters/components/state_chip.html")
 def status_chip(status: int) -> dict[str, Any]:
     """Render a letter's recovery status."""
-    name = f"state-{_STATUS_SLUGS[status]}"
-    return {"css_class": name, "icon_name": name, "label": RecoveryStatus(status).label}
+    return {"css_class": f"state-{_STATUS_SLUGS[status]}", "label": RecoveryStatus(status).label}
 
 
 @register.simple_tag
@@ -176,6 +177,33 @@ def without_module(line: str) -> str:
 
 
 @register.filter
+def short_build(build: str) -> str:
+    """Return the name of a build for display. A commit's hash is shortened to seven characters."""
+    return build[:7] if re.fullmatch(r"(?=.*[a-f])[0-9a-f]{8,64}", build) else display_name(build)
+
+
+@register.inclusion_tag("deadletters/components/note_items.html", takes_context=True)
+def note_items(context: template.Context, own: Sequence[Note], related: Sequence[Note] = ()) -> dict[str, Any]:
+    """Render a page's own notes and the notes from `get_related_notes` as one list, newest first.
+
+    The list shows `SHOWN_NOTES` notes, and folds the others away. It prefers the newest note of each group, subject
+    and letter, so that a long discussion on one of them cannot hide a warning on another.
+    """
+    own, related = own or (), related or ()
+    notes = sorted({*own, *related}, key=lambda note: (note.written_at, note.pk), reverse=True)
+    newest = {(note.group_id, note.subject_key, note.dead_letter_id): note for note in reversed(notes)}.values()
+    shown = set(sorted(notes, key=lambda note: note not in newest)[:SHOWN_NOTES])
+    return {
+        "shown": [note for note in notes if note in shown],
+        "folded": [note for note in notes if note not in shown],
+        "omitted_count": getattr(related[0], "total", 0) - len(related) if related else 0,
+        "own": set(own),
+        "letter": context.get("letter"),
+        "now": context["now"],
+    }
+
+
+@register.filter
 def masked(text: str | None) -> str:
     """Mask secrets in a text and truncate it to MAX_ERROR characters."""
     return mask_and_truncate(text or "", MAX_ERROR)
@@ -223,11 +251,10 @@ def group_status_chip(group: FailureGroup) -> str:
     """Render a group's state, such as "New" or "Resolved", as a small label. An ongoing group gets no label."""
     if group.state == GroupState.ONGOING:
         return ""
-    name = f"group-{group.state}"
     label = str(GroupState(group.state).label)
     if group.state == GroupState.FIXED:
         label = _("Resolved in build %(build)s") % {"build": display_name(group.fixed_in_generation or "")}
-    context = {"css_class": name, "icon_name": name, "label": label}
+    context = {"css_class": f"group-{group.state}", "label": label}
     return render_to_string("deadletters/components/state_chip.html", context)
 
 
@@ -323,7 +350,7 @@ def environment_banner() -> dict[str, str]:
 
 @register.simple_tag
 def nav_section(request: HttpRequest) -> str:
-    """Return the navigation entry to highlight: the first path segment below the dashboard's root."""
+    """Return the navigation entry to highlight, which depends on the first path segment below the dashboard's root."""
     segment = request.path.removeprefix(reverse("deadletters:overview")).partition("/")[0]
-    # Two segments differ from their entry: the root is the overview, and one subject's page is under "subjects".
-    return {"": "overview", "subject": "subjects"}.get(segment, segment)
+    entries = {"": "overview", "groups": "letters", "subject": "subjects", "runs": "recovery", "policies": "recovery"}
+    return entries.get(segment, segment)

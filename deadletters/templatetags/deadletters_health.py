@@ -98,9 +98,8 @@ def recovery_pause(context: Any, rows: Sequence[SourcePause]) -> dict[str, Any]:
 def pause_recovery_button(context: Any) -> dict[str, Any]:
     """Render the button that pauses recovery for all the sources that the user may recover.
 
-    The button is hidden if this user has already paused all those sources. If another user has paused them, the button
-    reads "Keep recovery paused". The other user's pause can end at any moment, so this user may want to add
-    their own.
+    The button is hidden if this user has already paused all those sources. If another user has paused them, this user
+    can still add a pause, because the other can end at any moment.
     """
     user = context["request"].user
     allowed = get_allowed_sources(user, permissions.RECOVER)
@@ -108,9 +107,10 @@ def pause_recovery_button(context: Any) -> dict[str, Any]:
     if not allowed or is_recovery_paused(context, allowed.names, by=user.get_username()):
         return {}
     sources = {ALL_SOURCES} if allowed.names is None else allowed.names
+    is_paused_by_others = is_recovery_paused(context, allowed.names)
     return {
         "form": PauseRecoveryForm(),
-        "label": _("Keep recovery paused") if is_recovery_paused(context, allowed.names) else _("Pause all recovery"),
+        "submit_label": _("Keep recovery paused") if is_paused_by_others else _("Pause all recovery"),
         "sources": pausing.describe(sources),
         "csrf_token": context.get("csrf_token"),
     }

@@ -11,7 +11,7 @@ from deadletters.audit.descriptions import FieldChange
 from deadletters.base import permissions
 from deadletters.base.display.sections import Section, SectionError
 from deadletters.base.fields import LocalDateTimeField, ReasonField
-from deadletters.models import RecoveryStatus
+from deadletters.models import Note, RecoveryStatus
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import ActionForm, VersionedActionForm
 
@@ -38,6 +38,7 @@ def styleguide(request: HttpRequest) -> HttpResponse:
     conflict_form.add_conflict([FieldChange("Owner", "", "olga"), FieldChange("Status", "Open", "Held")], row_version=2)
     context = {
         "now": timezone.now(),
+        "notes": [Note(pk=1, author="tomasz", text="The rates are fixed.", written_at=timezone.now())],
         "statuses": RecoveryStatus.values,
         "popover_form": popover_form,
         "invalid_form": ExampleForm({"reason": "Waiting for the bank"}),

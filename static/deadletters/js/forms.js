@@ -1,6 +1,13 @@
-// Prevent double submits of data-once forms, and save a note with Ctrl+Enter.
+// Apply filters on change, prevent double submits of data-once forms, and save a note with Ctrl+Enter.
 "use strict";
 {
+  document.addEventListener("change", ({ target }) => {
+    if (!target.form?.matches(".filter-bar")) return;
+    // A text input also reports its change when a click takes the focus away. Loading a page would cancel that click.
+    const isLeaving = target.matches("input") && document.querySelector(":is(a, button, [data-row]):active");
+    if (!isLeaving) target.form.requestSubmit();
+  });
+
   document.addEventListener("submit", (event) => {
     if (!event.target.matches("[data-once]")) return;
     if (event.target.dataset.sent) event.preventDefault();

@@ -5,9 +5,7 @@
   const root = document.documentElement;
 
   function updateLabel(button) {
-    const label = button.dataset[root.dataset.theme];
-    button.setAttribute("aria-label", label);
-    button.title = label;
+    button.textContent = button.dataset[root.dataset.theme];
   }
 
   function cycleTheme(button) {

@@ -7,6 +7,8 @@
   const UNITS = [[86400, "days"], [3600, "hours"], [60, "minutes"]];
   const localFormat = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium", hourCycle: "h23" });
   const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
+  const zoneNotice = document.getElementById("time-zone");
+  zoneNotice.textContent = strings.timeZone.replace("%s", zone);
   // Relative times use the server's clock, because the client's may be wrong.
   const clockOffsetMs = Date.parse(strings.now) - Date.now();
 
@@ -34,6 +36,7 @@
 
   function localizeAll() {
     for (const time of document.querySelectorAll("time[datetime]")) localize(time);
+    zoneNotice.hidden = !document.querySelector("main :is(time, .chart)");
     refreshRelativeTimes(); // keep swapped-in content consistent with the rest of the page
   }
 

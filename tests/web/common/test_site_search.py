@@ -56,7 +56,7 @@ def test_uuid_that_is_no_id_is_searched_as_text(page, text):
     assert str(letters[-1].pk) in find(page, text).text
 
     create_letter(subjects=[("cart", text)])
-    (url,) = get_links(find(page, text), "#letters .card-head a")
+    (url,) = get_links(find(page, text), "#letters .section-head a")
     assert str(letters[0].pk) in page.get(url).text
 
 

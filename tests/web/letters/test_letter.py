@@ -89,7 +89,7 @@ def test_last_reported_error_is_shown_for_a_lost_worker(page):
 
 
 def test_sections_without_content_are_omitted(page):
-    cards = select(open_letter(page, create_letter(stream_id=uuid4())), ".card")
+    cards = select(open_letter(page, create_letter(stream_id=uuid4())), ".section")
 
     assert [card["id"] for card in cards] == ["payload", "replay", "notes", "details", "timeline"]
 
