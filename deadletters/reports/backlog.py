@@ -8,24 +8,24 @@ recovering) letters that has one `DecisionKind`. For example, if 3 letters of a 
 recovered automatically, the group has two shares and appears in both lists.
 """
 
-from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
 from deadletters.base.display import visits
-from deadletters.lifecycle.rules import GIVEN_UP, OPEN, RECOVERED, REDELIVERED
+from deadletters.lifecycle.rules import GIVEN_UP, RECOVERED, REDELIVERED
 from deadletters.lifecycle.schedule import is_recovery_enabled
-from deadletters.models import UNRESOLVED, DecisionKind, FailureGroup
-from deadletters.triage.groups.queries import counts, group_types, lookup, sources
+from deadletters.models import DecisionKind, FailureGroup, GroupState
+from deadletters.triage.groups.queries import group_rows, group_types, lookup, sources
 from deadletters.triage.groups.queries.unfinished import Share, read_share
 from queues.db import fetch_all
 
-TOP_GROUPS = 5
+TOP_GROUPS = 10
 MAX_GROUPS = 200
 """The length of each list, if the user asks for more than `TOP_GROUPS`."""
 RECENT_PERIOD = timedelta(hours=24)
+TOP_RECOVERED_GROUPS = 5
 TOP_RECOVERIES = 1_000
 """How many of the latest recoveries, and of the latest given-up letters, `get_recoveries` reads by default."""
 MAX_RECOVERIES = 10_000
@@ -90,37 +90,27 @@ class BacklogRow:
     Attributes:
         share: The group's letters that this list is about: those that need attention, or those that are recovered
             automatically.
-        types: The group's message types, most recently seen first. Only the sources in `share` are considered.
-        source: The source to which the overview is limited, or None for all sources.
-        all_sources: The counts of all the group's letters, regardless of `source`.
-        is_unread: The group appeared or regressed after the user's previous visit.
+        types: The names of the group's message types, most recently seen first.
+        last_seen_at: The time of the last failure. Like `types`, it considers only the sources in `share`.
+        note, hours, is_unread: As in `GroupRow`.
     """
 
     group: FailureGroup
     share: Share
-    types: Sequence[group_types.GroupType]
-    source: str | None
-    all_sources: counts.LetterCounts
+    types: Sequence[str]
+    last_seen_at: datetime | None
+    note: str
+    hours: Sequence[int]
     is_unread: bool
 
     @property
-    def by_status(self) -> Counter[int]:
-        """The number of the group's letters in each status, limited to `source` if that is set."""
-        if self.source:
-            return Counter(self.all_sources.by_source.get(self.source, {}))
-        return Counter(self.all_sources.by_status)
+    def has_state(self) -> bool:
+        """Whether the row shows the group's state. The list already says if the letters wait or are recovered."""
+        return self.group.state in (GroupState.NEW, GroupState.REGRESSED)
 
     @property
-    def open(self) -> int:
-        return self.by_status[OPEN]
-
-    @property
-    def unfinished(self) -> int:
-        return sum(self.by_status[status] for status in UNRESOLVED)
-
-    @property
-    def type_names(self) -> list[str]:
-        return list(dict.fromkeys(group_type.name for group_type in self.types))
+    def recent_failures(self) -> int:
+        return sum(self.hours)
 
 
 class Backlog(NamedTuple):
@@ -151,7 +141,7 @@ def get_backlog(
     group_ids = [share.group_id for share in shares]
     groups = {group.pk: group for group in lookup.get_groups_with_notes(group_ids)}
     types = group_types.list_types(group_ids, source=source or "")
-    letter_counts = counts.count_by_group(group_ids)
+    hours = group_rows.count_by_hour(group_ids, now=now, source=source)
     # With a source, a group is unread only if it has appeared or regressed in that source.
     if source and previous_visit:
         changes = sources.get_changes(source, previous_visit, limit=len(groups), group_ids=group_ids)
@@ -159,18 +149,20 @@ def get_backlog(
     else:
         unread = {group.pk for group in groups.values() if visits.is_new(group, previous_visit)}
 
-    rows = [
-        BacklogRow(
-            group=groups[share.group_id],
-            share=read_share(share),
-            types=[group_type for group_type in types[share.group_id] if group_type.source in share.sources],
-            source=source,
-            all_sources=letter_counts[share.group_id],
-            is_unread=share.group_id in unread,
-        )
-        for share in shares
-        if share.group_id in groups
-    ]
+    rows = []
+    for share in shares:
+        if group := groups.get(share.group_id):
+            share_types = [group_type for group_type in types[group.pk] if group_type.source in share.sources]
+            row = BacklogRow(
+                group=group,
+                share=read_share(share),
+                types=list(dict.fromkeys(group_type.name for group_type in share_types)),
+                last_seen_at=share_types[0].last_seen_at if share_types else None,
+                note=group_rows.get_newest_note(group),
+                hours=hours[group.pk],
+                is_unread=group.pk in unread,
+            )
+            rows.append(row)
     return Backlog(
         needing_attention=[row for row in rows if row.share.kind is DecisionKind.NEEDS_ATTENTION],
         automatic=[row for row in rows if row.share.kind is DecisionKind.AUTOMATIC],
@@ -230,7 +222,7 @@ def get_recoveries(*, now: datetime, source: str | None = None, check_all: bool 
     To stay fast, this reads only the latest `TOP_RECOVERIES` of each kind. With `check_all`, it reads `MAX_RECOVERIES`.
     """
     limit = MAX_RECOVERIES if check_all else TOP_RECOVERIES
-    params = {"source": source or "", "since": now - RECENT_PERIOD, "limit": limit, "groups": TOP_GROUPS}
+    params = {"source": source or "", "since": now - RECENT_PERIOD, "limit": limit, "groups": TOP_RECOVERED_GROUPS}
     rows = fetch_all(_RECOVERED_SQL, params)
     totals = rows[0]
     groups = FailureGroup.objects.in_bulk([row.group_id for row in rows if row.group_id])

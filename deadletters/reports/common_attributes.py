@@ -229,7 +229,7 @@ def compare(
     # On a tie, the more informative attribute comes first: `a=1` before `a`, and `!address` before `!address.city`.
     findings.sort(key=lambda row: (-row.effect, not row.value, len(row.field), row.attribute))
     shared.sort(key=lambda row: (-row.count, row.field == "build", row.attribute))
-    return _prefer_arguments(findings), _prefer_arguments(shared)
+    return _prefer_subjects(_prefer_arguments(findings)), _prefer_subjects(_prefer_arguments(shared))
 
 
 def _count_attributes(
@@ -248,6 +248,12 @@ def _count_attributes(
             counts[MISSING + field] = len(sample) - counts[field]
             baseline_counts[MISSING + field] = len(baseline) - baseline_counts[field]
     return counts, baseline_counts
+
+
+def _prefer_subjects(findings: list[CommonAttribute]) -> list[CommonAttribute]:
+    """Remove a finding such as `payload.country=NO` if `subject=country:NO` is found in as many letters."""
+    subjects = {(row.value.partition(":")[2], row.count) for row in findings if row.field == "subject"}
+    return [row for row in findings if row.field in ("subject", "build") or (row.value, row.count) not in subjects]
 
 
 def _prefer_arguments(findings: list[CommonAttribute]) -> list[CommonAttribute]:

@@ -29,7 +29,7 @@ from deadletters.triage.letters.queries.counts import count_by_source
 from deadletters.triage.letters.queries.listing import COUNT_CAP
 from queues.models import ServiceInstance
 
-TOP_RETRYING = 3
+TOP_RETRYING = 10
 UNFINISHED_RUNS = 5
 LAST_ACTIONS = 10
 RECENT_PERIOD = timedelta(days=7)
@@ -37,16 +37,11 @@ RECENT_SAMPLE_SIZE = 1_000
 
 
 @dataclass(frozen=True, kw_only=True)
-class Summary:
-    """The headline figures of the overview page.
+class SystemStatus:
+    """The number of unfinished letters, and the state of the workers, sources and alert channels.
 
     Attributes:
         open, held, recovering: The number of letters in each status.
-        last_hour: The number of failures in the current minute and the 59 before it, starting at `last_hour_start`.
-        oldest: The open letter that has waited longest since it last failed.
-        failed: The number of letters that last failed within `RECENT_PERIOD`, up to `RECENT_SAMPLE_SIZE`.
-        recovered, unconfirmed: How many of the `failed` letters now have each status. An unconfirmed letter was sent
-            again, but its source does not report the result.
         workers: The number of live workers.
         last_heartbeat_at: The newest heartbeat of any worker.
         has_own_workers: True if `workers` and `last_heartbeat_at` describe the selected source's workers. False if they
@@ -57,17 +52,32 @@ class Summary:
     open: int
     held: int
     recovering: int
+    workers: int
+    last_heartbeat_at: datetime | None
+    has_own_workers: bool
+    sources_with_problems: int
+    failing_channels: Sequence[ChannelFailure]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Summary:
+    """The figures of the overview's section "Summary".
+
+    Attributes:
+        last_hour: The number of failures in the current minute and the 59 before it, starting at `last_hour_start`.
+        oldest: The open letter that has waited longest since it last failed.
+        failed: The number of letters that last failed within `RECENT_PERIOD`, up to `RECENT_SAMPLE_SIZE`.
+        recovered, unconfirmed: How many of the `failed` letters now have each status. An unconfirmed letter was sent
+            again, but its source does not report the result.
+    """
+
+    status: SystemStatus
     last_hour: int
     last_hour_start: datetime
     oldest: DeadLetter | None
     failed: int
     recovered: int
     unconfirmed: int
-    workers: int
-    last_heartbeat_at: datetime | None
-    has_own_workers: bool
-    sources_with_problems: int
-    failing_channels: Sequence[ChannelFailure]
 
     @property
     def is_sampled(self) -> bool:
@@ -82,17 +92,10 @@ class Summary:
         return self.recovered * 100 // self.failed if self.failed > self.unconfirmed else None
 
 
-def get_summary(*, now: datetime, source: str | None = None) -> Summary:
-    """Return the letter counts, worker status and problems shown at the top of the overview page."""
+def get_status(*, now: datetime, source: str | None = None) -> SystemStatus:
+    """Return the letter counts and the problems that the overview shows around its title."""
     by_source = count_by_source()
     by_status = by_source[source] if source else sum(by_source.values(), Counter())
-    last_hour_start = trends.LAST_HOUR.axis(now).start
-    open_letters = _get_letters(source).filter(recovery_status=RecoveryStatus.PENDING)
-    last_hour = counts.get_history(since=last_hour_start, minutes_since=last_hour_start, source=source)
-    recent_letters = _get_letters(source).filter(dead_lettered_at__gte=now - RECENT_PERIOD)
-    sample = recent_letters.values_list("recovery_status", "duplicate_of")[:RECENT_SAMPLE_SIZE]
-    # A letter that was given up as a duplicate counts as recovered, because an identical letter has succeeded.
-    recent = Counter(RecoveryStatus.RECOVERED if duplicate_of else status for status, duplicate_of in sample)
     source_rows = get_sources(now, only=source, counts=by_source)
     # `summary` describes the source's workers. It is None for a source that has none, such as a broker.
     own_workers = source_rows[0].summary if source and source_rows else None
@@ -101,21 +104,35 @@ def get_summary(*, now: datetime, source: str | None = None) -> Summary:
     else:
         alive = Q(pk__in=ServiceInstance.objects.workers().live())
         workers = ServiceInstance.objects.aggregate(alive=Count("pk", filter=alive), newest=Max("last_heartbeat_at"))
-    return Summary(
+    return SystemStatus(
         open=by_status[RecoveryStatus.PENDING],
         held=by_status[RecoveryStatus.HELD],
         recovering=by_status[RecoveryStatus.RECOVERING],
+        workers=workers["alive"],
+        last_heartbeat_at=workers["newest"],
+        has_own_workers=own_workers is not None,
+        sources_with_problems=sum(row.has_problem for row in source_rows),
+        failing_channels=list_failing_channels(),
+    )
+
+
+def get_summary(*, now: datetime, source: str | None = None) -> Summary:
+    """Return the `SystemStatus`, and figures about recent letters."""
+    last_hour_start = trends.LAST_HOUR.axis(now).start
+    open_letters = _get_letters(source).filter(recovery_status=RecoveryStatus.PENDING)
+    last_hour = counts.get_history(since=last_hour_start, minutes_since=last_hour_start, source=source)
+    recent_letters = _get_letters(source).filter(dead_lettered_at__gte=now - RECENT_PERIOD)
+    sample = recent_letters.values_list("recovery_status", "duplicate_of")[:RECENT_SAMPLE_SIZE]
+    # A letter that was given up as a duplicate counts as recovered, because an identical letter has succeeded.
+    recent = Counter(RecoveryStatus.RECOVERED if duplicate_of else status for status, duplicate_of in sample)
+    return Summary(
+        status=get_status(now=now, source=source),
         last_hour=sum(count.failures for count in last_hour),
         last_hour_start=last_hour_start,
         oldest=open_letters.only("dead_lettered_at", "message_type").order_by("dead_lettered_at", "pk").first(),
         failed=recent.total(),
         recovered=recent[RecoveryStatus.RECOVERED],
         unconfirmed=recent[RecoveryStatus.REDELIVERED],
-        workers=workers["alive"],
-        last_heartbeat_at=workers["newest"],
-        has_own_workers=own_workers is not None,
-        sources_with_problems=sum(row.has_problem for row in source_rows),
-        failing_channels=list_failing_channels(),
     )
 
 

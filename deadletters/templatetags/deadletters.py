@@ -167,13 +167,19 @@ def cause_label(cause: str | None) -> str:
 
 # Matches "billing.errors." in "billing.errors.CardDeclined: Expired". The lookahead requires a capitalised class name,
 # optionally with a code in square brackets, and then a colon or the end of the line.
-_MODULE_PREFIX = re.compile(r"^(?:[A-Za-z_]\w*\.)+(?=[A-Z]\w*(?: \[[^\]\n]{1,40}\])?(?::|$))")
+_MODULE_PREFIX = re.compile(r"^(?:[A-Za-z_]\w*\.)+(?=[A-Z]\w*(?: \[[^\]\n]{1,40}\])?(?::|\n|$))")
 
 
 @register.filter
 def without_module(line: str) -> str:
     """Remove the module path from an error line: "billing.CardDeclined: Expired" becomes "CardDeclined: Expired"."""
     return _MODULE_PREFIX.sub("", line)
+
+
+@register.filter
+def module_prefix(line: str) -> str:
+    """Return the part of an error line that `without_module` removes."""
+    return line.removesuffix(without_module(line))
 
 
 @register.filter

@@ -10,10 +10,10 @@ from django.utils.html import escape
 from django.utils.safestring import SafeString, mark_safe
 from pygments import highlight
 from pygments.formatters.html import HtmlFormatter
-from pygments.lexer import Lexer, RegexLexer, bygroups, using
+from pygments.lexer import Lexer, RegexLexer, bygroups
 from pygments.lexers.data import JsonLexer
 from pygments.lexers.python import PythonLexer
-from pygments.token import Comment, Name, Number, Text
+from pygments.token import Comment, Generic, Name, Text
 
 from deadletters.base.display import links
 from deadletters.conf import conf
@@ -31,6 +31,9 @@ register.filter("member", MaskedJSON.get)
 # includes the "|" characters that Python prints in the traceback of an exception group.
 _INDENT = re.compile(r"^((?:<span[^>]*>)?)([\s|]*)")
 
+_OMITTED = Text.Omitted
+_COLON = Text.Colon
+
 
 class FrameLexer(RegexLexer):
     """A Pygments lexer for the stack frames of Python, and for the `at …` frames of Java, .NET and Node.
@@ -41,13 +44,16 @@ class FrameLexer(RegexLexer):
 
     tokens = {
         "root": [
-            # A Python frame, such as `File "app.py", line 7, in charge`, and the lines of source code below it.
+            # A Python frame, such as `File "/srv/shop/app.py", line 7, in charge`, and the source code below it. The
+            # stylesheet shows it as `shop/app.py:7 in charge`, while the whole text can still be copied.
             (
                 (
-                    r'^([ |]{0,40}File ")([^"\n]{1,500})(", line )(\d{1,9})(, in )(.{1,200}\n)'
+                    r"^([ |]{0,40}?)"
+                    r'( {0,2}File "(?:[^"\n]{0,500}(?:site|dist)-packages/|[^"\n]{0,500}/(?=[^"/\n]{1,200}/))?+)'
+                    r'([^"\n]{1,500})(", line )(\d{1,9})(,)( in )(.{1,200}\n)'
                     r"((?: {4}(?![|+] |\s*File ).{1,200}\n){1,50})?"
                 ),
-                bygroups(Comment, Name.Namespace, Comment, Number, Comment, Name.Function, using(PythonLexer)),
+                bygroups(Comment, _OMITTED, Comment, _COLON, Comment, _OMITTED, Comment, Name.Function, Generic.Output),
             ),
             # A frame such as `at com.shop.Billing.charge(Billing.java:7)`.
             (r"^([ \t]{1,40}at )([^\n(]{1,500})(.*\n)", bygroups(Comment, Name.Function, Comment)),

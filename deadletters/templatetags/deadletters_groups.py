@@ -6,8 +6,11 @@ from math import ceil
 from django import template
 
 from deadletters.base.filters import LetterFilter
+from deadletters.base.labels import display_name
+from deadletters.models import DeadLetterSubject, FailureGroup
 from deadletters.reports.common_attributes import CommonAttribute
 from deadletters.triage.groups.queries.group_rows import GroupRow
+from queues.masking.text import mask_subject
 
 register = template.Library()
 
@@ -46,6 +49,26 @@ def percent(share: float) -> int:
 def finding_query(filters: LetterFilter, finding: CommonAttribute) -> str:
     """Return the query string that narrows `filters` to the letters with `finding`, an attribute that many share."""
     return filters.query(**finding.terms)
+
+
+@register.filter
+def name_and_value(finding: CommonAttribute) -> tuple[str, str]:
+    """Return a finding's short name and value, such as ("country", "NO") for a payload field or a subject."""
+    if finding.field == "subject":
+        subject_type, _, subject_id = finding.value.partition(":")
+        return subject_type, subject_id
+    return finding.field.removeprefix("payload.").removeprefix("arguments."), finding.value
+
+
+@register.filter
+def without_title(error_line: str, group: FailureGroup) -> str:
+    """Remove the group's title, which the page already shows, from the start of a letter's error."""
+    return error_line.removeprefix(f"{group.title}: ")
+
+
+@register.filter
+def masked_subject_id(subject: DeadLetterSubject) -> str:
+    return display_name(mask_subject(subject.type, subject.id))
 
 
 @register.filter

@@ -1,8 +1,12 @@
 """The overview page, which is the dashboard's home page.
 
-The page consists of the sections in `SECTIONS`, apart from "recovered", which is on the list of runs. Each is loaded
-and refreshed separately, so a slow query affects only its own section. The `overview` view renders the whole page, and
-the `section` view loads or refreshes one section. A section that has nothing to report is hidden, but keeps refreshing.
+The page consists of the sections in `SECTIONS`, apart from "recovered", which is on the list of runs, and "summary",
+which the page links to. Each is loaded and refreshed separately, so a slow query affects only its own section. The
+`overview` view renders the whole page, and the `section` view loads or refreshes one section. A section that has
+nothing to report is hidden, but keeps refreshing.
+
+The parameter `list` selects one of the page's tabs. The sections behind the other tabs are loaded too, because they
+supply the *slots*: the parts of the title, the second line and the tabs that are in `overview/slots/`.
 """
 
 from collections.abc import Callable
@@ -129,6 +133,7 @@ def _load_setup(request: HttpRequest, now: datetime, _source: str | None) -> dic
     """Return the progress of the "First steps" checklist, and the permissions that its links need."""
     return {
         "setup": get_setup(now),
+        "has_letters": DeadLetter.objects.exists(),
         "can_add_source": get_allowed_sources(request.user, permissions.ADD_SOURCE).is_all,
         "can_add_rule": request.user.has_perm(permissions.ADD_ALERT_RULE),
         "can_purge": request.user.has_perm(permissions.PURGE),
@@ -137,6 +142,9 @@ def _load_setup(request: HttpRequest, now: datetime, _source: str | None) -> dic
 
 SECTIONS = {
     "setup": SectionDefinition(gettext_noop("First steps"), _load_setup),
+    "status": SectionDefinition(
+        gettext_noop("Workers and sources"), lambda _request, now, source: queries.get_status(now=now, source=source)
+    ),
     "summary": SectionDefinition(
         gettext_noop("Summary"), lambda _request, now, source: queries.get_summary(now=now, source=source)
     ),
@@ -152,14 +160,21 @@ SECTIONS = {
 }
 """The sections by name. Each is rendered by `overview/_<name>.html`."""
 
+SECTIONS_WITH_SLOTS = ("status", "retrying", "groups", "runs")
+
 LETTER_SECTIONS = ("failures", "groups", "recovered", "activity")
 """The sections that depend only on letters, audited actions and the time. Polls skip them while nothing changes.
 
 The other sections also depend on workers or queues, and are rendered for every poll.
 """
 
+LISTS = ("attention", "automatic", "retrying", "runs")
+
 _allow_filters = allow_params(
-    trend=one_of(span.name for span in trends.SPANS), groups=one_of(["all"]), source=check_source_param
+    trend=one_of(span.name for span in trends.SPANS),
+    groups=one_of(["all"]),
+    list=one_of(LISTS),
+    source=check_source_param,
 )
 
 
@@ -175,18 +190,12 @@ def overview(request: HttpRequest) -> HttpResponse:
     has_letters = load_section("has_letters", DeadLetter.objects.exists)
     is_empty = has_letters.value is False  # The value is None if the query has failed.
     # Without any letters, do not load the sections that only show letters.
-    names = ["setup", "summary", "retrying"]
-    if not is_empty:
-        names += ["groups", "failures", "runs", "activity"]
-    sections = {name: get_section_context(request, name, now) for name in names}
-    # The browser requests this section afterwards, because finding the state of every perspective can be slow.
-    sections["queues"] = get_section_context(request, "queues", now, load=False)
-    setup_data = sections["setup"]["result"].value
-    # Show the unfinished "First steps" checklist. Once there are letters, only a user who can add alert rules sees it.
-    has_steps = setup_data and setup_data["setup"].is_unfinished and (is_empty or setup_data["can_add_rule"])
+    names = ["status", "retrying", "setup"] if is_empty else ["status", "retrying", "groups", "runs"]
+    # The browser requests the other sections afterwards.
+    sections = {name: get_section_context(request, name, now, load=name in names) for name in SECTIONS}
     context = {
         "sections": sections,
-        "has_steps": has_steps,
+        "list": request.GET.get("list") or ("retrying" if is_empty else LISTS[0]),
         "is_empty": is_empty,
         "previous_visit": previous_visit,
         "now": now,
@@ -208,6 +217,8 @@ def section(request: HttpRequest, name: str) -> HttpResponse:
     template = "_section.html" if wants_fragment(request) else "section.html"
     context = {
         "section": get_section_context(request, name, now),
+        "list": request.GET.get("list", ""),
+        "updates_slots": wants_fragment(request) and "list" in request.GET,
         "source": get_source_filter(request).source,
         "now": now,
     }
@@ -239,5 +250,6 @@ def get_section_context(request: HttpRequest, name: str, now: datetime, *, load:
         "name": name,
         "title": definition.title,
         "template": f"deadletters/overview/_{name}.html",
+        "slots_template": f"deadletters/overview/slots/_{name}.html" if name in SECTIONS_WITH_SLOTS else "",
         "result": result,
     }

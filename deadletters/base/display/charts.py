@@ -1,6 +1,6 @@
-"""Layout of the stacked bar charts rendered by `components/chart.html`. Start with `build_bar_chart()`.
+"""Layout of the bar charts rendered by `components/chart.html`. Start with `build_bar_chart()`.
 
-A chart has one bar for each interval (*step*) of its time axis. A bar is a stack of segments, one for each *series*,
+A chart has one bar for each interval (*step*) of its time axis. A bar's tooltip gives its count for each *series*,
 which is a named category of the counts.
 
 Horizontal coordinates are percentages, so a chart fills any width without scaling its labels. Vertical coordinates are
@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from itertools import accumulate, count, pairwise
+from itertools import count
 
 from django.utils.translation import gettext as _
 
@@ -24,12 +24,12 @@ Bucket = tuple[datetime, str, int]
 """One data point: `(start of its time interval, series name, count)`."""
 
 MAX_SERIES = 5
-"""The number of series shown separately. Smaller series are merged into OTHERS."""
+"""The number of series named separately. Smaller series are merged into OTHERS."""
 OTHERS = "others"
 
 # Space above and below the bars for the axis labels, in pixels.
 MARGIN_BOTTOM = 18
-MARGIN_TOP = 8
+MARGIN_TOP = 4
 
 _MAX_Y_TICKS = 4
 _MAX_X_TICKS = 7
@@ -43,10 +43,11 @@ _SI_PREFIXES = ((10**12, "T"), (10**9, "G"), (10**6, "M"), (10**3, "k"))
 
 @dataclass(frozen=True, kw_only=True)
 class Mark:
-    """An event to mark with a vertical line, such as a deployment."""
+    """A deploy, which is marked with a vertical line. `source` is empty for a build of the project itself."""
 
     at: datetime
-    label: str
+    build: str
+    source: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -74,34 +75,46 @@ class Axis:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Segment:
-    """The part of a stacked bar that shows the count of one series. `index` selects the colour and fill pattern."""
-
-    series: str
-    index: int
-    count: int
-    y: str
-    height: str
-
-
-@dataclass(frozen=True, kw_only=True)
 class Bar:
-    """The bar for one interval. `segments` run from bottom to top; `label` is the tooltip."""
+    """The bar for one interval.
+
+    Attributes:
+        counts: The (series, count) pairs that add up to `total`.
+        label: The tooltip.
+        precedes_deploy: The interval ends before the newest `Mark`.
+    """
 
     at: datetime
     x: str
+    y: str
     width: str
+    height: str
     total: int
+    counts: Sequence[tuple[str, int]]
     label: str
-    segments: Sequence[Segment]
+    precedes_deploy: bool
 
 
 @dataclass(frozen=True, kw_only=True)
 class Tick:
-    """A label on an axis or on the line of a `Mark`. `position` is its x or y coordinate."""
+    """A label on an axis. `position` is its x or y coordinate."""
 
     position: str
     label: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class MarkLine:
+    """The line of a `Mark`. `label` is its tooltip, and `time` a short form of its time."""
+
+    position: str
+    build: str
+    label: str
+    time: str
+
+    @property
+    def is_on_the_left(self) -> bool:
+        return float(self.position) < 50
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -110,7 +123,7 @@ class BarChart:
 
     Attributes:
         top, bottom: The y coordinates of the edges of the plot area.
-        series: The labels of the legend. `Segment.index` is an index into this sequence.
+        marks: The deploys, oldest first.
         zone: The abbreviated time zone of the x axis.
         summary: A text alternative for screen readers.
     """
@@ -119,10 +132,9 @@ class BarChart:
     top: str
     bottom: str
     bars: Sequence[Bar]
-    series: Sequence[str]
     y_ticks: Sequence[Tick]
     x_ticks: Sequence[Tick]
-    marks: Sequence[Tick]
+    marks: Sequence[MarkLine]
     zone: str
     total: int
     summary: str
@@ -149,29 +161,30 @@ class _Scale:
 
 
 def build_bar_chart(buckets: Iterable[Bucket], axis: Axis, *, height: int, marks: Iterable[Mark] = ()) -> BarChart:
-    """Compute the coordinates and labels of a stacked bar chart.
+    """Compute the coordinates and labels of a bar chart.
 
     Args:
         buckets: The data, as `(time, series name, count)`. The counts of a series within one bar are summed.
         axis: The time axis. Data and marks outside it are ignored.
         height: The height of the chart in pixels.
-        marks: Events to show as vertical lines.
+        marks: The deploys.
     """
     series, merged = _limit_series(_sum_by_step(buckets, axis), MAX_SERIES)
     totals = [sum(counts.values()) for counts in merged]
     y_ticks = _get_y_values(max(totals, default=0))
     scale = _Scale(axis=axis, height=height, top_count=y_ticks[-1])
+    deploys = sorted((mark for mark in marks if axis.start <= mark.at < axis.at(axis.steps)), key=lambda mark: mark.at)
+    deployed_at = deploys[-1].at if deploys else axis.start
     return BarChart(
         height=height,
         top=_format_number(MARGIN_TOP),
         bottom=_format_number(scale.bottom),
-        bars=[_build_bar(step_index, counts, series, scale) for step_index, counts in enumerate(merged)],
-        series=[_get_series_label(name) for name in series],
+        bars=[_build_bar(index, counts, series, scale, deployed_at) for index, counts in enumerate(merged)],
         y_ticks=[
             Tick(position=_format_number(scale.bottom - scale.bar_height(n)), label=_abbreviate(n)) for n in y_ticks
         ],
         x_ticks=_build_x_ticks(scale),
-        marks=_build_mark_lines(marks, scale),
+        marks=[_build_mark_line(mark, scale) for mark in deploys],
         zone=f"{axis.start:%Z}",
         total=sum(totals),
         summary=_summarize(totals, axis),
@@ -212,49 +225,38 @@ def _get_series_label(name: str) -> str:
     return _("others") if name == OTHERS else name
 
 
-def _build_bar(step_index: int, counts: Counter[str], series: Sequence[str], scale: _Scale) -> Bar:
-    at = scale.axis.at(step_index)
+def _build_bar(index: int, counts: Counter[str], series: Sequence[str], scale: _Scale, deployed_at: datetime) -> Bar:
+    start, end = scale.axis.at(index), scale.axis.at(index + 1)
     total = counts.total()
-    left, right = scale.x(at), scale.x(scale.axis.at(step_index + 1))
+    left, right = scale.x(start), scale.x(end)
     gap = (right - left) / 6  # The space between two bars.
-    visible = [(index, _get_series_label(name), counts[name]) for index, name in enumerate(series) if counts[name]]
-    subtotals = accumulate((number for _index, _name, number in visible), initial=0)
-    # The boundaries between the segments, in pixels above the base of the bar.
-    heights = [subtotal / (total or 1) * scale.bar_height(total) for subtotal in subtotals]
-    segments = [
-        Segment(
-            series=name,
-            index=index,
-            count=number,
-            y=_format_number(scale.bottom - above),
-            height=_format_number(above - below),
-        )
-        for (index, name, number), (below, above) in zip(visible, pairwise(heights), strict=True)
-    ]
-    breakdown = ", ".join(f"{name} {number:,}" for _index, name, number in visible)
-    label = f"{_format_time(at, scale.axis)}: {total:,}"
-    if len(visible) > 1:
+    named_counts = [(_get_series_label(name), counts[name]) for name in series if counts[name]]
+    label = f"{_format_time(start, scale.axis)}: {total:,}"
+    if len(named_counts) > 1:
+        breakdown = ", ".join(f"{name} {number:,}" for name, number in named_counts)
         label += f" ({breakdown})"
     return Bar(
-        at=at,
+        at=start,
         x=_format_number(left),
+        y=_format_number(scale.bottom - scale.bar_height(total)),
         width=_format_number(right - left - gap),
+        height=_format_number(scale.bar_height(total)),
         total=total,
+        counts=named_counts,
         label=label,
-        segments=segments,
+        precedes_deploy=end <= deployed_at,
     )
 
 
-def _build_mark_lines(marks: Iterable[Mark], scale: _Scale) -> Sequence[Tick]:
-    end = scale.axis.start + scale.axis.span
-    visible = sorted((mark for mark in marks if scale.axis.start <= mark.at < end), key=lambda mark: mark.at)
-    return [
-        Tick(
-            position=_format_number(scale.x(mark.at)),
-            label=f"{mark.label}, {dates.format_with_utc(mark.at, scale.axis.start.tzinfo)}",
-        )
-        for mark in visible
-    ]
+def _build_mark_line(mark: Mark, scale: _Scale) -> MarkLine:
+    zone = scale.axis.start.tzinfo
+    name = f"{mark.build} ({mark.source})" if mark.source else mark.build
+    return MarkLine(
+        position=_format_number(scale.x(mark.at)),
+        build=mark.build,
+        label=f"{name}, {dates.format_with_utc(mark.at, zone)}",
+        time=mark.at.astimezone(zone).strftime("%H:%M" if scale.axis.span <= DAY else "%m-%d %H:%M"),
+    )
 
 
 def _get_y_values(peak: int) -> Sequence[int]:

@@ -32,7 +32,7 @@ from deadletters.base.exceptions import StaleChange, error_message
 from deadletters.base.filters import AuditFilter, LetterFilter
 from deadletters.base.source_permissions import explain_selection_refusal, get_allowed_sources
 from deadletters.conf import conf
-from deadletters.models import FailureGroup
+from deadletters.models import FailureGroup, RecoveryStatus
 from deadletters.recovery.queries.runs import list_group_runs, list_waiting_runs
 from deadletters.reports.changes import get_groups_state
 from deadletters.triage.groups import links
@@ -57,7 +57,7 @@ from deadletters.web.common.sources import add_source, check_source_param, get_s
 from deadletters.web.common.users import get_owner_warning
 from deadletters.web.groups.forms import ACTION_FORMS, EFFECTS, GroupActionForm
 
-MAX_LETTERS = 10
+MAX_LETTERS = 5
 MAX_RUNS = 5
 
 
@@ -286,9 +286,10 @@ def _get_activity_context(
     return {
         "newest": newest,
         "rates": rates.get_rates(row, newest.letters, rates_start, now),
-        **trend._asdict(),
+        "trend": trend,
         "steps": steps,
         "has_automatic_step": has_automatic_step,
+        "needs_attention": any(wait.needs_attention for wait in waits),
         # Warn if automatic recovery is taking so long that the group needs attention, unless the group is muted.
         "is_overdue": has_automatic_step and not row.is_muted and is_overdue(row.group.pk, source=row.source, now=now),
         "coverage": coverage.get_coverage(letter_ids),
@@ -338,6 +339,7 @@ def _render_page(
         "comparisons": links.list_comparisons(header["row"]),
         "fingerprints": lookup.get_fingerprints(group),
         "letter_rows": with_subjects(newest.letters[:MAX_LETTERS]),
+        "open_status": RecoveryStatus.PENDING,
         "runs": list_group_runs(group.pk, all_ids)[:MAX_RUNS],
         "timeline": timeline.for_group(all_ids),
         "audit_query": AuditFilter(group=str(group.pk)).query(),

@@ -65,7 +65,7 @@ def group_list(request: HttpRequest) -> HttpResponse:
     template = "deadletters/groups/_results.html" if is_fragment else "deadletters/groups/list.html"
     now = timezone.now()
     context: dict[str, Any] = {"now": now, "states": GROUP_STATES, "groupings": GROUPED_BY, "sorts": GROUP_SORTS}
-    context |= {"is_fragment": is_fragment, "sources": () if is_fragment else list_sources()}
+    context |= {"sources": () if is_fragment else list_sources()}
     try:
         filters = GroupFilter.parse(request.GET)
         check_source(filters.source)

@@ -19,6 +19,9 @@ from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import wants_fragment
 
+_FRAGMENTS = {"affected-figure": "_affected_figure.html", "affected-phrase": "_affected_phrase.html"}
+"""The forms in which a group's page and the overview show the counts, by the ID of the element that requests them."""
+
 
 @require_permission(permissions.VIEW)
 @require_safe
@@ -39,9 +42,8 @@ def affected_list(request: HttpRequest) -> HttpResponse:
         context["counts"] = load_section(
             "affected", lambda: affected.count_by_type(filters, now=now, is_page_section=True)
         )
-        if request.headers.get("HX-Target") == "affected-figure":  # The headline number on a group's page.
-            return render(request, "deadletters/subjects/_affected_figure.html", context)
-        return render(request, "deadletters/subjects/_affected_counts.html", context)
+        template = _FRAGMENTS.get(request.headers.get("HX-Target", ""), "_affected_counts.html")
+        return render(request, f"deadletters/subjects/{template}", context)
 
     is_first_page_of_all_types = not filters.subject_type and not filters.after
     if is_first_page_of_all_types:

@@ -46,7 +46,7 @@ def lead(signed_in, settings):
 def get_offers(client, letter):
     rollup.roll_up()
     group = GroupFingerprint.objects.get(fingerprint=letter.error_fingerprint).group
-    return get_links(client.get(group.get_absolute_url()), "#automation a")
+    return get_links(client.get(group.get_absolute_url()), "[data-automation] a")
 
 
 def test_prefilled_policy_recovers_the_open_letters_and_the_next_failure(lead):
@@ -191,17 +191,18 @@ def test_group_with_a_policy_offers_to_change_it_instead_of_adding_one(lead, pol
     response = open_group(lead)
 
     assert policy.name in get_text(response, "[data-policy]")
-    assert get_links(response, "[data-policy] > a") == [get_url("policy_edit", policy.pk)]
-    assert not select(response, f"#automation a[href^='{get_url('policy_add')}']")
+    assert get_links(response, "[data-policy] [data-change]") == [get_url("policy_edit", policy.pk)]
+    assert not select(response, f"[data-automation] a[href^='{get_url('policy_add')}']")
 
 
-@pytest.mark.parametrize("task", ["billing.mail", "billing.charge"])
-def test_recover_is_the_one_main_action_with_or_without_a_policy(lead, policy, task):
+@pytest.mark.parametrize(("task", "keys"), [("billing.mail", []), ("billing.charge", ["r"])])
+def test_recover_is_the_main_action_unless_a_policy_will_do_it(lead, policy, task, keys):
     RemoteWorker().fail(type=task)
 
-    (button,) = select(open_group(lead), ".primary:not(details *)")
+    response = open_group(lead)
 
-    assert button["data-key"] == "r"
+    assert [button["data-key"] for button in select(response, ".primary:not(details *)")] == keys
+    assert select(response, "button[data-key=r]")
 
 
 def test_mixed_group_offers_a_policy_for_the_task_that_has_none(lead, policy):
@@ -212,7 +213,7 @@ def test_mixed_group_offers_a_policy_for_the_task_that_has_none(lead, policy):
     response = open_group(lead)
 
     assert "billing.mail" in get_text(response, "[data-policy]")
-    form = lead.get(get_links(response, "#automation a")[0])
+    form = lead.get(get_links(response, "[data-automation] a")[0])
     assert get_form_data(form, FORM)["message_type"] == ["billing.charge"]
 
 
@@ -222,4 +223,4 @@ def test_policy_is_only_named_to_users_who_cannot_change_it(lead, signed_in, pol
 
     for client in (lead, signed_in(create_user("otto", "Operators"))):
         (named,) = select(open_group(client), "[data-policy]")
-        assert not select(named, "[data-policy] > a")
+        assert not select(named, "[data-policy] [data-change]")

@@ -149,3 +149,11 @@ def test_report_is_reachable_without_javascript(page, url):
 @pytest.mark.parametrize("query", ["tpye=x", "attribute=country=CH", "attribute=!payload.country=CH"])
 def test_invalid_filter_is_rejected(page, query):
     assert page.get(f"{get_url('common_attributes')}?{query}").status_code == 400
+
+
+@pytest.mark.parametrize(("subject_id", "labels"), [("CH", ["country CH"]), ("7", ["country CH", "country 7"])])
+def test_value_of_both_a_subject_and_a_field_is_shown_once(page, subject_id, labels):
+    create_letters(14, "Other")
+    group = create_letters(12, "Tax", {"country": "CH"}, subjects=[("country", subject_id)])
+
+    assert sorted(get_text(link) for link in select(get_report(page, group), ".findings a")) == sorted(labels)

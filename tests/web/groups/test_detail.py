@@ -32,9 +32,9 @@ def test_page_shows_the_message_and_keeps_the_pattern_as_a_detail(page):
 
     response = page.get(FailureGroup.objects.get().get_absolute_url())
 
-    assert (get_text(response, "h1"), get_text(response, ".group-message")) == ("KeyError", "'country'")
+    assert (get_text(response, "h1 bdi"), get_text(response, ".error-message")) == ("KeyError", "'country'")
     assert "<value>" in get_text(response, "details#grouping")
-    assert "<value>" not in get_text(response, "#group-header")
+    assert "<value>" not in get_text(response, ".page-head > :first-child")
 
 
 def test_hostile_text_is_escaped_and_masked(page):
@@ -85,7 +85,7 @@ def test_chart_covers_the_latest_failure(page, days, span):
 
     context = page.get(FailureGroup.objects.get().get_absolute_url()).context
 
-    assert (context["span"].name, context["chart"].total) == (span, 1)
+    assert (context["trend"].span.name, context["trend"].chart.total) == (span, 1)
 
 
 def test_affected_values_come_from_the_newest_letters(page, group, monkeypatch):
@@ -280,3 +280,19 @@ def test_invalid_note_is_kept(page, group, headers):
 
     assert response.status_code == 422
     assert get_text(response, "textarea[name=text]") == text
+
+
+@pytest.mark.parametrize(("state", "is_active"), [("running", True), ("ready", False), ("finished", False)])
+def test_status_links_to_an_active_run(page, group, state, is_active):
+    run = create_run(state=state, group_id=group.pk)
+
+    assert get_links(page.get(group.get_absolute_url()), "#next a") == [get_url("run_detail", run)] * is_active
+
+
+def test_letters_start_with_their_masked_subject(page, group):
+    letter = add_letter(group, subjects=[("password", "hunter2")])
+
+    response = page.get(group.get_absolute_url())
+
+    assert get_text(response, f"#row-{letter.pk} a") == "password ••••••"
+    assert "hunter2" not in response.text

@@ -55,7 +55,7 @@ def fail(build, hours_ago, **fields):
 
 
 def get_comparisons(response):
-    return get_links(response, "#group-links p a")
+    return get_links(response, "[data-comparison] a")
 
 
 @pytest.mark.parametrize(
@@ -200,7 +200,7 @@ def test_issue_is_masked_quoted_and_bounded(page, filler):
     error = build_error("/app/shop/pay.py", "/site-packages/lib.py", message=message)
     create_letter(error=error, message_type=f"@all {SECRET} {filler[:200]}", generation=SECRET)
 
-    (url,) = get_links(open_group(page), "#group-links a.button")
+    (url,) = get_links(open_group(page), "#create-issue")
 
     query = parse_qs(urlsplit(url).query)
     (title,), (body,) = query.pop("title"), query.pop("body")

@@ -8,15 +8,15 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from deadletters.models import FailureGroup, OperatorAction, RecoveryRun, RecoveryStatus, RunState
+from deadletters.models import FailureGroup, OperatorAction, RecoveryStatus
 from deadletters.triage.groups import refingerprint, rollup
 from deadletters.triage.groups.queries import group_rows, listing
 from deadletters.triage.groups.services import change_group
 from deadletters.triage.letters import search, services
-from tests.support.factories import create_letter, create_run
+from tests.support.factories import create_letter
 from tests.support.grouping import add_letter, create_group, get_row_titles, submit_action
 from tests.support.html import HTMX, get_form_data, get_links, get_text, select, select_one
-from tests.support.overview import count_listed_letters, create_visit
+from tests.support.overview import create_visit
 from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
@@ -43,7 +43,7 @@ def test_row_counts_include_pending_deltas(page):
 
     (row,) = response.context["page"].rows
     assert (row.open, row.held, row.failed_again, row.total, row.recent_failures) == (3, 1, 1, 4, 3)
-    assert count_listed_letters(page, *get_links(response, ".group-count a")) == 3
+    assert get_text(response, ".cell-count") == "4"
 
 
 def test_failed_again_count_is_marked_when_capped(page, monkeypatch):
@@ -73,37 +73,23 @@ def test_row_shows_a_real_masked_message(page, error, title, messages):
     assert [get_text(message) for message in select(response, ".group-message")] == messages
 
 
-def test_row_shows_owner_ticket_and_newest_note(page, operator):
-    group = create_group(owner="vera", ticket="PAY-1")
+def test_row_shows_owner_and_newest_note(page, operator):
+    group = create_group(owner="vera")
     for text in ("older", "newest"):
         services.add_note(text=text, user=operator, group_id=group.pk)
 
-    assert get_text(page.get(LIST), ".group-meta").split()[-3:] == ["vera", "PAY-1", "newest"]
+    response = page.get(LIST)
+
+    assert (get_text(response, ".group-owner"), get_text(response, ".group-note")) == ("vera", "newest")
 
 
-def test_recover_prepares_a_run_of_the_open_letters(page):
+def test_row_leads_to_the_group_instead_of_recovering_it(page):
     group = create_group(2)
-    add_letter(group, status=RecoveryStatus.HELD)
-    create_group()
-    response = page.get(LIST)
-    button = select_one(response, f"#group-{group.pk.hex} button[name=filter]")
-
-    page.post(get_url("run_create"), get_form_data(response, f"#{button['form']}") | {"filter": button["value"]})
-
-    run = RecoveryRun.objects.get()
-    assert (run.group_id, run.snapshot_size) == (group.pk, 2)
-
-
-@pytest.mark.parametrize(
-    ("state", "is_active"), [(RunState.RUNNING, True), (RunState.READY, False), (RunState.FINISHED, False)]
-)
-def test_active_run_replaces_recover(page, state, is_active):
-    run = create_run(state=state, group_id=create_group().pk)
 
     response = page.get(LIST)
 
-    assert get_links(response, ".group-action a") == [get_url("run_detail", run)] * is_active
-    assert len(select(response, ".group-action button")) == (not is_active)
+    assert get_links(response, "#group-rows a") == [group.get_absolute_url()]
+    assert not select(response, "#group-rows button")
 
 
 def test_viewer_is_offered_no_actions(signed_in, viewer):
@@ -187,7 +173,7 @@ def test_truncated_search_is_reported(page, monkeypatch):
     response = page.get(LIST, {"state": "new"})
 
     assert get_row_titles(response) == [newest.title]
-    assert select(response, ".group-limit")
+    assert select(response, "[data-limit=scan]")
 
 
 @pytest.mark.parametrize("headers", [{}, HTMX])

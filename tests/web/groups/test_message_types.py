@@ -42,9 +42,9 @@ def test_counts_link_to_their_letters(page, source):
     response = page.get("/groups/", {"by": "type", "source": source})
 
     assert get_counts(page, by="type", source=source) == {"shop.Pay": (1, 2), "shop.Ship": (1, 1)}
-    links = get_links(response, ".group-count a")
-    assert {count_listed_letters(page, url) for url in links} == {1}
-    assert [f"/letters/?{button['value']}" for button in select(response, "button[name=filter]")] == links
+    links = [f"/letters/?{button['value']}" for button in select(response, "button[name=filter]")]
+    assert [count_listed_letters(page, url) for url in links] == [1, 1]
+    assert sorted(count_listed_letters(page, url) for url in get_links(response, "a.cell-title")) == [1, 2]
 
 
 @pytest.mark.parametrize("value", ["d" * 600, " odd ", "amqp://u:hunter2@host/x"], ids=["long", "spaces", "secret"])
@@ -72,7 +72,7 @@ def test_reached_limit_is_reported(page, monkeypatch, limit, parameters, expecte
     create_types(4)
 
     assert get_counts(page, **parameters) == expected
-    assert " 2 " in get_text(page.get("/groups/", parameters), ".group-limit")
+    assert " 2 " in get_text(page.get("/groups/", parameters), "[data-limit=counts]")
 
 
 @pytest.mark.sweep

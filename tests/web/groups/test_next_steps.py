@@ -29,7 +29,11 @@ def open_group(page, **params):
 
 
 def get_steps(response):
-    return [(step["data-wait"], get_text(step, "[data-letters]")) for step in select(response, "#next [data-wait]")]
+    """Return each step with its count. A step that has all the letters leaves the count to the figures."""
+    steps = select(response, "#next [data-wait]")
+    if len(steps) == 1:
+        return [(steps[0]["data-wait"], get_text(response, "#open-figure"))]
+    return [(step["data-wait"], get_text(step, "[data-letters]")) for step in steps]
 
 
 def test_letters_that_need_attention_come_before_those_of_a_policy(page):
@@ -48,10 +52,10 @@ def test_letters_that_need_attention_come_before_those_of_a_policy(page):
     response = open_group(page)
 
     assert get_steps(response) == [("has_warnings", "1 letter"), ("scheduled", "2 letters")]
-    assert get_links(response, ".needs-attention a") == [warned.get_absolute_url()]
-    (automatic,) = select(response, "#next .automatic")
+    assert get_links(response, "#next .open a") == [warned.get_absolute_url()]
+    (automatic,) = select(response, "#next .recovering")
     assert automatic.time["datetime"] == min(refreshed(letter).next_recovery_at for letter in scheduled).isoformat()
-    assert select(response, f"#next [data-policy='{policy.pk}']")
+    assert select(response, f"#details [data-policy='{policy.pk}']")
     assert secret not in response.text
 
 
@@ -59,8 +63,8 @@ def test_steps_cover_only_the_chosen_source(page):
     RemoteWorker().fail()
     RemoteWorker("shipping").fail()
 
-    assert get_steps(open_group(page)) == [("manual", "2 letters")]
-    assert get_steps(open_group(page, source="shipping")) == [("manual", "1 letter")]
+    assert get_steps(open_group(page)) == [("manual", "2 open")]
+    assert get_steps(open_group(page, source="shipping")) == [("manual", "1 open")]
 
 
 def test_letters_in_a_run_lead_to_it(page):
@@ -68,7 +72,7 @@ def test_letters_in_a_run_lead_to_it(page):
     update_groups()
     run = create_run([refreshed(letter)], state=RunState.RUNNING, starts_at=letter.dead_lettered_at)
 
-    assert get_links(open_group(page), "#next .automatic a") == [run.get_absolute_url()]
+    assert get_links(open_group(page), "#next .recovering a") == [run.get_absolute_url()]
 
 
 def test_hold_of_the_group_can_be_ended_from_its_step(page):
@@ -84,10 +88,10 @@ def test_hold_of_the_group_can_be_ended_from_its_step(page):
 
 def test_group_is_done_only_if_every_letter_is_recovered(page):
     create_letter(status=RecoveryStatus.RECOVERED)
-    assert select(open_group(page), "#next .done")
+    assert select(open_group(page), "#next .recovered")
 
     create_letter(status=RecoveryStatus.REDELIVERED)
-    assert not select(open_group(page), "#next .done")
+    assert not select(open_group(page), "#next .recovered")
 
 
 def test_failed_query_is_not_shown_as_nothing_to_do(page, monkeypatch):
@@ -97,7 +101,7 @@ def test_failed_query_is_not_shown_as_nothing_to_do(page, monkeypatch):
     response = open_group(page)
 
     assert select(response, "#next .section-error")
-    assert not select(response, ".next-step")
+    assert not select(response, ".status")
 
 
 def test_group_list_and_its_poll_say_that_a_letter_needs_attention(page):
@@ -132,4 +136,4 @@ def test_giving_up_says_its_effect(page):
 def test_group_has_a_chip_only_for_a_state_that_says_something(page, state, chips):
     group = create_group(state=state, fixed_in_generation="2.1")
 
-    assert [get_text(chip) for chip in select(page.get(group.get_absolute_url()), ".group-heading .chip")] == chips
+    assert [get_text(chip) for chip in select(page.get(group.get_absolute_url()), "h1 .chip")] == chips

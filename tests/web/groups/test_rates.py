@@ -73,7 +73,7 @@ def test_new_error_also_has_a_rate_without_the_calls_before_it(page):
 
     report(RemoteWorker(), 300, succeeded=990)
     assert (read(page, "rate"), read(page, "incident")) == (["0.2"], ["20"])
-    assert get_text(get_page(page), "#rate-figure .figure") == "20%"
+    assert get_text(get_page(page), "#rate-figure b") == "20%"
 
 
 def test_late_heartbeat_adds_no_successes_after_the_failure(page):

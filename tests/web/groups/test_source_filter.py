@@ -70,7 +70,10 @@ def assert_links_keep_the_source(response, within="main"):
     urls = [
         tag[name]
         for name in ("href", "hx-get", "hx-post", "action")
-        for tag in select(response, f"{within} [{name}]:not([role=search], .source-tabs a, .group-toolbar *)")
+        for tag in select(
+            response,
+            f"{within} [{name}]:not([role=search], .source-tabs a, .table-summary p *, #group-selection)",
+        )
         if tag[name].startswith(paths) or urlsplit(tag[name]).path == reverse("deadletters:letter_list")
     ]
     urls += [f"?{tag['value']}" for tag in select(response, "[name=filter]")]
@@ -91,9 +94,10 @@ def test_overview_counts_only_the_source(client, shared):
     values = {name: get_section_value(client, name, **BILLING) for name in SECTIONS}
 
     summary = values["summary"]
-    assert (summary.open, summary.held, summary.last_hour, summary.workers, summary.recovered) == (1, 1, 1, 0, 0)
+    assert (summary.status.open, summary.status.held, summary.status.workers) == (1, 1, 0)
+    assert (summary.last_hour, summary.recovered) == (1, 0)
     assert summary.oldest.source_table == "billing"
-    assert [(row.group, row.open) for row in values["groups"].needing_attention] == [(shared, 1)]
+    assert [(row.group, row.share.letters) for row in values["groups"].needing_attention] == [(shared, 1)]
     assert values["activity"]["changes"]["letters"] == 2
     assert [row.run.sources for row in values["runs"].rows] == [["billing"]]
     assert values["recovered"].rows == []
@@ -161,7 +165,7 @@ def test_group_page_shows_only_the_source_and_keeps_it_after_an_action(client, s
     response = client.get(shared.get_absolute_url(), BILLING)
 
     context = response.context
-    assert (context["row"].total, context["chart"].total) == (2, 2)
+    assert (context["row"].total, context["trend"].chart.total) == (2, 2)
     assert {row.letter.source_table for row in context["letter_rows"]} == {"billing"}
     assert context["sample_letter"].pk == context["letter_rows"][0].letter.pk
     assert_links_keep_the_source(response)

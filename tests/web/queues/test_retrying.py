@@ -20,6 +20,7 @@ from tests.support.clock import advance
 from tests.support.draining import drain
 from tests.support.factories import NOON, create_letter, create_user
 from tests.support.html import get_form_data, get_links, get_text, select, select_one
+from tests.support.overview import get_section
 from tests.support.queued import create_message
 from tests.support.rows import insert_row
 from tests.web.common.test_source_limits import join
@@ -57,12 +58,11 @@ def test_overview_names_the_type_its_error_and_its_first_failure(page, shop):
         advance(minutes=2)
     send(MAIL, {"order": 99}, delay=timedelta(hours=1))
 
-    response = page.get("/")
+    lane = select_one(page.get("/"), "#overview-retrying tr")
 
-    lane = select_one(response, "#overview-retrying li")
-    assert (get_text(lane, "b"), get_text(lane, "div a"), get_text(lane, "p")) == ("28", MAIL, "KeyError: 'total'")
+    assert [get_text(lane, part) for part in (".cell-count", "a", "[data-error]")] == ["28", MAIL, "KeyError: 'total'"]
     assert get_text(lane, "time") == "6 min ago"
-    assert not select(response, "#figure-oldest .healthy")
+    assert not select(get_section(page, "summary"), "#figure-oldest .healthy")
     rows = page.get(get_links(lane)[0])
     assert [get_text(each) for each in select(rows, "[data-attempt]")] == ["attempt 4 of 10"] * 28
 
@@ -73,29 +73,28 @@ def test_overview_is_quiet_once_the_retries_have_succeeded(page, shop):
     advance(minutes=1)
     drain()
 
-    response = page.get("/")
-
-    assert not select(response, "#overview-retrying *")
-    assert select(response, "#figure-oldest .healthy")
+    assert not select(page.get("/"), "#overview-retrying tr, #retrying-sentence *")
+    assert select(get_section(page, "summary"), "#figure-oldest .healthy")
 
 
-def test_overview_counts_the_types_that_it_does_not_list(page):
+def test_overview_counts_the_types_that_it_does_not_list(page, monkeypatch):
+    monkeypatch.setattr("deadletters.reports.overview.TOP_RETRYING", 3)
     for number in range(5):
         for _ in range(number + 1):
             create_message(message_type=f"type.{number}", failing_since=NOON)
 
-    section = select_one(page.get("/"), "#overview-retrying")
+    response = page.get("/")
 
-    assert get_text(section, "h2").startswith("15 messages")
-    assert [get_text(each) for each in select(section, "li b")] == ["5", "4", "3"]
-    assert get_text(section, ".card-head a").startswith("2 more")
+    assert get_text(response, "#retrying-sentence").startswith("15 messages")
+    assert [get_text(each) for each in select(response, ".retrying-count")] == ["5", "4", "3"]
+    assert get_text(response, ".backlog-more").startswith("2 more")
 
 
 def test_overview_shows_an_unreachable_destination(page, shop):
     Destination.objects.create(name="bank", state="open", failures=4, opened_at=NOON, retry_at=NOON)
 
-    assert "bank" in get_text(page.get("/"), "#overview-retrying #unreachable")
-    assert not select(page.get("/"), "#figure-oldest .healthy")
+    assert "bank" in get_text(page.get("/"), "#unreachable")
+    assert not select(get_section(page, "summary"), "#figure-oldest .healthy")
 
 
 def test_empty_list_does_not_look_healthy_while_messages_retry(page, shop):
@@ -128,8 +127,8 @@ def test_paused_type_still_counts_as_retrying(page, shop):
     page.post(form["action"], get_form_data(form.parent, "form") | {"scope": select_one(form, "button")["value"]})
 
     assert SourcePause.objects.get().value == MAIL
-    lane = select_one(page.get("/"), "#overview-retrying li")
-    assert (get_text(lane, "b"), get_text(lane, ".chip")) == ("1", "Paused")
+    lane = select_one(page.get("/"), "#overview-retrying tr")
+    assert (get_text(lane, ".cell-count"), get_text(lane, ".chip")) == ("1", "Paused")
 
 
 def test_queues_page_sums_up_each_type(page, shop):
@@ -160,7 +159,7 @@ def test_queues_page_sums_up_destinations_and_perspectives(page, project_totals)
     response = page.get("/queues/")
 
     assert (get_lane(response, "totals")["Retrying"], get_lane(response, "bank")["Due now"]) == ("1", "1")
-    assert "ZeroDivisionError" in get_text(page.get("/"), "#overview-retrying li")
+    assert "ZeroDivisionError" in get_text(page.get("/"), "#overview-retrying tr")
 
 
 @pytest.fixture

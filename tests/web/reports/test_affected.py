@@ -37,7 +37,7 @@ def load_counts(page, url):
 
 
 def load_figure(page, group):
-    (loader,) = select(page.get(group.get_absolute_url()), "#subjects-figure [hx-get]")
+    (loader,) = select(page.get(group.get_absolute_url()), "#affected-figure")
     return page.get(loader["hx-get"], headers={**HTMX, "HX-Target": loader["id"]})
 
 
@@ -125,7 +125,7 @@ def test_export_menus_cover_the_subjects_of_their_page(page):
     create_letter(subjects=[("order", "7")], error="OSError: disk", status=RecoveryStatus.HELD)
 
     for url, sizes in {group.get_absolute_url(): [3], run.get_absolute_url(): [2, 1], "/letters/": [2]}.items():
-        links = get_links(page.get(url), f".export-menu a[href^='{URL}']")
+        links = get_links(page.get(url), f".menu a[download][href^='{URL}']")
         assert [len(download(page, link)[0]) for link in links] == sizes
 
 
@@ -134,8 +134,8 @@ def test_letters_without_subjects_are_no_all_clear(page):
 
     unrecovered, everyone = map(get_sentence, load_counts(page, run.get_absolute_url()))
 
-    assert "names a subject" in unrecovered
-    assert "unknown" in everyone
+    assert "No known subject" in unrecovered
+    assert "name no subject" in everyone
 
 
 def test_subject_that_is_still_affected_shows_its_latest_unrecovered_error(page):
@@ -197,8 +197,8 @@ def test_result_that_reaches_its_deadline_is_a_lower_bound(page, monkeypatch):
     figure = load_figure(page, FailureGroup.objects.get())
     records, last, is_complete = download(page)
 
-    assert get_text(figure, ".figure") == "at least 2 orders"
-    assert select(figure, "details[data-limit]")
+    assert get_text(figure, "a:has(b)") == "2+ orders"
+    assert select(figure, "[data-limit]")
     assert get_text(page.get(URL), "#results h2") == "At least 2 subjects"
     assert ({record["id"] for record in records}, is_complete) == ({"1", "2"}, False)
     assert "newest 2 letters" in last

@@ -13,7 +13,7 @@ from tests.db.triage.groups.test_waits import TOMORROW, create_scheduled
 from tests.support.factories import create_letter, create_run
 from tests.support.grouping import add_letter, create_group, get_row_titles
 from tests.support.html import get_links, get_text, select
-from tests.support.overview import OVERVIEW, count_listed_letters, get_section, get_section_value
+from tests.support.overview import OVERVIEW, count_listed_letters, get_section_value
 from tests.web.common.test_health import run_scheduled
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("automatic_default")]
@@ -24,11 +24,11 @@ def test_manual_letters_are_separated_from_the_scheduled_ones_of_their_group(pag
     payments = create_scheduled(6)[:manual]
     DeadLetter.objects.filter(pk__in=[each.pk for each in payments]).update(cause="terminal", next_recovery_at=None)
 
-    response = page.get(OVERVIEW)
+    tabs = [page.get(OVERVIEW, {"list": name}) for name in ("attention", "automatic")]
 
-    assert [get_text(count) for count in select(response, ".backlog-count b")] == counts
-    assert get_links(response, "#needs-attention .button") == [FailureGroup.objects.get().get_absolute_url()]
-    assert not select(response, ".backlog button, .all-clear")
+    assert [get_text(tab, ".cell-count") for tab in tabs] == counts
+    assert get_links(tabs[0], "#needs-attention a") == [FailureGroup.objects.get().get_absolute_url()]
+    assert not select(tabs[0], "#overview-groups button, .all-clear")
 
 
 @pytest.fixture
@@ -76,10 +76,10 @@ def test_all_clear_and_the_number_of_groups_cover_those_that_are_not_shown(page)
     create_scheduled_groups(3)
     run_scheduled()
 
-    response = get_section(page, "groups")
+    response = page.get(OVERVIEW, {"list": "automatic"})
 
-    assert select(response, ".all-clear")
-    assert get_text(response, "#automatic h2 .chip") == "3 groups"
+    assert select(page.get(OVERVIEW), ".all-clear")
+    assert get_text(response, "#automatic-count") == "3"
     assert len(get_row_titles(response)) == 1
 
 

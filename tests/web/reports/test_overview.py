@@ -9,6 +9,7 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from deadletters.models import DeadLetter, OperatorAction, RecoveryStatus, RunState
+from deadletters.reports import backlog
 from deadletters.reports import overview as queries
 from deadletters.triage.groups import refingerprint, rollup
 from deadletters.web import overview
@@ -20,6 +21,7 @@ from tests.support.overview import OVERVIEW, count_listed_letters, create_visit,
 from tests.support.queued import create_message, create_pause, from_now
 from tests.support.rows import insert_row
 from tests.support.urls import get_url
+from tests.web.common.test_health import run_scheduled
 
 pytestmark = pytest.mark.django_db
 
@@ -48,7 +50,7 @@ def test_figure_links_to_its_letters(page, figure, expected):
     create_letter_aged(50)  # Not rolled up yet.
     create_letter_aged(10, status=RecoveryStatus.RECOVERED)
 
-    link = select_one(page.get(OVERVIEW), f"#figure-{figure} .figure a")
+    link = select_one(get_section(page, "summary"), f"#figure-{figure} .figure a")
 
     assert int(get_text(link)) == count_listed_letters(page, link["href"]) == expected
 
@@ -58,14 +60,14 @@ def test_oldest_figure_links_to_the_oldest_open_letter(page):
     oldest = create_letter_aged(30)
     create_letter_aged(5)
 
-    assert get_links(page.get(OVERVIEW), "#figure-oldest a") == [oldest.get_absolute_url()]
+    assert get_links(get_section(page, "summary"), "#figure-oldest a") == [oldest.get_absolute_url()]
 
 
 def test_letters_that_arrived_after_failed_recoveries_are_all_recovered(page):
     for failures in (1, 3):
         create_letter_aged(30, status=RecoveryStatus.RECOVERED, occurrence_count=failures)
 
-    link = select_one(page.get(OVERVIEW), "#figure-recovered .figure a")
+    link = select_one(get_section(page, "summary"), "#figure-recovered .figure a")
 
     assert get_text(link) == "100%"
     assert count_listed_letters(page, link["href"]) == 2
@@ -75,13 +77,13 @@ def test_duplicate_of_a_recovered_call_counts_as_recovered(page):
     recovered = create_letter_aged(30, status=RecoveryStatus.RECOVERED)
     create_letter_aged(40, status=RecoveryStatus.PERMANENTLY_FAILED, duplicate_of=recovered.pk)
 
-    assert get_text(page.get(OVERVIEW), "#figure-recovered .figure") == "100%"
+    assert get_text(get_section(page, "summary"), "#figure-recovered .figure") == "100%"
 
 
 def test_unconfirmed_letters_alone_give_no_recovered_figure(page):
     create_letter_aged(30, status=RecoveryStatus.REDELIVERED)
 
-    assert get_text(page.get(OVERVIEW), "#figure-recovered .figure") == "–"
+    assert get_text(get_section(page, "summary"), "#figure-recovered .figure") == "–"
 
 
 @pytest.mark.parametrize(("sample_size", "percent"), [(1_000, "50%"), (3, "66%")])
@@ -91,7 +93,7 @@ def test_recovered_figure_covers_the_newest_letters_of_a_week(page, monkeypatch,
     for days, status in statuses.items():
         create_letter_aged(days * 24 * 60, status=RecoveryStatus[status])
 
-    assert get_text(page.get(OVERVIEW), "#figure-recovered .figure") == percent
+    assert get_text(get_section(page, "summary"), "#figure-recovered .figure") == percent
 
 
 @pytest.mark.parametrize(("hours", "online"), [(0, 1), (1, 0)])
@@ -100,8 +102,8 @@ def test_missing_workers_are_flagged(page, hours, online):
 
     response = page.get(OVERVIEW)
 
-    assert int(get_text(response, "#figure-workers .figure")) == online
-    assert bool(select(response, "#figure-workers .unhealthy")) == (not online)
+    assert bool(select(response, "#no-workers")) == (not online)
+    assert int(get_text(get_section(page, "summary"), "#figure-workers .figure")) == online
 
 
 def test_chart_shows_the_last_hour_by_minute(page):
@@ -137,6 +139,18 @@ def test_chart_marks_deployments(page):
     assert "build-77" in get_text(get_section(page, "failures"), "svg .mark")
 
 
+def test_deploy_links_to_the_letters_of_its_build(page):
+    build = "dda1415" + "0" * 33
+    create_build(service="shop", build=build, first_seen_at=timezone.now() - timedelta(minutes=9))
+    create_letter_aged(5, generation=build)
+    create_letter_aged(20, generation="earlier")
+
+    link = select_one(get_section(page, "failures"), ".chart-labels a")
+
+    assert get_text(link, "text").startswith("Deploy dda1415 at")
+    assert count_listed_letters(page, link["href"]) == 1
+
+
 def test_attention_list_ranks_unmuted_groups_by_open_letters(page):
     small, large = create_group(), create_group(muted_until=NOON)
     add_letter(large)
@@ -146,14 +160,56 @@ def test_attention_list_ranks_unmuted_groups_by_open_letters(page):
     response = page.get(OVERVIEW)
 
     assert get_row_titles(response) == [large.title, small.title]
-    assert len(select(response, "#overview-groups button[name=filter]")) == 2
+    assert get_text(response, "h1") == "2 groups need attention"
+    assert not select(response, "#overview-groups button")
+
+
+def test_title_claims_no_more_than_was_checked(page, monkeypatch):
+    create_letter(status=RecoveryStatus.RECOVERED)
+    refingerprint.update_groups()
+    run_scheduled()
+    assert get_text(page.get(OVERVIEW), "h1") == "No group needs attention"
+
+    create_message(failing_since=NOON)
+    assert get_text(page.get(OVERVIEW), "h1") == "No group needs attention yet"
+
+    monkeypatch.setattr(backlog, "_UNFINISHED_SQL", "SELECT 1 / 0")
+    assert get_text(page.get(OVERVIEW), "h1") == "Could not check what needs attention"
+
+
+@pytest.mark.parametrize("name", overview.LISTS)
+def test_every_tab_says_that_messages_are_retrying(page, name):
+    group = create_group()
+    create_message(failing_since=NOON)
+
+    response = page.get(OVERVIEW, {"list": name})
+
+    assert get_text(response, "#retrying-sentence") == "1 message is retrying."
+    assert get_row_titles(response) == [group.title] * (name == "attention")
+    assert bool(select(response, ".retrying-lanes")) == (name == "retrying")
+
+
+def test_polls_update_the_title_and_the_tabs(page):
+    create_group()
+    response = page.get(OVERVIEW, {"list": "runs"})
+    create_group()
+    create_message(failing_since=NOON)
+
+    polls = [page.get(section["hx-get"], headers=HTMX) for section in select(response, "section[data-poll]")]
+
+    slots = {slot["id"]: get_text(slot) for poll in polls for slot in select(poll, "[hx-swap-oob]")}
+    assert [name for name in slots if not select(response, f"#{name}")] == []
+    assert slots["overview-title"] == "2 groups need attention"
+    assert (slots["attention-count"], slots["retrying-count"], slots["runs-count"]) == ("2", "1", "")
 
 
 def test_only_active_runs_are_listed(page):
     states = (RunState.RUNNING, RunState.PAUSED, RunState.READY, RunState.FINISHED)
     running, paused, *_ = (create_run([create_letter()], state=state) for state in states)
 
-    assert get_links(get_section(page, "runs"), "li a") == [get_url("run_detail", run) for run in (paused, running)]
+    assert get_links(get_section(page, "runs"), "a.cell-title") == [
+        get_url("run_detail", run) for run in (paused, running)
+    ]
 
 
 def test_paused_queue_is_announced_until_it_is_resumed(page):
@@ -212,12 +268,12 @@ def test_slow_section_does_not_affect_the_others(page, settings, monkeypatch):
             cursor.execute("SELECT pg_sleep(30)")
 
     settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 1}
-    monkeypatch.setitem(overview.SECTIONS, "summary", overview.SectionDefinition("Slow", sleep))
+    monkeypatch.setitem(overview.SECTIONS, "status", overview.SectionDefinition("Slow", sleep))
     group = create_group()
 
     response = page.get(OVERVIEW)
 
-    assert get_links(response, ".section-error a") == [get_url("overview_section", "summary")]
+    assert get_links(response, ".section-error a") == [get_url("overview_section", "status")]
     assert get_row_titles(response) == [group.title]
 
 

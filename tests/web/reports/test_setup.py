@@ -11,7 +11,7 @@ from tests.support.connectors import configure_memory_connector, create_worker
 from tests.support.draining import drain
 from tests.support.factories import create_letter, create_user
 from tests.support.grouping import create_group
-from tests.support.html import get_links, select
+from tests.support.html import HTMX, get_links, select, select_one
 from tests.support.notifications import receive_webhooks
 from tests.support.overview import OVERVIEW, get_section
 
@@ -28,7 +28,8 @@ def list_done(client):
 
 
 def list_shown(client):
-    return [tag["id"] for tag in select(client.get(OVERVIEW), "#overview-setup, .reminder")]
+    section = select_one(client.get(OVERVIEW), "#overview-setup")
+    return [tag["id"] for tag in select(client.get(section["hx-get"], headers=HTMX), "#first-steps, .reminder")]
 
 
 def test_a_source_counts_once_its_worker_has_connected(lead):
@@ -57,14 +58,14 @@ def test_the_steps_end_when_a_channel_has_accepted_an_alert(lead, settings):
         settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": urls}
         for channel in ("broken", "hook"):
             channels.enqueue(channel, channels.Notification(title="New error", body="Declined"))
-            assert (list_done(lead), "overview-setup" in list_shown(lead)) == (["step-source", "step-failure"], True)
+            assert (list_done(lead), "first-steps" in list_shown(lead)) == (["step-source", "step-failure"], True)
             drain("wh_outbox")
 
-    assert (len(list_done(lead)), "overview-setup" in list_shown(lead)) == (3, False)
+    assert (len(list_done(lead)), "first-steps" in list_shown(lead)) == (3, False)
 
 
 def test_an_operator_sees_the_steps_only_on_an_empty_dashboard(page):
-    assert list_shown(page) == ["overview-setup"]
+    assert list_shown(page) == ["first-steps"]
     assert not [url for url in get_links(page.get(OVERVIEW), "#overview-setup a") if "admin" in url]
 
     create_letter()
@@ -121,10 +122,10 @@ def test_every_user_sees_a_failing_channel_until_that_channel_works(page, settin
         settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {"hook": url, "other": url}}
         create_letter(message_type="deadletters.Alert", destination="alert:hook")
         for channel in ("other", "hook"):
-            (notice,) = select(get_section(page, "summary"), "#failing-alerts .notice")
+            (notice,) = select(get_section(page, "status"), "#failing-alerts .notice")
             assert "127.0.0.1" not in str(notice)
 
             AlertRule.objects.create(name=channel, kind="spike", channel=channel)
             channels.send(channel, channels.Notification(title="Test", body="Test"))
 
-    assert not select(get_section(page, "summary"), "#failing-alerts")
+    assert not select(get_section(page, "status"), "#failing-alerts")

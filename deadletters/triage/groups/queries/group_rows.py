@@ -7,10 +7,11 @@ from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
 from django.db.models import Q
+from django.utils.text import Truncator
 
 from deadletters.base.display import visits
 from deadletters.base.display.sections import load_section
-from deadletters.models import FailureGroup, GroupState, RecoveryStatus, RunState
+from deadletters.models import UNRESOLVED, FailureGroup, GroupState, RecoveryStatus, RunState
 from deadletters.triage.groups.queries import counts, group_types, sources
 from deadletters.triage.groups.queries.mutes import IsFullyMuted, has_mute
 from deadletters.triage.groups.queries.unfinished import Share, count_shares
@@ -18,7 +19,7 @@ from queues.db import fetch_all
 from queues.masking.text import mask_text
 
 TREND_HOURS = 24
-NOTE_LENGTH = 120
+NOTE_LENGTH = 200
 FAILED_AGAIN_CAP = 1_000
 
 # Counts each group's open letters that have failed more than once, reading at most `cap` letters for each fingerprint.
@@ -89,6 +90,10 @@ class GroupRow:
         return self.by_status.get(RecoveryStatus.HELD, 0)
 
     @property
+    def unfinished(self) -> int:
+        return sum(self.by_status.get(status, 0) for status in UNRESOLVED)
+
+    @property
     def total(self) -> int:
         return sum(self.by_status.values())
 
@@ -126,11 +131,9 @@ def build_rows(
         source: The stored name of the only source to count, or None for all.
     """
     group_ids = [group.pk for group in groups]
-    current_hour = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
-    hours = [current_hour - timedelta(hours=age) for age in reversed(range(TREND_HOURS))]
     letter_counts = counts.count_by_group(group_ids)
     types = group_types.list_types(group_ids, source=source or "")
-    hourly_counts = counts.get_hourly_counts(group_ids, hours[0], source)
+    hours = count_by_hour(group_ids, now=now, source=source)
     failed_again = dict(
         fetch_all(_COUNT_FAILED_AGAIN, {"cap": FAILED_AGAIN_CAP, "group_ids": group_ids, "source": source})
     )
@@ -153,16 +156,13 @@ def build_rows(
 
     rows = []
     for group in groups:
-        by_hour = Counter[datetime]()
-        for hour, _generation, failures in hourly_counts[group.pk]:
-            by_hour[hour] += failures
         all_sources = letter_counts[group.pk]
         first_seen_at, last_seen_at = seen.get(group.pk, (None, None))
         type_names = list(dict.fromkeys(group_type.name for group_type in types[group.pk]))
         rows.append(
             GroupRow(
                 group=group,
-                note=mask_text(getattr(group, "newest_note", None) or "")[:NOTE_LENGTH],
+                note=get_newest_note(group),
                 types=type_names or [group.message_type],
                 source_types=types[group.pk],
                 by_status=all_sources.by_source.get(source, {}) if source else all_sources.by_status,
@@ -170,7 +170,7 @@ def build_rows(
                 all_sources=all_sources,
                 first_seen_at=first_seen_at,
                 last_seen_at=last_seen_at,
-                hours=[by_hour[hour] for hour in hours],
+                hours=hours[group.pk],
                 is_muted=group.pk in muted_ids,
                 is_unread=group.pk in unread,
                 failed_again=min(failed_again.get(group.pk, 0), FAILED_AGAIN_CAP),
@@ -178,6 +178,24 @@ def build_rows(
             )
         )
     return rows
+
+
+def get_newest_note(group: FailureGroup) -> str:
+    """Return the masked beginning of the newest note of a group from `lookup.get_groups_with_notes`, or ""."""
+    return Truncator(mask_text(getattr(group, "newest_note", None) or "")).chars(NOTE_LENGTH)
+
+
+def count_by_hour(group_ids: Sequence[UUID], *, now: datetime, source: str | None) -> dict[UUID, list[int]]:
+    """Return each group's failures in each of the last `TREND_HOURS` hours, oldest first."""
+    current_hour = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
+    hours = [current_hour - timedelta(hours=age) for age in reversed(range(TREND_HOURS))]
+    result = {}
+    for group_id, failure_counts in counts.get_hourly_counts(group_ids, hours[0], source).items():
+        by_hour = Counter[datetime]()
+        for hour, _generation, failures in failure_counts:
+            by_hour[hour] += failures
+        result[group_id] = [by_hour[hour] for hour in hours]
+    return result
 
 
 def add_shares(rows: Sequence[GroupRow], *, now: datetime, source: str | None) -> Sequence[GroupRow]:

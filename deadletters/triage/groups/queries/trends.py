@@ -22,8 +22,7 @@ from deadletters.models import FailureGroup, Generation, GroupCount, GroupFinger
 from deadletters.triage.groups.queries import counts, sources
 from queues.conf import UNVERSIONED
 
-GROUP_HEIGHT = 150
-OVERALL_HEIGHT = 110
+CHART_HEIGHT = 136
 MAX_MARKS = 12
 QUIET_DAY = timedelta(hours=25)
 """The gap without failures that ends a wave. It is over a day, so that a nightly job's failures form one wave."""
@@ -119,7 +118,7 @@ def get_group_trend(group: FailureGroup, span_name: str, *, now: datetime, sourc
     is_project_build = Q(Exists(group_counts.filter(_FOLLOWS_PROJECT)), source="")
     builds = sources.get_builds(source).filter(is_project_build | Q(source__in=group_counts.values("source_table")))
     span, history = _read_history(span_name, now, group.pk, source)
-    return Trend(_build_chart(history, span.axis(now), builds, GROUP_HEIGHT), span)
+    return Trend(_build_chart(history, span.axis(now), builds), span)
 
 
 def get_overall_trend(span_name: str, *, now: datetime, source: str | None = None) -> Trend:
@@ -129,7 +128,7 @@ def get_overall_trend(span_name: str, *, now: datetime, source: str | None = Non
     # They stay if there are no letters at all. `SourceCount` has the number of letters of each source.
     has_own_letters = Exists(SourceCount.objects.filter(_FOLLOWS_PROJECT)) | ~Exists(SourceCount.objects.all())
     builds = sources.get_builds(source).filter(~Q(source="") | has_own_letters)
-    return Trend(_build_chart(history, span.axis(now), builds, OVERALL_HEIGHT), span)
+    return Trend(_build_chart(history, span.axis(now), builds), span)
 
 
 def _read_history(
@@ -143,9 +142,7 @@ def _read_history(
     return named or choose_span(history, now), history
 
 
-def _build_chart(
-    failure_counts: Sequence[counts.FailureCount], axis: Axis, builds: QuerySet[Generation], height: int
-) -> BarChart:
+def _build_chart(failure_counts: Sequence[counts.FailureCount], axis: Axis, builds: QuerySet[Generation]) -> BarChart:
     """Return a chart of `failure_counts`, with markers for the newest deploys. A `Generation` is one build."""
     buckets = [(at, generation or gettext("No build"), failures) for at, generation, failures in failure_counts]
     # A connector, such as the one for Celery, may report the same build as this project. Leave out the connector's
@@ -156,6 +153,5 @@ def _build_chart(
     marks = []
     for deploy in deploys:
         if deploy.deployed_at:
-            label = f"{deploy.build} ({deploy.source})" if deploy.source else deploy.build
-            marks.append(Mark(at=deploy.deployed_at, label=label))
-    return build_bar_chart(buckets, axis, height=height, marks=marks)
+            marks.append(Mark(at=deploy.deployed_at, build=deploy.build, source=deploy.source))
+    return build_bar_chart(buckets, axis, height=CHART_HEIGHT, marks=marks)

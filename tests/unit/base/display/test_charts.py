@@ -34,27 +34,28 @@ def make_chart(*counts: dict[str, int], axis: Axis = TODAY, marks: tuple[Mark, .
     return build_bar_chart(buckets, axis, height=200, marks=marks)
 
 
-def test_segments_are_stacked_in_their_interval() -> None:
+def test_bar_adds_up_the_series_of_its_interval() -> None:
     chart = make_chart({"a": 30}, {}, {"a": 10, "b": 30})
 
-    assert chart.series == ["a", "b"]
     third = chart.bars[2]
-    assert (third.x, third.width) == ("8.33", "3.47")
-    assert [
-        (segment.series, segment.index, segment.count, segment.y, segment.height) for segment in third.segments
-    ] == [
-        ("a", 0, 10, "138.5", "43.5"),
-        ("b", 1, 30, "8", "130.5"),
-    ]
+    assert (third.x, third.width, third.y, third.height) == ("8.33", "3.47", "4", "178")
+    assert third.counts == [("a", 10), ("b", 30)]
     assert third.label == "02:00 UTC: 40 (a 10, b 30)"
     assert chart.bars[0].label == "00:00 UTC: 30"
-    assert (chart.bars[1].total, chart.bars[1].segments) == (0, [])
+    assert (chart.bars[1].total, chart.bars[1].counts) == (0, [])
     assert len(chart.bars) == 24
+
+
+def test_only_bars_that_end_before_the_newest_deploy_precede_it() -> None:
+    marks = (Mark(at=MIDNIGHT + 2.5 * HOUR, build="b"), Mark(at=MIDNIGHT + HOUR, build="a"))
+
+    assert [bar.precedes_deploy for bar in make_chart(marks=marks).bars[:4]] == [True, True, False, False]
+    assert not any(bar.precedes_deploy for bar in make_chart().bars)
 
 
 def test_labels_use_axis_time_zone() -> None:
     india = MIDNIGHT.astimezone(timezone(timedelta(hours=5, minutes=30)))
-    chart = make_chart({"a": 1}, axis=Axis(start=india, step=HOUR, steps=24), marks=(Mark(at=india, label="g1"),))
+    chart = make_chart({"a": 1}, axis=Axis(start=india, step=HOUR, steps=24), marks=(Mark(at=india, build="g1"),))
 
     assert chart.summary == "1 in the last 24 h, at 05:30 (00:00 UTC)"
     assert chart.x_ticks[0].label == "06:30"
@@ -68,16 +69,16 @@ def test_data_outside_the_axis_is_ignored() -> None:
         [(at, *item) for at in times for item in (("a", 1), ("b", -5))],
         TODAY,
         height=200,
-        marks=[Mark(at=at, label="g") for at in times],
+        marks=[Mark(at=at, build="g") for at in times],
     )
 
-    assert (chart.total, chart.bars[0].total, chart.series) == (2, 2, ["a"])
+    assert (chart.total, chart.bars[0].counts) == (2, [("a", 2)])
     assert [mark.position for mark in chart.marks] == ["0", "4.1"]
 
 
 def test_marks_are_positioned_and_sorted() -> None:
     noon = MIDNIGHT + 12 * HOUR
-    chart = make_chart(marks=(Mark(at=noon, label="a"), Mark(at=MIDNIGHT, label="b")))
+    chart = make_chart(marks=(Mark(at=noon, build="a"), Mark(at=MIDNIGHT, build="b")))
 
     assert [(mark.position, mark.label) for mark in chart.marks] == [
         ("0", "b, 2026-01-31 00:00 UTC"),
@@ -89,8 +90,8 @@ def test_smallest_series_are_merged() -> None:
     counts = {f"g{number}": 100 - number for number in range(MAX_SERIES + 3)}
     chart = make_chart({"late": 0, **counts}, {"g0": 1, "g7": 1})
 
-    assert chart.series == ["g0", "g1", "g2", "g3", "g4", OTHERS]
-    assert [segment.count for segment in chart.bars[0].segments] == [100, 99, 98, 97, 96, 95 + 94 + 93]
+    assert [name for name, _count in chart.bars[0].counts] == ["g0", "g1", "g2", "g3", "g4", OTHERS]
+    assert [count for _name, count in chart.bars[0].counts] == [100, 99, 98, 97, 96, 95 + 94 + 93]
     assert chart.bars[1].label == "01:00 UTC: 2 (g0 1, others 1)"
 
 
@@ -136,7 +137,7 @@ def test_x_ticks_are_at_round_times(axis: Axis, labels: list[str]) -> None:
 def test_small_count_stays_visible() -> None:
     chart = make_chart({"a": 1}, {"a": 5_000_000})
 
-    assert chart.bars[0].segments[0].height == "1"
+    assert chart.bars[0].height == "1"
 
 
 BUCKETS = st.lists(
@@ -155,16 +156,10 @@ def test_coordinates_stay_within_bounds(buckets: list[Bucket], step: timedelta, 
 
     for bar in chart.bars:
         assert 0 <= float(bar.x) <= float(bar.x) + float(bar.width) <= 100.02
-        assert sum(segment.count for segment in bar.segments) == bar.total
-        for segment in bar.segments:
-            assert NUMBER.fullmatch(segment.y)
-            assert NUMBER.fullmatch(segment.height)
-            assert (
-                MARGIN_TOP - 0.02
-                <= float(segment.y)
-                <= float(segment.y) + float(segment.height)
-                <= 120 - MARGIN_BOTTOM + 0.02
-            )
+        assert sum(count for _name, count in bar.counts) == bar.total
+        assert len(bar.counts) <= MAX_SERIES + 1
+        assert NUMBER.fullmatch(bar.y)
+        assert NUMBER.fullmatch(bar.height)
+        assert MARGIN_TOP - 0.02 <= float(bar.y) <= float(bar.y) + float(bar.height) <= 120 - MARGIN_BOTTOM + 0.02
     assert all(isfinite(float(tick.position)) for tick in (*chart.y_ticks, *chart.x_ticks))
     assert chart.total == sum(bar.total for bar in chart.bars)
-    assert len(chart.series) <= MAX_SERIES + 1
