@@ -16,7 +16,7 @@ from typing import NamedTuple
 from deadletters.base.display import visits
 from deadletters.lifecycle.rules import GIVEN_UP, RECOVERED, REDELIVERED
 from deadletters.lifecycle.schedule import is_recovery_enabled
-from deadletters.models import DecisionKind, FailureGroup, GroupState
+from deadletters.models import DeadLetter, DecisionKind, FailureGroup, GroupState
 from deadletters.triage.groups.queries import group_rows, group_types, lookup, sources
 from deadletters.triage.groups.queries.unfinished import Share, read_share
 from queues.db import fetch_all
@@ -120,11 +120,13 @@ class Backlog(NamedTuple):
         needing_attention: The top groups with letters that need an operator.
         automatic: The top groups with letters that are being recovered, or will be, without further action.
         group_counts: The full length of each list, by `DecisionKind`.
+        has_letters: Some letter exists, in any source and status.
     """
 
     needing_attention: Sequence[BacklogRow]
     automatic: Sequence[BacklogRow]
     group_counts: dict[str, int]
+    has_letters: bool
 
 
 def get_backlog(
@@ -167,6 +169,7 @@ def get_backlog(
         needing_attention=[row for row in rows if row.share.kind is DecisionKind.NEEDS_ATTENTION],
         automatic=[row for row in rows if row.share.kind is DecisionKind.AUTOMATIC],
         group_counts={share.kind: share.group_count for share in shares},
+        has_letters=bool(shares) or DeadLetter.objects.exists(),
     )
 
 

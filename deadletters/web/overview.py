@@ -187,22 +187,23 @@ def overview(request: HttpRequest) -> HttpResponse:
     previous_visit = visits.get_previous_visit(request.session)
     now = timezone.now()
     filters = get_source_filter(request)
-    has_letters = load_section("has_letters", DeadLetter.objects.exists)
-    is_empty = has_letters.value is False  # The value is None if the query has failed.
-    # Without any letters, do not load the sections that only show letters.
-    names = ["status", "retrying", "setup"] if is_empty else ["status", "retrying", "groups", "runs"]
     # The browser requests the other sections afterwards.
-    sections = {name: get_section_context(request, name, now, load=name in names) for name in SECTIONS}
+    sections = {name: get_section_context(request, name, now, load=name in SECTIONS_WITH_SLOTS) for name in SECTIONS}
+    groups = sections["groups"]["result"].value
+    is_empty = groups is not None and not groups.has_letters
+    if is_empty:
+        sections["setup"] = get_section_context(request, "setup", now)
+    # False if no built-in queue is shown, or if the page is filtered to another source, such as a connector.
+    has_queue = any(filters.source_table in (None, queue) for queue in list_shown_queues())
     context = {
         "sections": sections,
-        "list": request.GET.get("list") or ("retrying" if is_empty else LISTS[0]),
+        "list": request.GET.get("list") or ("retrying" if is_empty and has_queue else "attention"),
         "is_empty": is_empty,
         "previous_visit": previous_visit,
         "now": now,
         "source": filters.source,
         "sources": load_section("sources", list_sources).value or [],
-        # False if no built-in queue is shown, or if the page is filtered to another source, such as a connector.
-        "has_queue": any(filters.source_table in (None, queue) for queue in list_shown_queues()),
+        "has_queue": has_queue,
     }
     return render(request, "deadletters/overview/overview.html", context)
 

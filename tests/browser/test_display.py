@@ -42,9 +42,11 @@ def test_chosen_theme_overrides_the_system_theme_after_a_reload(open_page):
     page.goto("/accounts/login/")
     dark = page.evaluate(BACKGROUND)
 
+    page.get_by_label("Theme", exact=True).click()
     page.get_by_role("button", name="Theme: system").click()
     page.reload()
 
+    page.get_by_label("Theme", exact=True).click()
     expect(page.get_by_role("button", name="Theme: light")).to_be_visible()
     assert page.evaluate(BACKGROUND) != dark
 

@@ -16,7 +16,7 @@ from tests.support.grouping import add_letter, create_group
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 DESKTOP = {"width": 1400, "height": 900}
-FIRST_SCREEN = ("h1", ".group-message", "#open-figure", "#rate-figure", "#subjects-figure", "#notes", "#next")
+FIRST_SCREEN = ("h1", ".error-message", "#open-figure", "#rate-figure", "#affected-figure", "#notes", "#next")
 
 
 def create_crowded_group():
@@ -61,21 +61,21 @@ def test_first_screen_has_the_error_the_figures_the_notes_and_the_next_steps(ope
     page = open_page(viewport=DESKTOP, java_script_enabled=javascript)
     sign_in(page, "kim", create_crowded_group().get_absolute_url())
     if javascript:
-        expect(page.locator("#subjects-figure .figure-links")).to_be_visible()
+        expect(page.locator("#affected-figure b").first).to_be_visible()
 
     boxes = {selector: page.locator(selector).bounding_box() for selector in FIRST_SCREEN}
 
     assert {name: box for name, box in boxes.items() if box["y"] + box["height"] > DESKTOP["height"]} == {}
     expect(page.locator("[data-successes]").first).to_be_hidden()
     expect(page.locator("a[download]:visible")).to_have_count(0)
-    page.locator("summary", has_text="Export").press("Enter")
+    page.locator(".action-menu > summary").press("Enter")
     expect(page.locator("a[download]:visible")).to_have_count(3)
 
 
 def test_crowded_page_is_accessible_on_a_dark_phone(open_page, lead):
     page = open_page(viewport=PHONE, color_scheme="dark")
     sign_in(page, "lea", create_crowded_group().get_absolute_url())
-    expect(page.locator("#subjects-figure .figure-links")).to_be_visible()
+    expect(page.locator("#affected-figure b").first).to_be_visible()
 
     assert find_accessibility_problems(page) + find_overflow(page) == []
 
@@ -89,7 +89,7 @@ def test_poll_keeps_the_time_range_and_does_not_count_subjects_again(open_page, 
 
     add_letter(group)
 
-    expect(page.locator("#next [data-letters]")).to_have_text("3 letters")
+    expect(page.locator("#open-figure")).to_have_text("3 open")
     expect(page.locator("#trend [aria-current]")).to_have_text("7 days")
-    expect(page.locator("#subjects-figure .figure")).to_have_text("1 order")
+    expect(page.locator("#affected-figure")).to_have_text("1 order")
     assert sum("/subjects/affected" in url for url in urls) == 1

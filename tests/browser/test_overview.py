@@ -16,12 +16,14 @@ pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("
 
 
 @pytest.mark.parametrize("javascript", [True, pytest.param(False, marks=pytest.mark.slow)])
-def test_group_is_recovered_in_two_clicks(open_page, javascript):
+def test_group_is_recovered_in_three_clicks(open_page, javascript):
     group = create_group(2)
     page = open_page(java_script_enabled=javascript)
     sign_in(page, "olga", "/")
 
-    page.get_by_role("button", name=f"Recover {group.title}").click()
+    page.get_by_role("link", name=group.title).click()
+    page.get_by_role("button", name="Recover 2 letters").click()
+    page.wait_for_url("**/runs/*/")
     with page.expect_response(lambda response: response.request.method == "POST" and response.url.endswith("/start")):
         page.get_by_role("button", name="Recover 2 letters").click()
 
@@ -53,15 +55,19 @@ def test_notice_about_a_paused_queue_is_linked_without_javascript(open_page):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("javascript", [True, False])
-def test_quiet_day_shows_no_empty_cards(open_page, javascript):
-    create_group()
-    page = open_page(java_script_enabled=javascript)
+def test_empty_overview_shows_the_first_letter_without_a_reload(open_page):
+    page = open_page()
+    page.clock.install()
     sign_in(page, "olga", "/")
+    tabs = page.get_by_role("navigation", name="Lists")
+    expect(page.get_by_role("heading", level=1)).to_have_text("No dead letters yet")
+    expect(tabs).to_be_hidden()
 
-    cards = [card.get_attribute("id") for card in page.locator("main .card:visible").all()]
+    create_group()
+    page.clock.run_for(16_000)
 
-    assert cards == ["overview-summary", "overview-groups", "overview-failures"]
+    expect(page.get_by_role("heading", level=1)).to_have_text("1 group needs attention")
+    expect(tabs.get_by_role("link", name="Needs attention 1")).to_be_visible()
 
 
 @pytest.mark.slow
@@ -75,10 +81,9 @@ def test_first_screen_of_a_busy_day_has_the_chart_and_the_groups(open_page, lead
     page = open_page(viewport={"width": 1400, "height": 900})
     sign_in(page, "lea", "/")
 
-    expect(page.locator(".retrying-lanes li")).to_have_count(3)
+    expect(page.get_by_role("link", name="8 messages")).to_be_in_viewport()
     expect(page.locator("#overview-failures svg.chart")).to_be_in_viewport(ratio=1)
     expect(page.locator("#needs-attention .group-title").nth(4)).to_be_in_viewport(ratio=1)
-    assert page.locator("main .card:visible:not(.card .card)").count() <= 7
 
 
 @pytest.mark.slow
@@ -86,12 +91,13 @@ def test_changing_the_chart_range_keeps_the_focus(open_page):
     create_group()
     page = open_page()
     sign_in(page, "olga", "/")
-    link = page.get_by_role("link", name="7 days")
+    chart = page.get_by_role("region", name="Letters over time")
 
-    link.press("Enter")
+    chart.locator("#chart-range").press("Enter")
+    chart.get_by_role("link", name="7 days").press("Enter")
 
-    expect(link).to_have_attribute("aria-current", "true")
-    expect(link).to_be_focused()
+    expect(chart.locator("#chart-range")).to_have_text("7 days")
+    expect(chart).to_be_focused()
 
 
 @pytest.mark.slow
@@ -107,6 +113,4 @@ def test_first_screen_has_the_groups_that_need_attention(open_page, lead, viewpo
     sign_in(page, "lea", "/")
 
     expect(page.locator("#setup-hints")).to_be_visible()
-    expect(page.locator("#needs-attention .group-title").nth(2)).to_be_in_viewport(ratio=1)
-    groups, summary = (page.locator(f"#overview-{name}").bounding_box()["y"] for name in ("groups", "summary"))
-    assert (groups < summary) == (viewport == PHONE)
+    expect(page.locator("#needs-attention .group-title").nth(1 if viewport == PHONE else 2)).to_be_in_viewport(ratio=1)

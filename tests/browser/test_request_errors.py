@@ -109,7 +109,7 @@ def test_signing_out_deletes_the_drafts_of_every_tab(page):
     other_tab = page.context.new_page()
     other_tab.goto("/letters/")
 
-    other_tab.get_by_text("olga").click()
+    other_tab.get_by_label("Account").click()
     other_tab.get_by_role("button", name="Sign out").click()
     expect(other_tab.get_by_label("Password")).to_be_visible()
     page.reload()

@@ -53,7 +53,7 @@ def test_long_delay_is_reported_after_five_minutes(timeline, traffic, admin_clie
     ((minute, notification),) = timeline.sent["default"]
     assert (minute, notification.title) == (6, STARTED)
     assert "will become an emergency" not in notification.body
-    assert WEBHOOK in get_text(admin_client.get("/"), "#overview-retrying")
+    assert WEBHOOK in get_text(admin_client.get("/?list=retrying"), "#overview-retrying")
 
 
 @pytest.mark.slow

@@ -287,7 +287,7 @@ def test_connector_that_no_worker_knows_is_reported(page, settings):
 
     assert get_causes(page) == ["not_started"]
     assert connector.name in get_text(page.get("/runs/"), "#overdue")
-    assert not select(page.get("/"), "#figure-oldest .healthy")
+    assert not select(page.get("/overview/summary"), "#figure-oldest .healthy")
 
 
 @pytest.mark.parametrize("kind", ["interval", "crontab"])
