@@ -76,15 +76,15 @@ def pages(bench: Bench) -> None:
     times = {}
     for name, url in urls.items():
         times[name] = measure(name, url)
-        for section_url in find_lazy_sections(client.get(url, follow=True).text):
+        for element_id, section_url in find_lazy_sections(client.get(url, follow=True).text):
             section = f"{name}: {section_url}"
-            times[section] = measure(section, urljoin(url, section_url), hx_request="true")
+            times[section] = measure(section, urljoin(url, section_url), hx_request="true", hx_trigger=element_id)
 
     measure_polls(bench, client, urls, times)
 
     token = create_token(user=reader, owner=reader, days=1)["token"]
     times["API list"] = measure("API list", reverse("deadletters_api:letter_list"), authorization=f"Bearer {token}")
-    for name, limit in {"API list": 1, "metrics": 1, "overview": 2.5, "groups": 2}.items():
+    for name, limit in {"API list": 1, "metrics": 1, "overview": 2, "group": 2, "groups": 2}.items():
         bench.check(f"{name} / list", times[name] / times["list"], at_most=limit)
 
     command = peers.get_command("admin_list", bench.letters, RARE_TEXT, bench.repeats)
@@ -242,7 +242,7 @@ def get_urls() -> dict[str, str]:
     }
 
 
-def find_lazy_sections(html: str) -> Iterator[str]:
-    """Yield the URLs that htmx requests as soon as the page has loaded."""
+def find_lazy_sections(html: str) -> Iterator[tuple[str, str]]:
+    """Yield the ID and URL of each element that htmx loads as soon as the page has loaded."""
     for element in BeautifulSoup(html, "html.parser").select("[hx-get][hx-trigger*=load]"):
-        yield element["hx-get"]
+        yield element.get("id", ""), element["hx-get"]

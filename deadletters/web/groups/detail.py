@@ -70,7 +70,22 @@ def group_detail(request: HttpRequest, group_id: UUID) -> HttpResponse:
     group = _get_group_or_404(group_id)
     if group.pk != group_id:
         return _redirect_to_group(request, group)
+    if request.headers.get("HX-Trigger") == "trend":
+        return _render_chart(request, group)
     return _render_page(request, group)
+
+
+def _render_chart(request: HttpRequest, group: FailureGroup) -> HttpResponse:
+    """Render only the chart, which the page requests once it has loaded."""
+    source_filter = get_source_filter(request)
+    now, source = timezone.now(), source_filter.source_table
+    context = {
+        "group": group,
+        "trend": trends.get_group_trend(group, "", now=now, source=source),
+        "filters": LetterFilter(group=str(group.pk), source=source_filter.source),
+        "source": source_filter.source,
+    }
+    return render(request, "deadletters/groups/_trend.html", context)
 
 
 @require_permission(permissions.VIEW)
@@ -270,10 +285,14 @@ def _get_activity_context(
     request: HttpRequest, row: group_rows.GroupRow, filters: LetterFilter, now: datetime
 ) -> dict[str, Any]:
     """Return the template context for the group's chart, rates and newest letters, and for the letters' next steps."""
-    trend = trends.get_group_trend(row.group, request.GET.get("trend", ""), now=now, source=row.source)
+    # The first response leaves the chart to `_render_chart`, unless the URL selects its span.
+    trend = None
+    if wants_fragment(request) or request.GET.get("trend"):
+        trend = trends.get_group_trend(row.group, request.GET.get("trend", ""), now=now, source=row.source)
+    span = trend.span if trend else trends.get_group_span(row.group, now=now, source=row.source)
     # The rates cover the chart's time span, but at least the last day. Workers count their calls by the hour, which is
     # too coarse for a shorter span.
-    rates_start = min(span.axis(now).start for span in (trend.span, trends.LAST_DAY))
+    rates_start = min(span.axis(now).start, trends.LAST_DAY.axis(now).start)
     newest = recent.get_recent_letters(filters)
     # The page says what happens next to the group's unfinished letters. Letters that wait for the same reason, such as
     # a hold, form one *step*. A step is divided into *waits*, one for each combination of source and message type.
@@ -287,6 +306,7 @@ def _get_activity_context(
         "newest": newest,
         "rates": rates.get_rates(row, newest.letters, rates_start, now),
         "trend": trend,
+        "span": span,
         "steps": steps,
         "has_automatic_step": has_automatic_step,
         "needs_attention": any(wait.needs_attention for wait in waits),

@@ -83,8 +83,10 @@ def test_chart_covers_the_latest_failure(page, days, span):
     create_letter(dead_lettered_at=timezone.now() - timedelta(days=days))
     refingerprint.update_groups()
 
-    context = page.get(FailureGroup.objects.get().get_absolute_url()).context
+    url = FailureGroup.objects.get().get_absolute_url()
+    context = page.get(url, headers={**HTMX, "HX-Trigger": "trend"}).context
 
+    assert get_links(page.get(url), "#trend a") == [f"{url}?trend={span}"]
     assert (context["trend"].span.name, context["trend"].chart.total) == (span, 1)
 
 

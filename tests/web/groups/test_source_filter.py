@@ -162,7 +162,7 @@ def test_every_grouping_counts_only_the_source(client, shared):
 
 
 def test_group_page_shows_only_the_source_and_keeps_it_after_an_action(client, shared):
-    response = client.get(shared.get_absolute_url(), BILLING)
+    response = client.get(shared.get_absolute_url(), BILLING, headers=HTMX)
 
     context = response.context
     assert (context["row"].total, context["trend"].chart.total) == (2, 2)

@@ -121,6 +121,12 @@ def get_group_trend(group: FailureGroup, span_name: str, *, now: datetime, sourc
     return Trend(_build_chart(history, span.axis(now), builds), span)
 
 
+def get_group_span(group: FailureGroup, *, now: datetime, source: str | None = None) -> Span:
+    """Return the span that `get_group_trend` chooses automatically, without building the chart."""
+    span, _history = _read_history("", now, group.pk, source)
+    return span
+
+
 def get_overall_trend(span_name: str, *, now: datetime, source: str | None = None) -> Trend:
     """Return the chart of all groups' failures. If `span_name` is not in `SPANS`, a span is chosen automatically."""
     span, history = _read_history(span_name, now, None, source)
