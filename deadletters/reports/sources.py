@@ -208,6 +208,8 @@ def get_sources(
     connectors = load_all_connectors()
     states = {state.name: state for state in ConnectorState.objects.defer("cursor").order_by("name")}
     names = [name for name in {**connectors, **states} if only in (None, name)]
+    if not names:
+        return []
     if counts is None:
         counts = count_by_source(source_table__in=names)
     with_workers = [name for name in names if has_workers(connectors.get(name))]

@@ -58,7 +58,8 @@ def queued_pages(bench: Bench) -> None:
         cases[name] = partial(measure, url)
         if name in CHECKED_PAGES:
             assert "bench.Type10" in response.text, url
-            sections = {each: partial(measure, each, hx_request="true") for each in find_lazy_sections(response.text)}
+            section_urls = [section_url for _id, section_url in find_lazy_sections(response.text)]
+            sections = {each: partial(measure, each, hx_request="true") for each in section_urls}
             cases |= sections
             checked += [name, *sections]
     times = replace(bench, repeats=bench.repeats * REQUESTS_PER_REPEAT).measure("ms", cases)
