@@ -13,7 +13,7 @@ def test_popover_stays_open_with_errors_and_input(open_page, operator, settings,
     settings.DEBUG = True
     page = open_page(java_script_enabled=javascript, viewport={"width": width, "height": 800})
     sign_in(page, operator.username, "/styleguide")
-    popover = page.locator(".popover")
+    popover = page.locator("main .popover")
 
     popover.locator("summary").click()
     popover.get_by_label("Owner").fill(" ")

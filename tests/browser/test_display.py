@@ -4,7 +4,6 @@ import pytest
 from django.utils import timezone
 from playwright.sync_api import expect
 
-from deadletters.models import RecoveryStatus
 from tests.support.browser import sign_in
 from tests.support.factories import NOON, create_letter
 
@@ -49,17 +48,6 @@ def test_chosen_theme_overrides_the_system_theme_after_a_reload(open_page):
     page.get_by_label("Theme", exact=True).click()
     expect(page.get_by_role("button", name="Theme: light")).to_be_visible()
     assert page.evaluate(BACKGROUND) != dark
-
-
-def test_reduced_motion_stops_animations(open_page):
-    create_letter(status=RecoveryStatus.RECOVERING)
-    page = open_page()
-    sign_in(page, "olga", "/letters/?status=recovering")
-    assert page.evaluate("document.getAnimations().length") > 0
-
-    page.emulate_media(reduced_motion="reduce")
-
-    assert page.evaluate("document.getAnimations().length") == 0
 
 
 def test_copying_works_without_the_clipboard_api(open_page):

@@ -97,7 +97,7 @@ def test_changing_the_chart_range_keeps_the_focus(open_page):
     chart.get_by_role("link", name="7 days").press("Enter")
 
     expect(chart.locator("#chart-range")).to_have_text("7 days")
-    expect(chart).to_be_focused()
+    expect(chart.locator("#chart-range")).to_be_focused()
 
 
 @pytest.mark.slow
