@@ -16,7 +16,7 @@ from tests.support.grouping import add_letter, create_group
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 DESKTOP = {"width": 1400, "height": 900}
-FIRST_SCREEN = ("h1", ".error-message", "#open-figure", "#rate-figure", "#affected-figure", "#notes", "#next")
+FIRST_SCREEN = ("h1", ".error-message", "#open-figure", "#rate-figure", "#figures", "#notes", "#next")
 
 
 def create_crowded_group():
