@@ -19,6 +19,7 @@ from uuid import UUID
 from django.db import transaction
 from django.db.models.functions import Now
 from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize
@@ -62,12 +63,29 @@ class Withdrawals:
 
     def describe(self) -> str:
         """Return translated sentences with the counts that are not zero."""
-        sentences = (
-            (self.withdrawn - self.need_attention, _("Cancelled, to be sent when recovery is resumed: %(count)s.")),
-            (self.need_attention, _("Cancelled, and must be recovered again manually: %(count)s.")),
-            (self.too_late, _("Too late to cancel, and may still run: %(count)s.")),
-        )
-        return " ".join(text % {"count": f"{count:,}"} for count, text in sentences if count)
+        sentences = []
+        if count := self.withdrawn - self.need_attention:
+            text = ngettext(
+                "%(count)s queued recovery was cancelled, and will be sent when you resume.",
+                "%(count)s queued recoveries were cancelled, and will be sent when you resume.",
+                count,
+            )
+            sentences.append(text % {"count": f"{count:,}"})
+        if count := self.need_attention:
+            text = ngettext(
+                "%(count)s queued recovery was cancelled, and you must start it again.",
+                "%(count)s queued recoveries were cancelled, and you must start them again.",
+                count,
+            )
+            sentences.append(text % {"count": f"{count:,}"})
+        if count := self.too_late:
+            text = ngettext(
+                "%(count)s recovery could not be cancelled, and may still run.",
+                "%(count)s recoveries could not be cancelled, and may still run.",
+                count,
+            )
+            sentences.append(text % {"count": f"{count:,}"})
+        return " ".join(sentences)
 
 
 @dataclass(frozen=True, kw_only=True)

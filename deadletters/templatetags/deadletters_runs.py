@@ -7,33 +7,23 @@ from typing import Any
 from django import template
 from django.utils.translation import gettext as _
 
-from deadletters.base.filters.selection import get_scope_fingerprint
 from deadletters.base.labels import MAX_NAME
 from deadletters.common.text import escape_controls, truncate
 from deadletters.models import FailureGroup, ItemState, RecoveryRun, RunState
 from deadletters.recovery import progress
 from deadletters.recovery.queries.runs import describe_scope
-from deadletters.templatetags.deadletters import masked, shorten
+from deadletters.templatetags.deadletters import letter_count, masked, shorten
 from deadletters.templatetags.deadletters_health import is_recovery_paused
-from deadletters.triage.letters.descriptions import group_title
+from deadletters.triage.letters.descriptions import described, group_title
 
 register = template.Library()
 register.filter(describe_scope)
 register.filter("duration", progress.format_duration)
 
 MAX_GROUP_TITLE = 120
+MAX_TITLE_MESSAGE = 30
+"""A run's title includes an error's message of up to this length, such as the key of a KeyError."""
 METER_WIDTH = 300
-
-_ITEM_ICONS = {
-    "recovered": "state-recovered",
-    "redelivered": "state-redelivered",
-    "failed_again": "group-regressed",
-    "failed_differently": "state-given-up",
-    "timed_out": "clock",
-    "skipped": "skip",
-    "sent": "state-recovering",
-}
-_RUN_ICONS = {"ready": "clock", "paused": "pause", "stopped": "stop", "finished": "state-recovered"}
 
 
 @register.inclusion_tag("deadletters/components/state_chip.html", takes_context=True)
@@ -41,16 +31,14 @@ def run_state(context: Any, run: RecoveryRun) -> dict[str, Any]:
     """Render the state of a run. A running run is shown as "Recovery paused" while all its sources are paused."""
     # A run that has a `stop_reason` is already stopping, so it is not shown as paused.
     if run.state == RunState.RUNNING and not run.stop_reason and is_recovery_paused(context, run.sources):
-        return {"css_class": "run-paused", "icon_name": "pause", "label": _("Recovery paused")}
-    icon_name = _RUN_ICONS.get(run.state, "state-recovering")
-    return {"css_class": f"run-{run.state}", "icon_name": icon_name, "label": run.get_state_display()}
+        return {"css_class": "run-paused", "label": _("Recovery paused")}
+    return {"css_class": f"run-{run.state}", "label": run.get_state_display()}
 
 
 @register.inclusion_tag("deadletters/components/state_chip.html")
 def item_state(state: str) -> dict[str, Any]:
     """Render the state of a letter in a run."""
-    icon_name = _ITEM_ICONS.get(state, "arrow")
-    return {"css_class": f"outcome-{state}", "icon_name": icon_name, "label": ItemState(state).label}
+    return {"css_class": f"outcome-{state}", "label": ItemState(state).label}
 
 
 @register.simple_tag
@@ -75,21 +63,66 @@ def run_duration(run: RecoveryRun, now: datetime) -> str:
 
 
 @register.filter
-def run_title(run: RecoveryRun, group: FailureGroup | None) -> str:
-    """Return a masked title for a run, which describes the letters that the run was created for.
+def status_class(run_progress: progress.Progress) -> str:
+    """Return the class that colours a run's status. It is green only if every letter was recovered."""
+    if run_progress.state == RunState.PAUSED:
+        return "held"
+    if run_progress.is_active:
+        return "recovering"
+    if run_progress.failed or run_progress.counts.get(ItemState.TIMED_OUT):
+        return "open"
+    recovered = run_progress.counts.get(ItemState.RECOVERED, 0)
+    return "recovered" if recovered and recovered == run_progress.total else ""
 
-    The title describes `run.scope`, the stored selection of letters. If the run's `group` is given, the title names
-    that group by its error instead of by its ID.
+
+@register.filter
+def run_title(run: RecoveryRun, group: FailureGroup | None) -> str:
+    """Return a masked title for a run, such as "Recover 28 letters: KeyError 'title'".
+
+    Without a `group`, the title names the subject or the filter that selected the letters.
     """
-    title = masked(describe_scope(run))
+    if run.snapshot_size:
+        title = _("Recover %(letters)s") % {"letters": letter_count(run.snapshot_size)}
+    else:
+        title = _("Recover letters")
     if group:
+        title = f"{title}: {_describe_error(group)}"
+    elif subject := _get_only_subject(run):
+        title = f"{title}: {masked(subject).replace(':', ' ', 1)}"
+    elif terms := masked(describe_scope(run)).partition(" (")[2]:  # As in "Dead letters (Task: shop.Pay)".
+        title = f"{title} ({terms}"
+    return escape_controls(truncate(title, MAX_GROUP_TITLE))
+
+
+def _describe_error(group: FailureGroup) -> str:
+    title = group_title(group)
+    message = masked(described(group).sample_message)
+    # The message is that of one sample letter, so a number in it, such as an order's, may not apply to the run.
+    has_number = any(character.isdigit() for character in message)
+    if has_number or len(message) > MAX_TITLE_MESSAGE or message in title:
+        return title
+    return f"{title} {message}"
+
+
+def _get_only_subject(run: RecoveryRun) -> str:
+    """Return the subject of the run's filter, such as "order:42", or "" if more than a status narrows the filter."""
+    match run.scope:
+        case {"filter": {"subject": str(subject), **others}} if set(others) <= {"status"}:
+            return subject
+    return ""
+
+
+@register.filter
+def run_selection(run: RecoveryRun, group: FailureGroup | None) -> str:
+    """Return a masked description of `run.scope`, the stored selection of letters.
+
+    If the run's `group` is given, the description names that group by its error instead of by its ID.
+    """
+    text = masked(describe_scope(run))
+    if group and not run.has_gate:  # The description of a policy's run names only its source.
         quoted = f"“{shorten(group_title(group), MAX_GROUP_TITLE)}”"
-        if run.has_gate:  # A recovery policy started this run, so `title` names only the source.
-            title = f"{title}: {quoted}"
-        elif run.scope == {"filter": {"group": str(run.group_id)}}:  # The group is the only filter.
-            title = _("Group %(title)s") % {"title": quoted}
-        elif run.group_id:  # `title` contains the group's ID, with or without hyphens.
-            title = title.replace(str(run.group_id), quoted).replace(run.group_id.hex, quoted)
-        elif fingerprint := get_scope_fingerprint(run.scope):  # `title` contains an error's hash. Add the error.
-            title = title.replace(fingerprint, f"{fingerprint}, {quoted}")
-    return escape_controls(truncate(title, MAX_NAME))
+        if run.scope == {"filter": {"group": str(run.group_id)}}:  # The group is the only filter.
+            text = _("Group %(title)s") % {"title": quoted}
+        elif run.group_id:  # `text` contains the group's ID, with or without hyphens.
+            text = text.replace(str(run.group_id), quoted).replace(run.group_id.hex, quoted)
+    return escape_controls(truncate(text, MAX_NAME))

@@ -24,7 +24,7 @@ def test_pages_with_a_closed_gate_are_accessible(open_page, lead, handlers):
     sign_in(page, "lea", "/runs/")
 
     for shown, selector in [
-        (RecoveryRun.objects.get(), ".canary-facts"),
+        (RecoveryRun.objects.get(), ".canaries"),
         (FailureGroup.objects.get(), "[data-wait=scheduled]"),
         (DeadLetter.objects.filter(recovery_attempts=0).first(), "[data-policy]"),
     ]:

@@ -65,7 +65,8 @@ def _answer_poll(request: HttpRequest, run: RecoveryRun, filters: RunPageFilter)
     if request.headers["X-Version"] == run_status["version"]:
         return HttpResponse(status=HTTPStatus.NO_CONTENT)
     context = get_run_context(request, run, run_status, filters)
-    return render(request, "deadletters/recovery/_progress.html", context)
+    context |= {"group": get_group(run), "base_template": "deadletters/fragment.html"}
+    return render(request, "deadletters/recovery/detail.html", context)
 
 
 @require_permission(permissions.VIEW)
@@ -123,9 +124,11 @@ def render_state_conflict(request: HttpRequest, run: RecoveryRun) -> HttpRespons
 
 
 def get_group(run: RecoveryRun) -> FailureGroup | None:
-    """Return the failure group whose letters the run recovers, or None if the run was not created for one group."""
+    """Return the failure group whose letters the run recovers, or None if they may belong to several groups."""
     if run.group_id:
         return lookup.get_groups_by_id([run.group_id]).get(run.group_id)
     # `scope` is the run's stored selection. If it filters by an error fingerprint, use the group of that error.
     fingerprint = get_scope_fingerprint(run.scope)
+    if not fingerprint and len(run.fingerprints) == 1:
+        fingerprint = run.fingerprints[0]
     return lookup.get_by_fingerprint(fingerprint) if fingerprint else None

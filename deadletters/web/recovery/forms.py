@@ -69,9 +69,8 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
     skip_noted = forms.BooleanField(
         label=_("Skip letters that have notes"),
         help_text=_(
-            "Skipped letters are held for inspection: no policy or deploy sends them, and they still need attention. "
-            "This counts the notes that are on a letter or its subjects when you confirm. A skipped letter keeps "
-            "blocking its stream. Identical calls without a note are still sent."
+            "Letters that have a note, or whose subject has one, are held and keep blocking their streams. "
+            "If another letter makes the same call and has no note, the run sends that letter."
         ),
         required=False,
     )

@@ -217,7 +217,7 @@ def test_tutorial_works_from_startproject_to_its_test(reader):
     reader.host.manage("dead_letters", "run-scheduled")
     assert read_status() == f"{RecoveryStatus.PENDING.label} 1"
     browser.press("Recover 1 letter")
-    browser.press("Start run")
+    browser.press("Recover 1 letter")
     wait_until(lambda: read_status() == f"{RecoveryStatus.RECOVERED.label} 1", "the letter is recovered")
     reader.run(recovered_tax)
 

@@ -40,7 +40,7 @@ def add_note(letter, target, text="Do not recover."):
 
 
 def get_notes(response):
-    return [get_text(note) for note in select(response, ".related-notes > ol .text")]
+    return [get_text(note) for note in select(response, ":is(#related-notes, #noted-letters, #note-list) > ol .text")]
 
 
 @pytest.mark.parametrize("target", TARGETS)
@@ -72,7 +72,7 @@ def test_newer_notes_do_not_hide_the_note_of_another_target(page, monkeypatch):
 
     response = page.get(create_run([first, *others]).get_absolute_url())
 
-    assert get_notes(response)[:2] == ["Update 5", "group"]
+    assert get_notes(response)[:5] == ["Update 5", "Update 4", "Update 3", "Update 2", "group"]
     assert get_notes(response)[5:] == [*["Added in bulk."] * 6, "dead_letter", "subject_key"]
 
 

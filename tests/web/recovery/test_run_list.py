@@ -66,11 +66,38 @@ def test_title_names_the_group_even_after_a_merge(page):
     group = FailureGroup.objects.get()
     merged_id, unknown_id = GroupAlias.objects.create(alias=uuid4(), group=group, merged_by="vera").alias, uuid4()
 
-    for group_id, name in ((group.pk, "CardDeclined"), (merged_id, "CardDeclined"), (unknown_id, str(unknown_id))):
+    for group_id, name in ((group.pk, "CardDeclined"), (merged_id, "CardDeclined")):
         run = create_run(group_id=group_id, scope_label=f"Retry of group {group_id}")
 
         assert name in get_text(page.get("/runs/"), f"a[href='{run.get_absolute_url()}']")
         assert name in get_text(page.get(run.get_absolute_url()), "h1")
+    run = create_run(group_id=unknown_id, scope_label=f"Retry of group {unknown_id}")
+    assert str(unknown_id) in get_text(page.get(run.get_absolute_url()), "#run-selection")
+
+
+@pytest.mark.parametrize(
+    ("terms", "list_title"),
+    [
+        ({"subject": "order:7", "status": "open"}, "Recover 1 letter: order 7"),
+        ({"type": "shop.PlaceOrder"}, "Recover 1 letter (Task: shop.PlaceOrder)"),
+        ({}, "Recover 1 letter"),
+    ],
+)
+def test_title_counts_the_letters_and_its_page_names_their_only_error(page, operator, terms, list_title):
+    create_letter(error="KeyError: 'title'", subjects=[("order", "7")])
+    rollup.roll_up()
+    run_id = services.prepare(user=operator, scope=Matching(filters=LetterFilter(**terms)))
+
+    assert get_text(page.get("/runs/"), "#results a.cell-title") == list_title
+    assert get_text(page.get(f"/runs/{run_id}/"), "h1") == "Recover 1 letter: KeyError 'title'"
+
+
+def test_title_omits_a_sample_message_that_may_name_another_letter(page):
+    letter = create_letter(error="CardDeclined: order 7")
+    rollup.roll_up()
+    create_run([letter], group_id=FailureGroup.objects.get().pk)
+
+    assert get_text(page.get("/runs/"), "#results a.cell-title") == "Recover 1 letter: CardDeclined"
 
 
 def test_title_of_a_group_run_does_not_list_filters(page, operator):

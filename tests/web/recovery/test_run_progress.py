@@ -104,7 +104,7 @@ def test_finished_run_leads_with_the_letters_that_were_not_recovered(page):
 
     response = page.get(run.get_absolute_url())
 
-    links = get_links(response, "#run > #reasons:first-child a")
+    links = get_links(response, "#reasons:has(~ #items) a")
     assert [get_links(page.get(link), "#items a.cell-title") for link in links] == [[failed], [skipped]]
     assert get_links(response, "#items a.cell-title") == [failed, skipped, recovered]
 
@@ -134,13 +134,13 @@ def test_build_retry_warns_while_no_worker_runs_its_build(page):
     report_worker("shop", generation="autumn", types=[], perspectives={})
     waiting = page.get(run.get_absolute_url())
     assert "winter" in get_text(waiting, "#missing-build")
-    assert not get_text(waiting, "[role=status] .quiet")
+    assert not get_text(waiting, "[role=status] .run-time")
 
     report_worker("shop", generation="winter", types=[], perspectives={})
     running = poll(page, waiting)
 
     assert not select(running, "#missing-build")
-    assert "left" in get_text(running, "[role=status] .quiet")
+    assert "left" in get_text(running, "[role=status] .run-time")
 
 
 def test_ended_run_shows_its_duration_and_stop_reason(page):
@@ -198,7 +198,22 @@ def test_later_matches_can_be_recovered_in_a_new_run(page):
 def test_buttons_depend_on_the_state(page, fields, actions):
     response = page.get(create_started(ItemState.WAITING, **fields).get_absolute_url())
 
-    assert {button["value"] for button in select(response, "#progress button")} == actions
+    assert {button["value"] for button in select(response, "#run-controls button")} == actions
+
+
+@pytest.mark.parametrize(
+    ("states", "colour"),
+    [
+        ([ItemState.RECOVERED], ["recovered"]),
+        ([ItemState.RECOVERED, AGAIN], ["open"]),
+        ([ItemState.RECOVERED, ItemState.SKIPPED], []),
+        ([ItemState.REDELIVERED], []),
+    ],
+)
+def test_status_of_a_finished_run_is_green_only_if_every_letter_was_recovered(page, states, colour):
+    response = page.get(create_started(*states, state=RunState.FINISHED).get_absolute_url())
+
+    assert select_one(response, "#progress")["class"] == ["status", *colour]
 
 
 def test_pause_resume_and_stop(page):
@@ -206,7 +221,7 @@ def test_pause_resume_and_stop(page):
 
     for action, state in (("pause", "paused"), ("resume", "running"), ("stop", "stopped")):
         response = page.post(get_url("run_action", run), {"action": action}, follow=True)
-        assert select(response, f"#progress .run-{state}")
+        assert select(response, f"h1 .run-{state}")
 
     assert set(run.items.values_list("state", "reason")) == {("sent", ""), ("skipped", "run_stopped")}
     assert [get_text(name) for name in select(response, "#timeline b")] == ["olga"] * 3
@@ -230,7 +245,8 @@ def test_action_on_an_ended_run_conflicts_and_shows_its_state(page, action):
     response = page.post(get_url("run_action", run), {"action": action})
 
     assert response.status_code == 409
-    assert len(select(response, ".conflict, #progress .run-finished")) == 2
+    assert select(response, ".conflict")
+    assert get_text(response, "#progress").startswith("Finished")
     assert not OperatorAction.objects.exists()
 
 

@@ -148,7 +148,8 @@ def test_review_warns_about_letters_that_would_be_skipped(page):
     response = page.get(run.get_absolute_url())
 
     assert {item["data-warning"] for item in select(response, "#warnings li")} == {"no_worker", "held", "changed"}
-    assert get_text(response, f"{START_FORM} button") == "Recover up to 2 letters"
+    assert get_text(response, f"{START_FORM} button") == "Recover 2 letters"
+    assert select(response, "[data-may-skip]")
     assert select(response, f"{START_FORM} > div [name=include_held]")
 
 
@@ -171,6 +172,7 @@ def test_review_of_one_letter_omits_the_options_and_facts_of_several(page):
     advanced = {field["name"] for field in select(response, ".run-advanced [name]:not([type=hidden])")}
     assert advanced == {"deadline_minutes", "starts_at", "reason"}
     assert "Oldest" not in get_text(response, "#preview")
+    assert not select(response, "[data-may-skip]")
     assert get_text(response, f"{START_FORM} button") == "Recover 1 letter"
     start(page, run)
     dispatch_runs(AMPLE_SECONDS)
@@ -188,8 +190,7 @@ def test_review_does_not_promise_a_letter_that_will_be_skipped(page, obstacle):
     response = page.get(run.get_absolute_url())
 
     assert select(response, f"[data-warning={obstacle}]")
-    assert get_text(response, "#summary-title") == "1 letter selected"
-    assert get_text(response, f"{START_FORM} button") == "Start run"
+    assert select(response, "[data-may-skip]")
     start(page, run)
     dispatch_runs(AMPLE_SECONDS)
     assert not InboxMessage.objects.exists()

@@ -54,7 +54,7 @@ def get_summary(page):
 
 
 def get_facts(response):
-    return {get_text(row, "dt"): row for row in select(response, ".canary-facts > div")}
+    return {get_text(row, "dt"): row for row in select(response, ".canaries > div")}
 
 
 def test_operator_follows_a_wait_until_the_error_clears(page, orders, run):
@@ -65,7 +65,7 @@ def test_operator_follows_a_wait_until_the_error_clears(page, orders, run):
     assert facts["Next canary"].time["datetime"] == run.next_canary_at.isoformat()
 
     orders.fix()
-    page.post(get_url("run_action", run), get_form_data(response, "form.canary-now") | {"action": "end_wait"})
+    page.post(get_url("run_action", run), get_form_data(response, "#send-canary") | {"action": "end_wait"})
     settle()
     run_schedule(after=MINUTE)
 
@@ -88,11 +88,11 @@ def test_run_of_a_policy_shows_no_options_and_no_deadline(page, run):
 
     assert list(get_facts(response)) == [
         "Waiting since",
-        "Canaries (sent first, as a test)",
+        "Sent as a test",
         "Last canary",
         "Next canary",
     ]
-    assert get_text(response, "h1").startswith("Automatic recovery in inbox")
+    assert get_text(response, "#run-selection").startswith("Automatic recovery in inbox")
     assert "canaries" not in get_text(response, "#plan")
     assert "holds" in get_text(response, "#run-help")
 
@@ -106,7 +106,7 @@ def test_run_promises_no_canary_while_no_letter_is_due(page, run):
     response = page.get(run.get_absolute_url())
 
     assert get_facts(response)["Next canary"].time is None
-    assert not select(response, "form.canary-now")
+    assert not select(response, "#send-canary")
 
 
 def test_run_says_that_the_schedule_is_disabled(page, run):

@@ -134,5 +134,5 @@ def test_only_recent_successes_count_as_recovered(page):
     recoveries = get_section_value(page, "recovered")
 
     assert (recoveries.recovered, recoveries.redelivered, recoveries.is_partial) == (1, 1, False)
-    links = get_links(page.get("/runs/"), "#overview-recovered li > span a")
+    links = get_links(page.get("/runs/"), "#overview-recovered .cell-number a")
     assert [count_listed_letters(page, link) for link in links] == [1, 1]
