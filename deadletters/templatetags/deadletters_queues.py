@@ -15,12 +15,14 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from deadletters.base.filters import CursorPage
+from deadletters.base.labels import display_name
 from deadletters.recovery.progress import format_duration
 from deadletters.templatetags.deadletters_groups import sparkline_path
 from deadletters.triage.queues.queries.depth import COUNT_CAP, Depth
 from deadletters.triage.queues.queries.lanes import Lane
 from deadletters.triage.queues.queries.pauses import LANE_KINDS
 from deadletters.web.queues.forms import PAUSE_SCOPES
+from queues.core import hooks
 from queues.core.sources import ALL_STREAMS, SHORT_NAMES
 from queues.masking.text import mask_text
 from queues.models import PauseKind, Source, SourcePause
@@ -28,35 +30,34 @@ from queues.perspectives.status import State
 
 register = template.Library()
 
-# The (icon name, label) of each state of a queued message.
-_STATES = {
-    "waiting": ("arrow", gettext_lazy("Waiting")),
-    "in_flight": ("running", gettext_lazy("In flight")),
-    "retrying": ("recover", gettext_lazy("Retrying")),
-    "delayed": ("clock", gettext_lazy("Delayed")),
-    "held": ("state-held", gettext_lazy("Blocked")),
-    "paused": ("pause", gettext_lazy("Paused")),
-    "stopped": ("stop", gettext_lazy("Stopped")),
+_STATE_LABELS = {
+    "waiting": gettext_lazy("Waiting"),
+    "in_flight": gettext_lazy("In flight"),
+    "retrying": gettext_lazy("Retrying"),
+    "delayed": gettext_lazy("Delayed"),
+    "held": gettext_lazy("Blocked"),
+    "paused": gettext_lazy("Paused"),
+    "stopped": gettext_lazy("Stopped"),
 }
-# The (CSS class, icon name, label) of each state of a perspective.
+# The (CSS class, label) of each state of a perspective.
 _PERSPECTIVE_STATES = {
-    State.RETIRED: ("", "stop", gettext_lazy("Retired")),
-    State.MISSING: ("health-bad", "warning", gettext_lazy("Missing")),
-    State.POSSIBLE_RENAME: ("health-bad", "warning", gettext_lazy("Possible rename")),
-    State.MISSING_TYPE: ("health-bad", "warning", gettext_lazy("Missing type")),
-    State.NEEDS_REBUILD: ("health-bad", "warning", gettext_lazy("Needs rebuild")),
-    State.BLOCKED: ("message-held", "state-held", gettext_lazy("Blocked")),
-    State.PAUSED: ("message-paused", "pause", gettext_lazy("Paused")),
-    State.EVENT_STOPPED: ("message-paused", "pause", gettext_lazy("Event stopped")),
-    State.NO_WORKER: ("health-bad", "warning", gettext_lazy("No worker")),
-    State.AWAITING_TRANSACTIONS: ("message-delayed", "clock", gettext_lazy("Awaiting transactions")),
-    State.RETRYING: ("message-retrying", "recover", gettext_lazy("Retrying")),
-    State.REBUILDING: ("message-in_flight", "running", gettext_lazy("Rebuilding")),
-    State.CATCHING_UP: ("message-in_flight", "running", gettext_lazy("Catching up")),
-    State.DEAD_LETTERS: ("message-delayed", "envelope", gettext_lazy("Dead letters")),
-    State.APPLYING: ("message-in_flight", "running", gettext_lazy("Applying")),
-    State.INCOMPLETE: ("message-delayed", "warning", gettext_lazy("Incomplete")),
-    State.UP_TO_DATE: ("health-good", "state-recovered", gettext_lazy("Up to date")),
+    State.RETIRED: ("", gettext_lazy("Retired")),
+    State.MISSING: ("health-bad", gettext_lazy("Missing")),
+    State.POSSIBLE_RENAME: ("health-bad", gettext_lazy("Possible rename")),
+    State.MISSING_TYPE: ("health-bad", gettext_lazy("Missing type")),
+    State.NEEDS_REBUILD: ("health-bad", gettext_lazy("Needs rebuild")),
+    State.BLOCKED: ("message-held", gettext_lazy("Blocked")),
+    State.PAUSED: ("message-paused", gettext_lazy("Paused")),
+    State.EVENT_STOPPED: ("message-paused", gettext_lazy("Event stopped")),
+    State.NO_WORKER: ("health-bad", gettext_lazy("No worker")),
+    State.AWAITING_TRANSACTIONS: ("", gettext_lazy("Awaiting transactions")),
+    State.RETRYING: ("message-retrying", gettext_lazy("Retrying")),
+    State.REBUILDING: ("message-in_flight", gettext_lazy("Rebuilding")),
+    State.CATCHING_UP: ("message-in_flight", gettext_lazy("Catching up")),
+    State.DEAD_LETTERS: ("state-open", gettext_lazy("Dead letters")),
+    State.APPLYING: ("message-in_flight", gettext_lazy("Applying")),
+    State.INCOMPLETE: ("state-open", gettext_lazy("Incomplete")),
+    State.UP_TO_DATE: ("health-good", gettext_lazy("Up to date")),
 }
 # For each queue, the query parameter that filters its message list to one lane.
 _LANE_FILTERS: dict[str, str] = {Source.INBOX: "type", Source.OUTBOX: "destination", Source.PERSPECTIVE: "perspective"}
@@ -74,15 +75,28 @@ _DELAY_REASONS = {
 @register.inclusion_tag("deadletters/components/state_chip.html")
 def message_state(state: str) -> dict[str, Any]:
     """Render the state of a queued message."""
-    icon_name, label = _STATES.get(state, _STATES["waiting"])
-    return {"css_class": f"message-{state}", "icon_name": icon_name, "label": label}
+    return {"css_class": f"message-{state}", "label": state_label(state)}
+
+
+@register.filter
+def state_label(state: str) -> str:
+    """Return the label of a queued message's state."""
+    return str(_STATE_LABELS.get(state, _STATE_LABELS["waiting"]))
+
+
+@register.filter
+def type_label(name: str | None) -> str:
+    """Return a message type for display. The type "dead_letter:shop.Pay" becomes "Dead-letter hook for shop.Pay"."""
+    if name and name.startswith(hooks.PREFIX):
+        return _("Dead-letter hook for %(type)s") % {"type": display_name(name.removeprefix(hooks.PREFIX))}
+    return display_name(name or "")
 
 
 @register.inclusion_tag("deadletters/components/state_chip.html")
 def perspective_state(state: State) -> dict[str, Any]:
     """Render a state of a perspective."""
-    css_class, icon_name, label = _PERSPECTIVE_STATES[state]
-    return {"css_class": css_class, "icon_name": icon_name, "label": label}
+    css_class, label = _PERSPECTIVE_STATES[state]
+    return {"css_class": css_class, "label": label}
 
 
 @register.filter
@@ -125,7 +139,7 @@ def capped_count(count: int) -> str:
 
 @register.filter
 def state_counts(depth: Depth, lanes: CursorPage[Lane] | None) -> list[tuple[str, Any, str]]:
-    """Return a (state, label, formatted count) tuple for each state of a queue's messages.
+    """Return a (state, label, formatted count) tuple for each state in which a queue has, or may have, messages.
 
     Args:
         depth: The queue's message counts by state. The counts of the states in `depth.capped` are incomplete,
@@ -140,8 +154,8 @@ def state_counts(depth: Depth, lanes: CursorPage[Lane] | None) -> list[tuple[str
             text = f"{lanes.total:,}"
         elif state in depth.capped:
             text = f"{text}+" if count else "?"
-        _icon_name, label = _STATES[state]
-        rows.append((state, label, text))
+        if text != "0":
+            rows.append((state, state_label(state), text))
     return rows
 
 

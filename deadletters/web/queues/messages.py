@@ -215,5 +215,7 @@ def _render_message(
             "can_triage": get_allowed_sources(request.user, permissions.TRIAGE).covers(sources),
             "now": details.now,
         }
-    template = "_message.html" if is_poll else "message.html"
+    if is_poll:
+        context["base_template"] = "deadletters/fragment.html"
+    template = "message.html" if "message" in context else "message_gone.html"
     return render(request, f"deadletters/queues/{template}", context, status=status)

@@ -8,7 +8,8 @@ from django.urls import reverse
 
 from deadletters.models import OperatorAction
 from deadletters.triage.queues.queries import depth, pauses, streams
-from queues.models import Destination, SourcePause, Stream
+from queues import send
+from queues.models import Destination, InboxMessage, SourcePause, Stream
 from tests.support.factories import create_build, create_letter, create_run
 from tests.support.html import HTMX, get_form_data, get_invalid_fields, get_links, get_text, select, select_one
 from tests.support.queued import (
@@ -75,7 +76,8 @@ def test_partial_counts_are_marked_and_the_total_stays_exact(page, monkeypatch):
 
     card = select_one(page.get("/queues/"), "#queue-inbox")
 
-    assert [get_text(card, f"[href$={state}] b") for state in ("waiting", "paused", "delayed")] == ["2+", "?", "0"]
+    assert [get_text(card, f"[href$={state}] b") for state in ("waiting", "paused")] == ["2+", "?"]
+    assert not select(card, "[href$=delayed]")
     assert get_text(card, ".queue-total b") == "4"
 
 
@@ -310,3 +312,20 @@ def test_builds_are_bounded_and_not_polled(page, django_assert_max_num_queries):
 
     assert len(select(response, "#builds tbody tr")) == 10
     assert page.get("/queues/workers/", headers=HTMX).context["builds"] is None
+
+
+def test_only_a_user_who_may_see_the_delivery_log_gets_a_link(page, admin_client):
+    (link,) = get_links(admin_client.get("/queues/"), "#delivery-log")
+
+    assert link == reverse("admin:queues_deliverylogentry_changelist")
+    assert not select(page.get("/queues/"), "#delivery-log")
+
+
+def test_hook_is_named_in_words_and_links_to_its_messages(page):
+    send("shop.Pay", {})
+    InboxMessage.objects.update(message_type="dead_letter:shop.Pay")
+
+    link = select_one(page.get("/queues/"), "#lanes-inbox a.cell-title")
+
+    assert get_text(link) == "Dead-letter hook for shop.Pay"
+    assert get_text(page.get(link["href"]), "a.cell-title") == "Dead-letter hook for shop.Pay"

@@ -146,9 +146,9 @@ def test_queues_page_sums_up_each_type(page, shop):
         "Retrying": "2",
         "Due later": "1",
         "Oldest": "9 min ago",
-        "Attempts": "0 succeeded 2 failed",
+        "Attempts": "2 failed",
     }
-    assert get_lane(response, SHIP)["Attempts"] == "1 succeeded 0 failed"
+    assert get_lane(response, SHIP)["Attempts"] == "1 succeeded"
 
 
 def test_queues_page_sums_up_destinations_and_perspectives(page, project_totals):
