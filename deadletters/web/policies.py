@@ -17,6 +17,7 @@ from django.contrib import messages
 from django.http import Http404, HttpRequest, HttpResponse
 from django.shortcuts import get_object_or_404, redirect, render
 from django.urls import NoReverseMatch, reverse
+from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_http_methods, require_POST, require_safe
 
@@ -29,8 +30,9 @@ from deadletters.lifecycle.rules import ORDINARY_CAUSES
 from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
 from deadletters.models import RecoveryPolicy
 from deadletters.recovery.policies import activity, known, order, services
-from deadletters.recovery.policies.forms import STALE_MESSAGE, PolicyForm, describe_reason
-from deadletters.recovery.policies.preview import describe_deletion, format_error
+from deadletters.recovery.policies.forms import STALE_MESSAGE, PolicyForm
+from deadletters.recovery.policies.preview import describe_deletion
+from deadletters.recovery.policies.sentences import describe_policy
 from deadletters.recovery.progress import format_duration
 from deadletters.recovery.queries.build_retries import get_deploy_retries
 from deadletters.reports.schedule import get_recovery_schedule
@@ -66,6 +68,7 @@ def policy_list(request: HttpRequest) -> HttpResponse:
         "schedule": load_section("recovery schedule", get_recovery_schedule),
         "schedule_url": _get_schedule_url(request) if is_set_in_admin else "",
         "is_set_in_admin": is_set_in_admin,
+        "now": timezone.now(),
     }
     if wants_fragment(request):
         return render(request, "deadletters/policies/_schedule.html", schedule_context)
@@ -118,8 +121,7 @@ def _build_rows(user: Any, policies: Sequence[RecoveryPolicy]) -> list[dict[str,
         sources = [policy.source] if policy.source else None  # None stands for every source.
         row = {
             "policy": policy,
-            "error": format_error(policy.error_class, policy.error_code),
-            "reason": "" if policy.failure_reason is None else describe_reason(policy.source, policy.failure_reason),
+            "sentence": describe_policy(policy),
             "delay": format_duration(policy.first_delay_seconds),
             "deploy_retry": deploy_retry,
             "hidden_by": hidden_by.get(policy.pk),

@@ -113,15 +113,15 @@ class PolicyForm(MaskedTextMixin, _ModelForm):
             "retries_after_deploy": _("Retry after a deploy"),
         }
         help_texts = {
-            "message_type": _("A name, or a pattern such as “mail.*”. Empty for all."),
-            "error_class": _("With its module; no subclasses. Empty for all."),
-            "error_code": _("Such as “HTTP 503”. Empty for all."),
+            "message_type": _("A name, a pattern such as “mail.*”, or empty for all."),
+            "error_class": _("The exact class with its module, or empty for all."),
+            "error_code": _("A code such as “HTTP 503”, or empty for all."),
             "cause": _("Unless you choose them here, terminal errors, expired tasks and crashes need attention."),
-            "max_recoveries": _("The most times that a letter is sent. It is then held for an operator."),
+            "max_recoveries": _("After this many retries, a letter is held."),
             "first_delay_seconds": _("Later delays double, up to two hours."),
             "retries_after_deploy": _(
-                "A deploy or a rollback sends a letter again, at most once for each build."
-                " The mode and the limit do not affect this. For Celery, choose the source."
+                "Each new build or rollback sends a letter once, whatever the mode and limit (for Celery, choose the"
+                " source)."
             ),
         }
         widgets = {

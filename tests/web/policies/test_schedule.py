@@ -1,5 +1,6 @@
 """The Policies page shows the recovery schedule that the workers follow."""
 
+import re
 from datetime import datetime, timedelta
 
 import pytest
@@ -47,7 +48,7 @@ def test_next_scan_follows_the_edited_interval(page, seconds, text):
     response = page.get(POLICIES)
 
     job = select_job().get()
-    assert get_text(response, "#schedule-interval dd") == text
+    assert get_text(response, "#schedule-interval") == text
     assert get_time(response, "#last-scan") == job.succeeded_at
     assert get_time(response, "#next-scan") == job.started_at + timedelta(seconds=seconds)
 
@@ -57,7 +58,7 @@ def test_next_scan_follows_a_crontab(page):
 
     response = page.get(POLICIES)
 
-    assert get_text(response, "#schedule-interval dd") == "Crontab 0 3 * * * (UTC)"
+    assert get_text(response, "#schedule-interval") == "Crontab 0 3 * * * (UTC)"
     assert f"{get_time(response, '#next-scan'):%H:%M:%S}" == "03:00:00"
 
 
@@ -67,7 +68,7 @@ def test_disabled_schedule_has_no_next_scan(page):
 
     response = page.get(POLICIES)
 
-    assert get_text(response, "#schedule-interval dd") == "Off"
+    assert get_text(response, "#schedule-interval") == "Off"
     assert select(page.get(POLICIES, headers=HTMX), ".notice")
     assert select(response, "#last-scan time")
     assert not select(response, "#next-scan time")
@@ -81,11 +82,11 @@ def test_failed_scan_is_not_shown_as_the_last_success(page):
 
 def test_scan_that_no_worker_has_started_is_shown_as_due(page):
     scan()
-    assert "Due" not in get_text(page.get(POLICIES), "#next-scan")
+    assert re.fullmatch(r"Next check in \d+ s", get_text(page.get(POLICIES), "#next-scan"))
 
     select_job().update(started_at=F("started_at") - timedelta(hours=1))
 
-    assert "Due" in get_text(page.get(POLICIES), "#next-scan")
+    assert "due" in get_text(page.get(POLICIES), "#next-scan")
 
 
 def test_only_a_user_who_may_edit_the_schedule_gets_a_link(page, admin_client):
@@ -105,7 +106,7 @@ def test_schedule_is_shown_if_the_user_model_has_no_staff_status(page, monkeypat
 
     response = page.get(POLICIES)
 
-    assert get_text(response, "#schedule-interval dd") == "Every minute"
+    assert get_text(response, "#schedule-interval") == "Every minute"
     assert get_links(response, "#schedule a") == []
 
 
@@ -124,7 +125,7 @@ def test_schedule_from_the_settings_has_no_link_to_the_admin(admin_client, monke
 
     response = admin_client.get(POLICIES)
 
-    assert get_text(response, "#schedule-interval dd") == "Every 5 minutes"
+    assert get_text(response, "#schedule-interval") == "Every 5 minutes"
     assert get_links(response, "#schedule a") == []
     assert get_text(response, "#schedule code") == "beat_schedule"
 
