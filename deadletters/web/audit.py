@@ -31,11 +31,11 @@ class AuditFilterForm(FilterForm):
         self.order_fields(["q", "actor", "action", "target", "since", "until"])
         for name in ("letter", "group", "run", "message", "size", "after"):
             self.fields[name].widget = forms.HiddenInput()
-        self.fields["q"].widget = forms.SearchInput({"data-search": True})
+        self.fields["q"].widget = forms.SearchInput({"data-search": True, "placeholder": _("Filter by text")})
         self.fields["q"].label = _("Filter by text")
         self.fields["actor"].widget.attrs["list"] = "audit-users"
-        for name in ("since", "until"):
-            self.fields[name].help_text = ""  # The page shows one hint for both.
+        for field in self.fields.values():
+            field.help_text = ""  # The page shows only one hint, for the two times.
 
         # Offer the actions that occur in the log, and the requested action even if it has no entries.
         codes = {*queries.get_distinct_values("action", user=user), params.get("action", "")}

@@ -275,10 +275,10 @@ def test_recovery_for_a_queue_without_a_live_worker_needs_attention(client, lea,
     assert get_health(client) == "ok"
 
 
-def test_counts_of_a_source_without_letters_link_to_empty_lists(client, token):
+def test_source_without_letters_has_no_counts_and_links_to_an_empty_list(client, token):
     links = select(client.get(PAGE), ".connector a[href*=letters]")
 
-    assert [client.get(link["href"]).status_code for link in links] == [200] * 3
+    assert [client.get(link["href"]).status_code for link in links] == [200]
 
 
 def test_source_without_a_valid_token_needs_attention(client, lea, token):
