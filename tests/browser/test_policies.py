@@ -27,7 +27,7 @@ def test_lead_adds_moves_and_deletes_a_policy(open_page, lead):
     page.get_by_role("button", name="Move “Recover billing.charge” up").click()
     expect(page.locator("[data-hidden]")).to_have_count(0)
     page.get_by_role("link", name="Edit “Recover billing.charge”").click()
-    page.get_by_text("Advanced").click()
+    expect(page.get_by_label("Error code")).to_be_visible()  # Its value has opened Advanced.
     expect(page.get_by_role("main").get_by_label("Reason")).to_be_in_viewport(ratio=1)
     expect(page.get_by_role("button", name="Save")).to_be_in_viewport(ratio=1)
     expect(page.get_by_label("Source")).to_be_in_viewport(ratio=1)
