@@ -98,6 +98,7 @@ def test_links_to_admin_pages_have_the_prefix_of_the_hosts_language(admin_client
     settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {"hook": "json://127.0.0.1:9"}}
     url = "/ops/"
     if place == "reminders":
+        url = "/ops/overview/setup?list=attention"
         FailureGroup.objects.filter(pk=create_group().pk).update(first_seen_at=timezone.now() - 2 * SETUP_PERIOD)
     elif place == "group":
         url = create_group().get_absolute_url()

@@ -489,7 +489,7 @@ def test_hold_is_shown_for_its_sources_and_their_team_can_end_it(member, client)
     client.force_login(member)
 
     for source in ("inbox", "outbox"):
-        row = get_text(client.get(get_url("group_list"), {"source": source}), "[data-row] td.group-state")
+        row = get_text(client.get(get_url("group_list"), {"source": source}), "[data-row]")
         assert ("Held" in row) is (source == "inbox")
     assert select(client.get(group.get_absolute_url()), "input[name=action][value=release]")
     assert change_group(group_id=group.pk, user=member, changes=RELEASE).after["state"] == "ongoing"

@@ -12,8 +12,8 @@ TEXT_BLOCK = re.compile(r"\{% (blocktranslate|comment).*?\{% end\1 %\}|<code>.*?
 TEMPLATE_SYNTAX = re.compile(r"\{%.*?%\}|\{\{.*?\}\}|\{#.*?#\}", re.DOTALL)
 TEXT_ATTRIBUTE = re.compile(r'\s(?:aria-label|title|placeholder|alt)="([^"]*)"')
 
-UNTRANSLATED_WORDS = {"Deadletters", "CSV", "JSON", "Lines", "https", "Ctrl", "Enter", "Esc", "order"}
-"""Product and format names, keys, and parts of example filters."""
+UNTRANSLATED_WORDS = {"Deadletters", "CSV", "JSON", "Lines", "https", "Ctrl", "Enter", "Esc", "order", "UTC"}
+"""Product, format and time zone names, keys, and parts of example filters."""
 
 
 def get_attribute(attributes, name):

@@ -56,10 +56,14 @@ def test_submitted_zone_overrides_cookie(page, group):
     assert group.muted_until == datetime(2030, 1, 31, 6, 30, tzinfo=UTC)
 
 
-def test_chart_names_its_zone(page, group):
-    assert "UTC" in get_text(page.get(get_url("group_detail", group)).content.decode(), "svg.chart")
+@pytest.mark.parametrize(
+    ("cookie", "zone", "is_on_the_axis"),
+    [("", "UTC", True), ("Mars/Olympus", "UTC", True), ("Asia/Kolkata", "Asia/Kolkata", False)],
+)
+def test_chart_names_its_zone_unless_it_is_that_of_the_browser(page, group, cookie, zone, is_on_the_axis):
+    page.cookies["deadletters_zone"] = cookie
 
-    page.cookies["deadletters_zone"] = "Asia/Kolkata"
-    content = page.get(get_url("group_detail", group)).content.decode()
-    assert "IST" in get_text(content, "svg.chart")
-    assert "Asia/Kolkata" in get_text(content, ".numbers-table thead")
+    response = page.get(get_url("group_detail", group), {"trend": "24h"})
+
+    assert any(label.get_text().split()[1:] for label in select(response, ".chart .axis")) is is_on_the_axis
+    assert zone in get_text(response, ".chart-table thead")

@@ -87,7 +87,7 @@ def test_long_error_of_a_group_is_collapsed(page):
 
     response = page.get(FailureGroup.objects.get().get_absolute_url())
 
-    assert len(get_text(response, "#group-header .group-message")) <= 120
+    assert len(get_text(response, "#group-header .error-message")) <= 120
     assert len(get_text(response, "#full-message p")) > 400
 
 

@@ -14,6 +14,7 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.triage.groups.refingerprint import update_groups
 from deadletters.triage.letters.search import update_index
 from queues import Subject
+from queues.core.registry import Registry
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import build_message, configure_memory_connector, recover_and_drain
 from tests.support.draining import drain
@@ -45,8 +46,15 @@ def test_without_connectors_the_page_shows_an_empty_state(client, lea):
     assert select(client.get(get_url("source_list")), ".empty-state")
 
 
-def test_navigation_links_to_the_page(client, lea):
-    assert get_links(client.get(get_url("source_list")), "nav a[aria-current]") == [get_url("source_list")]
+@pytest.mark.parametrize(("has_queues", "place"), [(True, ".account-menu"), (False, "nav")])
+def test_header_links_to_the_page_once(client, lea, monkeypatch, settings, has_queues, place):
+    if not has_queues:
+        monkeypatch.setattr("deadletters.triage.queues.queries.usage.registry", Registry())
+        settings.QUEUES = settings.QUEUES | {"ROUTES": {}}
+    response = client.get(get_url("source_list"))
+
+    assert get_links(response, "header.top a").count(get_url("source_list")) == 1
+    assert get_url("source_list") in get_links(response, f"header.top {place} a")
 
 
 def test_count_of_open_letters_links_to_those_letters(client, lea, memory):
