@@ -4,7 +4,7 @@
   document.addEventListener("change", ({ target }) => {
     if (!target.form?.matches(".filter-bar")) return;
     // A text input also reports its change when a click takes the focus away. Loading a page would cancel that click.
-    const isLeaving = target.matches("input") && document.querySelector(":is(a, button, [data-row]):active");
+    const isLeaving = target.matches("input") && document.querySelector(":is(a, button, summary, [data-row]):active");
     if (!isLeaving) target.form.requestSubmit();
   });
 
