@@ -7,6 +7,7 @@ other code, it uses the word in `_RENAMED`, or else replaces underscores with sp
 `_OTHER_CODES` lists it.
 """
 
+import re
 from collections.abc import Mapping
 
 from django.utils.text import capfirst
@@ -247,3 +248,8 @@ _SOURCE_LABELS: Mapping[str, object] = {
 def source_label(source: str) -> str:
     """Return the display name of a built-in source, such as "Inbox" for "wh_inbox". Other sources keep their name."""
     return str(_SOURCE_LABELS[source]) if source in _SOURCE_LABELS else source
+
+
+def short_build(build: str) -> str:
+    """Return the name of a build for display. A commit's hash is shortened to seven characters."""
+    return build[:7] if re.fullmatch(r"(?=.*[a-f])[0-9a-f]{8,64}", build) else display_name(build)

@@ -32,12 +32,22 @@ from deadletters.base.labels import (
     get_reason_title,
     get_title,
     letter_count,
+    short_build,
     source_label,
 )
 from deadletters.common.text import escape_controls
 from deadletters.conf import conf
 from deadletters.contents.errors.tracebacks import ChainedException, Relation, split_traceback
-from deadletters.models import DeadLetter, FailureGroup, GroupState, Note, RecoveryRun, RecoveryStatus, RunKind
+from deadletters.models import (
+    DeadLetter,
+    DecisionKind,
+    FailureGroup,
+    GroupState,
+    Note,
+    RecoveryRun,
+    RecoveryStatus,
+    RunKind,
+)
 from deadletters.recovery.progress import format_duration
 from deadletters.shortcuts import get_subject_url
 from deadletters.triage.letters.actions import BULK_ACTIONS, Action
@@ -123,6 +133,16 @@ def status_chip(status: int) -> dict[str, Any]:
     return {"css_class": f"state-{_STATUS_SLUGS[status]}", "label": RecoveryStatus(status).label}
 
 
+@register.filter
+def status_class(letter: DeadLetter, kind: DecisionKind) -> str:
+    """Return the CSS class that colours the status of a waiting letter, or "" for no colour."""
+    if kind is DecisionKind.NEEDS_ATTENTION:
+        return "open"
+    if kind is DecisionKind.AUTOMATIC:
+        return "recovering"
+    return "held" if letter.recovery_status == RecoveryStatus.HELD else ""
+
+
 @register.simple_tag
 @lru_cache(maxsize=128)
 def icon(name: str) -> SafeString:
@@ -155,14 +175,18 @@ register.simple_tag(list_shown_queues, name="shown_queues")
 register.filter(display_name)
 register.filter(group_title)
 register.filter(letter_count)
+register.filter(short_build)
 register.filter(source_label)
 register.filter("label", stringfilter(get_label))
 
 
 @register.filter
-def cause_label(cause: str | None) -> str:
-    """Return a sentence that explains why the message was dead-lettered."""
-    return str(_CAUSE_LABELS[cause]) if cause in _CAUSE_LABELS else _("The source did not record a reason.")
+def cause_remark(letter: DeadLetter) -> str:
+    """Return a sentence that explains why the message was dead-lettered, or "" if `failure_label` already says it."""
+    unclassified = (FailureReason.NONE, FailureReason.UNKNOWN, FailureReason.MAX_ATTEMPTS_EXCEEDED)
+    if letter.source_reason or (letter.cause == "attempts_exhausted" and letter.failure_reason in unclassified):
+        return ""
+    return str(_CAUSE_LABELS.get(letter.cause or "", _("The source did not record a reason.")))
 
 
 # Matches "billing.errors." in "billing.errors.CardDeclined: Expired". The lookahead requires a capitalised class name,
@@ -182,12 +206,6 @@ def module_prefix(line: str) -> str:
     return line.removesuffix(without_module(line))
 
 
-@register.filter
-def short_build(build: str) -> str:
-    """Return the name of a build for display. A commit's hash is shortened to seven characters."""
-    return build[:7] if re.fullmatch(r"(?=.*[a-f])[0-9a-f]{8,64}", build) else display_name(build)
-
-
 @register.inclusion_tag("deadletters/components/note_items.html", takes_context=True)
 def note_items(context: template.Context, own: Sequence[Note], related: Sequence[Note] = ()) -> dict[str, Any]:
     """Render a page's own notes and the notes from `get_related_notes` as one list, newest first.
@@ -199,10 +217,12 @@ def note_items(context: template.Context, own: Sequence[Note], related: Sequence
     notes = sorted({*own, *related}, key=lambda note: (note.written_at, note.pk), reverse=True)
     newest = {(note.group_id, note.subject_key, note.dead_letter_id): note for note in reversed(notes)}.values()
     shown = set(sorted(notes, key=lambda note: note not in newest)[:SHOWN_NOTES])
+    # The `total` of the related notes includes the page's own notes, unless the query has excluded those.
+    listed_count = len(related) if set(own).isdisjoint(related) else len(notes)
     return {
         "shown": [note for note in notes if note in shown],
         "folded": [note for note in notes if note not in shown],
-        "omitted_count": getattr(related[0], "total", 0) - len(related) if related else 0,
+        "omitted_count": getattr(related[0], "total", 0) - listed_count if related else 0,
         "own": set(own),
         "letter": context.get("letter"),
         "now": context["now"],

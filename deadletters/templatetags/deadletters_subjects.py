@@ -1,11 +1,14 @@
-"""Template filters for the types of subjects, such as "order" in the text "12 orders"."""
+"""Template filters for subjects: their types, such as "order" in the text "12 orders", and their letter counts."""
 
 import re
+from collections.abc import Mapping
 
 from django import template
+from django.utils.translation import gettext_lazy as _
 
 from deadletters.base.filters.fields import MAX_NAME
 from deadletters.base.labels import display_name
+from deadletters.models import RecoveryStatus
 from queues.masking.text import mask_text
 
 register = template.Library()
@@ -14,6 +17,27 @@ register = template.Library()
 # and "order" becomes "orders". Subject types are identifiers from the application's code, so they get English plurals
 # in every language.
 _PLURALS = ((r"(ss|us|x|ch|sh)$", r"\1es"), (r"([^aeou])y$", r"\1ies"), (r"([a-rt-z])$", r"\1s"))
+
+_STATUS_COUNTS = {
+    RecoveryStatus.PENDING: _("%(count)s open"),
+    RecoveryStatus.RECOVERING: _("%(count)s recovering"),
+    RecoveryStatus.HELD: _("%(count)s held"),
+    RecoveryStatus.RECOVERED: _("%(count)s recovered"),
+    RecoveryStatus.PERMANENTLY_FAILED: _("%(count)s given up"),
+    RecoveryStatus.REDELIVERED: _("%(count)s unconfirmed"),
+}
+
+
+@register.filter
+def with_status(count: int, status: int) -> str:
+    """Describe a number of letters that have a recovery status, such as "2 open"."""
+    return _STATUS_COUNTS[RecoveryStatus(status)] % {"count": f"{count:,}"}
+
+
+@register.filter
+def describe_counts(by_status: Mapping[int, int]) -> str:
+    """Describe letter counts by recovery status, such as "2 open, 1 held". Zeros are omitted."""
+    return ", ".join(with_status(count, status) for status, count in sorted(by_status.items()) if count)
 
 
 @register.filter

@@ -156,10 +156,10 @@ def test_stale_give_up_shows_the_changes_and_can_be_repeated(open_page, script):
     page.locator(".popover[open]").get_by_label("Comment").fill("cancelled")
     page.get_by_role("button", name="Give up").click()
     expect(page.locator(".conflict")).to_contain_text("1 → 2")
-    expect(page.locator(".letter-headline")).to_have_text("KeyError: sku")
+    expect(page.locator("#state .error-message")).to_have_text("KeyError: sku")
     page.get_by_role("button", name="Give up").click()
 
-    expect(page.locator(".letter-state")).to_contain_text("Given up")
+    expect(page.locator("#state .letter-title")).to_contain_text("Given up")
     assert OperatorAction.objects.get().reason == "cancelled"
 
 

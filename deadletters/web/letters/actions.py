@@ -145,7 +145,7 @@ def _render_rejected_note(request: HttpRequest, letter: DeadLetter, form: NoteFo
     """Show the error and the submitted text, in the notes section for htmx and otherwise on the whole page."""
     status = HTTPStatus.UNPROCESSABLE_ENTITY
     if wants_fragment(request):
-        context = get_notes_context(request, letter) | form.get_error_context()
+        context = get_notes_context(request, letter, get_related_notes([letter.pk])) | form.get_error_context()
         return render(request, "deadletters/components/notes.html", context, status=status)
     letter_with_payload = get_letter_or_404(letter.pk)
     return render_letter(request, letter_with_payload, status=status, **form.get_error_context())
@@ -153,11 +153,12 @@ def _render_rejected_note(request: HttpRequest, letter: DeadLetter, form: NoteFo
 
 def _render_added_note(request: HttpRequest, letter: DeadLetter, note: Note) -> HttpResponse:
     """Render the notes section for htmx after the user has added `note`."""
-    context = get_notes_context(request, letter)
+    related_notes = get_related_notes([letter.pk])
+    context = get_notes_context(request, letter, related_notes)
     # `RecoverForm` rejects a recovery if there is a note that the user has not seen. Its hidden field `latest_note` has
     # the ID of the newest seen note. Setting `added_note` makes the template mark the user's own note as seen.
     if "latest_note" in request.POST:
-        other_notes = [other for other in get_related_notes([letter.pk]) if other != note]
+        other_notes = [other for other in related_notes if other != note]
         form = NoteCheckingForm(request.POST)
         form.set_notes(other_notes)
         if form.is_valid_without_new_notes():  # No other note has arrived, so no unread note gets marked as seen.

@@ -201,9 +201,14 @@ def is_recoverable(letter: DeadLetter) -> bool:
     return ACTIONS["recover"].applies_to(letter) and not letter.unrecoverable_reason
 
 
-def get_notes_context(request: HttpRequest, letter: DeadLetter) -> dict[str, Any]:
-    """Return the context of `components/notes.html`."""
+def get_notes_context(request: HttpRequest, letter: DeadLetter, related_notes: Sequence[Note]) -> dict[str, Any]:
+    """Return the context of `components/notes.html`.
+
+    `related_notes` is the result of `get_related_notes`. If the response sets the `latest_note` field of the Recover
+    forms, pass the notes from which that value was computed, so that the field covers no note that the page omits.
+    """
     return {
+        "related_notes": related_notes,
         "notes": queries.get_notes(dead_letter=letter),
         "note_url": reverse("deadletters:letter_add_note", args=[letter.pk]) + get_list_query(request),
         "note_key": letter.pk,
@@ -282,7 +287,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "poll_token": _get_poll_token(letter, newest_history, wait, recover_form.notes),
         "recover_form": recover_form,
         "reveal_form": RevealForm(choices=get_reveal_choices(contents, records.occurrences)),
-        **get_notes_context(request, letter),
+        **get_notes_context(request, letter, recover_form.notes),
         **_get_failure_context(letter, contents, records.occurrences),
         **_get_actions_context(request, letter, contents, wait),
         # Related letters

@@ -283,7 +283,7 @@ def test_two_services_recover_their_own_tasks_despite_an_outage_and_a_killed_wor
         recovered = DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED)
         eventually(lambda: recovered.count() == 2, "both letters are recovered")
         for letter in (charge, shipment):
-            assert admin.get(letter.get_absolute_url()).select_one(".letter-state .chip").text.strip() == "Recovered"
+            assert admin.get(letter.get_absolute_url()).select_one(".letter-title .chip").text.strip() == "Recovered"
         for worker in workers:
             worker.terminate()
         assert [worker.wait(TIMEOUT) for worker in workers] == [0, 0, 0]

@@ -41,11 +41,10 @@ def test_htmx_action_refreshes_everything_but_the_note_form(page):
     assert select(response, "#state .state-recovering")
     assert {part["id"] for part in select(response, "[hx-swap-oob]")} == {
         "letter-contents",
-        "sharing",
         "details",
-        "timeline",
         "note-list",
     }
+    assert select(response, "#letter-contents #timeline")
     assert not select(response, "html, #notes")
 
 

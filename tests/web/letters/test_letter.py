@@ -39,7 +39,7 @@ def get_payload_text(response):
 
 
 def test_header_shows_the_error(page):
-    assert get_text(open_letter(page, create_letter(error=TRACEBACK)), ".letter-headline") == "Declined: no funds"
+    assert get_text(open_letter(page, create_letter(error=TRACEBACK)), "#state .error-message") == "Declined: no funds"
 
 
 def test_library_frames_are_collapsed(page):
@@ -77,7 +77,9 @@ def test_chained_exception_is_shown_separately(page):
 
 
 def test_missing_and_empty_errors_look_different(page):
-    missing, empty = (get_text(open_letter(page, create_letter(error=text)), ".letter-headline") for text in (None, ""))
+    missing, empty = (
+        get_text(open_letter(page, create_letter(error=text)), "#state .error-message") for text in (None, "")
+    )
 
     assert missing != empty
 
@@ -91,7 +93,7 @@ def test_last_reported_error_is_shown_for_a_lost_worker(page):
 def test_sections_without_content_are_omitted(page):
     cards = select(open_letter(page, create_letter(stream_id=uuid4())), ".section")
 
-    assert [card["id"] for card in cards] == ["payload", "replay", "notes", "details", "timeline"]
+    assert [card["id"] for card in cards] == ["notes", "payload", "timeline", "replay", "details"]
 
 
 def test_payload_is_highlighted_json(page):

@@ -244,9 +244,27 @@ def test_identical_attempts_are_collapsed(page):
 
     response = open_letter(page, letter)
 
-    assert [len(select(event, ".attempts p")) for event in select(response, ".timeline > li")] == [0, 3, 2]
+    assert [len(select(event, ".attempts p")) for event in select(response, ".timeline > li")] == [3, 2]
     text = get_text(response, "main").replace(get_text(response, "#markdown"), "")
     assert text.count("KeyError: sku") == text.count("OSError: disk") == 1
+
+
+def test_failure_is_not_merged_with_attempts_that_had_another_error(page):
+    letter = create_letter(dead_lettered_at=timezone.now(), error="KeyError: sku")
+    log_attempts(letter, ["OSError: disk"] * 2, ending_at=letter.dead_lettered_at)
+
+    assert [event.kind for event in open_letter(page, letter).context["timeline"].events] == [
+        "dead-lettered",
+        "failure",
+    ]
+
+
+@pytest.mark.parametrize(("outcome", "is_shown"), [("failed_again", True), ("timed_out", False)])
+def test_status_says_that_the_last_recovery_failed(page, outcome, is_shown):
+    letter = create_letter(occurrence_count=2)
+    Occurrence.objects.filter(number=1).update(recovery_sent_at=NOON, outcome=outcome, recovery_ended_at=NOON)
+
+    assert bool(select(open_letter(page, letter), ".status [data-failed-again]")) == is_shown
 
 
 def test_timeline_pages_contain_every_attempt_once(page):

@@ -50,7 +50,7 @@ def test_pages_cover_each_letter_once_despite_equal_times_and_new_arrivals(page)
 
 
 def test_empty_result_offers_a_wider_search(page):
-    assert not get_links(page.get("/letters/"), ".empty-state a")
+    assert get_links(page.get("/letters/"), ".empty-state a") == ["/sources/"]
     create_letter(status=RecoveryStatus.HELD)
 
     links = get_links(page.get("/letters/?status=open&q=order"), ".empty-state a")
@@ -70,12 +70,12 @@ def test_row_summarises_the_letter(page):
 
     row = select_one(page.get("/letters/"), "tbody tr")
 
-    assert get_text(row, ".letter-error") == "CardDeclined: " + "x" * 200
-    assert get_links(row, ".letter-error") == [f"{letter.get_absolute_url()}?in=status%3Dopen"]
+    assert get_text(row, ".cell-title") == "CardDeclined: " + "x" * 200
+    assert get_links(row, ".cell-title") == [f"{letter.get_absolute_url()}?in=status%3Dopen"]
     assert get_text(row, ".letter-subject") == "order 42 +2"
-    assert "topic/eu" in get_text(row, ".letter-details")
+    assert "topic/eu" in get_text(row, ".cell-main .cell-detail")
     assert "vera" in get_text(row, ".letter-status")
-    assert select(row, ".letter-repeated")
+    assert select(row, ".cell-main .chip")
 
 
 @pytest.mark.parametrize(
@@ -92,13 +92,13 @@ def test_unclassified_reason_falls_back_to_the_cause(page, reason, cause, label)
 def test_row_without_an_error_still_has_a_link(page, error):
     create_letter(error=error)
 
-    assert get_text(page.get("/letters/"), "a.letter-error")
+    assert get_text(page.get("/letters/"), "a.cell-title")
 
 
 def test_row_shows_a_decision_that_waits_for_the_recovery(page):
     create_letter(status=RecoveryStatus.RECOVERING, operator_disposition=Disposition.HOLD_INDEFINITELY)
 
-    assert "Hold" in get_text(page.get("/letters/?status="), ".letter-note")
+    assert "Hold" in get_text(page.get("/letters/?status="), ".letter-status .cell-detail")
 
 
 def test_secrets_in_errors_are_masked(page):

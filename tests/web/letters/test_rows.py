@@ -100,7 +100,7 @@ def test_updated_row_keeps_the_lists_filter_in_its_link(page):
 
     response = submit(page, create_letter(), "hold", headers=headers)
 
-    assert get_links(response, ".letter-error")[0].endswith("?in=owner%3Dann")
+    assert get_links(response, ".cell-title")[0].endswith("?in=owner%3Dann")
 
 
 def test_unknown_action_returns_400(page):

@@ -127,7 +127,7 @@ def test_view_with_an_outdated_filter_can_be_repaired(page):
 
 
 def test_name_is_escaped(page):
-    assert "<b>x</b>" in get_text(page.get(save(page, name="<b>x</b>").url), "h1")
+    assert "<b>x</b>" in get_text(page.get(save(page, name="<b>x</b>").url), "#views summary")
 
 
 def test_only_actual_changes_are_audited(page):

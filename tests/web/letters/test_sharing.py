@@ -29,7 +29,7 @@ def create_with_headers(headers):
 
 
 def get_urls(page, letter):
-    return get_links(page.get(letter.get_absolute_url()), "#sharing a")
+    return get_links(page.get(letter.get_absolute_url()), "#log-links a")
 
 
 def get_markdown(response):

@@ -37,7 +37,7 @@ def test_list_and_filter_agree_on_the_reason_of_each_source(page):
 def test_letter_page_uses_the_reason_of_its_source(page):
     text = get_text(page.get(import_letter("time_limit_exceeded").get_absolute_url()), "main")
 
-    assert text.count("Time limit exceeded") == 3  # The header, the details and the timeline.
+    assert text.count("Time limit exceeded") == 2  # The details and the timeline.
     assert "Lease expired" not in text
 
 

@@ -330,7 +330,7 @@ def test_refused_redelivery_shows_the_reason_and_keeps_the_original_error(page, 
 
     assert DeadLetter.objects.get().hold_reason == ("refused" if error is Terminal else None)
     assert "message too large" in get_text(response, "[data-refusal]")
-    assert "no such order" in get_text(response, ".letter-headline")
+    assert "no such order" in get_text(response, "#state .error-message")
     assert not select(response, "[data-letter-warning]")
 
 

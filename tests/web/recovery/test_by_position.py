@@ -77,7 +77,7 @@ def test_choice_is_audited_and_applies_once(client, worker, operator, interface,
     run = RecoveryRun.objects.get(pk=services.prepare(user=operator, scope=Letters(ids=[letter.pk])))
 
     if interface == "letter page":
-        assert select(client.get(letter.get_absolute_url()), f".letter-toolbar [name={choice}]")
+        assert select(client.get(letter.get_absolute_url()), f"#state [name={choice}]")
         data = get_form_data(client.get(letter.get_absolute_url()), f"form:has([name={choice}])")
         client.post(get_url("letter_recover", letter), data | {choice: "on"})
     elif interface == "letter api":

@@ -398,7 +398,7 @@ def test_a_closed_duplicate_links_to_the_letter_that_ran_until_it_is_reopened(pa
     assert item_counts(run_id) == {"recovered": 1, "skipped": 1}
     assert OperatorAction.objects.get(action="close_duplicate").dead_letter_id == older.pk
     response = page.get(older.get_absolute_url())
-    assert select(response, f'.letter-state a[href="{newest.get_absolute_url()}"]')
+    assert select(response, f'#state .status a[href="{newest.get_absolute_url()}"]')
     assert older.origin["call"] not in response.text
     change_letter(dead_letter_id=older.pk, user=operator, action="reopen")
     older.refresh_from_db()

@@ -44,7 +44,7 @@ def get_notes(response):
 
 
 @pytest.mark.parametrize("target", TARGETS)
-def test_note_is_shown_above_the_button(page, target):
+def test_note_is_shown_on_each_page_that_recovers(page, target):
     letter = create_customer_letter()
     add_note(letter, target)
     add_note(create_customer_letter(2), target, "Unrelated.")
@@ -57,8 +57,9 @@ def test_note_is_shown_above_the_button(page, target):
     for url, action in buttons.items():
         response = page.get(url)
         assert get_notes(response) == ["Do not recover."]
-        assert select_one(response, ".related-notes").find_next("form", action=action)
-    assert "Do not recover." in get_text(page.get("/subject/?type=customer&id=1"), ".notes")
+        assert select(response, f"form[action='{action}']")
+    assert select_one(page.get(run.get_absolute_url()), "ol.notes").find_next("form", action=action)
+    assert "Do not recover." in get_text(page.get("/subject/?type=customer&id=1"), "#timeline")
 
 
 def test_newer_notes_do_not_hide_the_note_of_another_target(page, monkeypatch):
@@ -189,6 +190,36 @@ def test_adding_a_note_acknowledges_no_other_note(page, has_unread_note, status)
     data |= {field["name"]: field["value"] for field in select(response, "input[hx-swap-oob]")}
 
     assert page.post(url, data).status_code == status
+
+
+@pytest.mark.parametrize("text", ["Fixed.", " "], ids=["saved", "rejected"])
+def test_related_notes_stay_on_the_page_after_a_note_is_submitted(page, text):
+    letter = create_customer_letter()
+    add_note(letter, "group")
+
+    response = page.post(get_url("letter_add_note", letter.pk), {"text": text}, headers=HTMX)
+
+    assert "Do not recover." in get_notes(response)
+
+
+def test_poll_of_a_letter_shows_the_note_that_its_form_acknowledges(page):
+    letter = create_customer_letter()
+    poll_url = select_one(page.get(letter.get_absolute_url()), "#state")["hx-get"]
+    add_note(letter, "subject_key")
+
+    response = page.get(poll_url, headers=HTMX)
+
+    assert get_notes(response) == ["Do not recover."]
+    assert select_one(response, "[name=latest_note]")["value"] == str(Note.objects.get().pk)
+
+
+def test_letter_does_not_count_its_own_notes_as_omitted(page, monkeypatch):
+    monkeypatch.setattr("deadletters.triage.letters.queries.notes.MAX_RELATED_NOTES", 2)
+    letter = create_customer_letter()
+    for target in ["group"] * 2 + ["dead_letter"] * 6:
+        add_note(letter, target)
+
+    assert get_text(page.get(letter.get_absolute_url()), ".older-notes > p").endswith(": 1")
 
 
 def test_editor_shows_a_new_note_as_a_conflict_once(admin_client):

@@ -148,7 +148,7 @@ def test_letter_shows_its_sends_and_its_next_time(page, run):
 
     assert get_text(response, "[data-sends]").startswith("Sent 1 of 10 recoveries")
     assert "outages" in get_text(response, "[data-sentence]")
-    assert select(response, "[data-wait=scheduled] time")[0]["datetime"] == letter.next_recovery_at.isoformat()
+    assert select(response, "[data-wait=scheduled] small time")[0]["datetime"] == letter.next_recovery_at.isoformat()
 
 
 def test_letter_at_a_closed_gate_leads_to_its_run(page, run):

@@ -20,7 +20,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from deadletters.audit.descriptions import describe
-from deadletters.base.labels import get_label, get_reason_title
+from deadletters.base.labels import get_label, get_reason_title, short_build
 from deadletters.contents.errors.error_lines import mask_error_line
 from deadletters.contents.payloads.secrets import load_message_secrets
 from deadletters.models import (
@@ -147,8 +147,25 @@ def for_letter(letter: DeadLetter, before: datetime | None = None, *, with_error
     # The page ends at the time of its last event, and includes every other event that has that time.
     older_than = events[PAGE_SIZE - 1].at if len(events) > PAGE_SIZE else None
     page = _collapse_attempts(event for event in events if older_than is None or event.at >= older_than)
-    page = list(_hide_repeated_errors(page, letter.error_text or ""))
+    page = list(_hide_repeated_errors(_merge_last_attempts(page), letter.error_text or ""))
     return Timeline(events=page, truncated=older_than is not None, older_than=older_than)
+
+
+def _merge_last_attempts(events: Iterable[Event]) -> list[Event]:
+    """Merge each failure of a letter with the attempts directly before it, if those had the same error.
+
+    "Failed after 2 attempts" and "Failed 2 times" then become one event.
+    """
+    merged: list[Event] = []
+    for event in events:
+        failure = merged[-1] if merged else None
+        is_bare_failure = failure is not None and failure.kind == "dead-lettered" and not failure.attempts
+        is_failed_attempt = event.kind in ("failure", "terminal")
+        if failure and is_bare_failure and is_failed_attempt and mask_error_line(event.text) == failure.text:
+            merged[-1] = replace(failure, attempts=event.attempts)
+        else:
+            merged.append(event)
+    return merged
 
 
 def _hide_repeated_errors(events: Iterable[Event], current_error: str) -> Iterator[Event]:
@@ -231,7 +248,7 @@ def _collapse_attempts(events: Iterable[Event]) -> list[Event]:
                 _("attempts %(first)s–%(last)s") % {"first": min(numbers), "last": max(numbers)},
             ]
             if build := attempts[0].generation:
-                parts.append(_("build %(build)s") % {"build": build})
+                parts.append(_("build %(build)s") % {"build": short_build(build)})
             newest = replace(newest, title=" · ".join(parts), attempts=attempts)
         collapsed.append(newest)
     return collapsed
@@ -247,7 +264,7 @@ def _build_attempt_event(entry: DeliveryLogEntry, secrets: Secrets) -> Event:
     attempt = _("attempt %(attempt)s after recovery %(recovery)s") if entry.cycle > 1 else _("attempt %(attempt)s")
     parts = [outcome, attempt % {"attempt": entry.attempt, "recovery": entry.cycle - 1}]
     if entry.generation:
-        parts.append(_("build %(build)s") % {"build": entry.generation})
+        parts.append(_("build %(build)s") % {"build": short_build(entry.generation)})
     error = secrets.hide(entry.failure_message or "")
     return Event(at=ended_at, kind=entry.outcome, title=" · ".join(parts), text=error, attempts=[entry])
 
@@ -264,7 +281,7 @@ def _build_occurrence_events(letter: DeadLetter, occurrence: Occurrence, run_id:
     if occurrence.source_reason:
         title += " · " + get_reason_title(occurrence.source_reason)
     if occurrence.generation:
-        title += " · " + _("build %(build)s") % {"build": occurrence.generation}
+        title += " · " + _("build %(build)s") % {"build": short_build(occurrence.generation)}
     yield Event(at=occurrence.dead_lettered_at, kind="dead-lettered", title=title, text=error_line)
 
     outcome = occurrence.outcome
