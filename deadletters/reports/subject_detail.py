@@ -1,7 +1,8 @@
 """Queries for the page of one subject, such as an order or a customer.
 
 The page shows a summary of the subject's errors (`get_summary`) and one page of its letters (`get_letter_page`). For
-the letters on that page, it also shows their streams (`get_streams`) and their history (`get_timeline`).
+the letters on that page, it also shows their streams (`get_streams`), their history (`get_history`) and what
+happens next (`get_next_step`).
 
 A *stream* is a sequence of queued messages that are processed in order. A dead letter can block its stream.
 """
@@ -10,6 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from operator import attrgetter
 from typing import Any
 from uuid import UUID
 
@@ -26,9 +28,11 @@ from deadletters.contents.errors.error_lines import mask_error_line
 from deadletters.contents.payloads.letters import SMALL_BYTES, select_stored_size
 from deadletters.contents.payloads.page_errors import ERROR_START, hide_in_letter_errors
 from deadletters.contents.subjects.queries import count_by_subject, get_subject_key
+from deadletters.lifecycle.policies.decisions import LetterDecision, decide
 from deadletters.models import (
     DeadLetter,
     DeadLetterSubject,
+    DecisionKind,
     GroupFingerprint,
     Note,
     Occurrence,
@@ -37,10 +41,13 @@ from deadletters.models import (
     RecoveryStatus,
 )
 from deadletters.models.letters import EARLIEST_TIME
+from deadletters.triage.groups.queries.counts import count_similar_letters
+from deadletters.triage.letters.queries.attempts import Attempts, count_failed_attempts
 from deadletters.triage.letters.queries.detail import get_stream_name
 from deadletters.triage.letters.queries.listing import get_cursor
 from deadletters.triage.letters.queries.rows import LIST_FIELDS, LetterRow, load_error_lines, with_subjects
-from deadletters.triage.letters.queries.timeline import Event, Timeline
+from deadletters.triage.letters.queries.sentences import describe_waits
+from deadletters.triage.letters.queries.timeline import Event
 from queues.core.sources import Queue
 from queues.masking.text import mask_subject
 from queues.models import Source, Stream
@@ -56,11 +63,17 @@ SUMMARY_LETTERS = 1_000
 MAX_ERRORS = 5
 MAX_RELATED = 12
 MAX_EVENTS = 100
+SHOWN_EVENTS = 8
+FEW_LETTERS = 10
+"""Up to this number of letters, the history shows every letter, and the page needs no table of them."""
 MAX_STREAMS = 20
 WAITING_CAP = 100
 """The messages queued in a stream are counted exactly up to this number."""
 
 SHOWN_ERROR_LENGTH = 400
+
+WAITING_STATUSES = (RecoveryStatus.PENDING, RecoveryStatus.RECOVERING, RecoveryStatus.HELD)
+_KINDS_BY_URGENCY = (DecisionKind.NEEDS_ATTENTION, DecisionKind.SUSPENDED, DecisionKind.AUTOMATIC, DecisionKind.CLOSED)
 
 # The letters that follow the pagination cursor, or all letters if there is no cursor.
 _LETTERS = f"""
@@ -148,6 +161,40 @@ class SubjectSummary:
     sample_size: int
 
 
+@dataclass(frozen=True, kw_only=True)
+class HistoryEvent(Event):
+    """One entry in a subject's history: either a note, or an event of one letter.
+
+    Attributes:
+        label: The unmasked name of the letter, from `_get_letter_labels`.
+        attempt_count: For a failure, the number of attempts that led to it.
+        status: For a letter's latest failure, the current status of the letter.
+    """
+
+    label: str = ""
+    attempt_count: Attempts | None = None
+    status: int | None = None
+    note: Note | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class History:
+    """The events of a subject, newest first. `truncated` is true if there are older events that were not loaded."""
+
+    shown: Sequence[HistoryEvent]
+    folded: Sequence[HistoryEvent]
+    truncated: bool
+
+
+@dataclass(frozen=True, kw_only=True)
+class NextStep:
+    """What happens next to one letter. `sentence` is the masked explanation of `wait`."""
+
+    letter: DeadLetter
+    wait: LetterDecision
+    sentence: str
+
+
 def get_summary(subject_type: str, subject_id: str) -> SubjectSummary:
     """Summarize a subject's letters by error, by source and by their other subjects."""
     key = get_subject_key(subject_type, subject_id)
@@ -177,7 +224,8 @@ def get_summary(subject_type: str, subject_id: str) -> SubjectSummary:
         .exclude(subject_key=key)
         .values("subject_key")
         .annotate(subject_type=Min("type"), subject_id=Min("id"), letters=Count("dead_letter_id", distinct=True))
-        .order_by("-letters", "subject_type", "subject_key")
+        .annotate(first_position=Min("position"))
+        .order_by("-letters", "first_position", "subject_type", "subject_key")
     )
     return SubjectSummary(
         errors=_describe_top_errors(by_error),
@@ -212,7 +260,8 @@ def _describe_top_errors(by_error: Mapping[object, Sequence[Any]]) -> list[Subje
         open_counts[error] = sum(letter.recovery_status == RecoveryStatus.PENDING for letter in letters)
     ranked = sorted(by_error, key=lambda error: (-open_counts[error], -len(by_error[error])))
     latest_ids = {error: by_error[error][0].pk for error in ranked[:MAX_ERRORS]}
-    latest_letters: Any = DeadLetter.objects.only("message_type", "dead_lettered_at").in_bulk(list(latest_ids.values()))
+    fields = ("message_type", "dead_lettered_at", "error_fingerprint", "error_fingerprint_version")
+    latest_letters: Any = DeadLetter.objects.only(*fields).in_bulk(list(latest_ids.values()))
     load_error_lines(latest_letters.values())
 
     errors = []
@@ -304,18 +353,17 @@ def _get_stream_names(rows: Sequence[LetterRow]) -> dict[UUID | None, str | None
     return {letter.stream_id: get_stream_name(letter) for letter in named_letters}
 
 
-def get_timeline(rows: Sequence[LetterRow], notes: Sequence[Note]) -> Timeline:
-    """Return the history of a subject's letters: their failures, recoveries, notes and operator actions.
+def get_history(rows: Sequence[LetterRow], notes: Sequence[Note]) -> History:
+    """Return the failures, recoveries and operator actions of a subject's letters, merged with `notes`.
 
-    `notes` are the notes on the subject itself, which are merged in. Only the latest `MAX_EVENTS` events are returned,
-    oldest first.
+    The history has every note, and the latest `MAX_EVENTS` of the other events.
     """
+    letters = {row.letter.pk: row.letter for row in rows}
     labels = _get_letter_labels(rows)
-    events = [Event(at=note.written_at, kind="note", title=_("Note"), text=note.text, by=note.author) for note in notes]
+    events = []
 
-    def add(letter_id: Any, at: datetime, kind: str, summary: str, *, text: str = "", by: str = "") -> None:
-        title = f"{capfirst(summary)} · {labels[letter_id]}"
-        events.append(Event(at=at, kind=kind, title=title, text=text, by=by, letter=letter_id))
+    def add(letter_id: Any, at: datetime, kind: str, title: str, **fields: Any) -> None:
+        events.append(HistoryEvent(at=at, kind=kind, title=title, letter=letter_id, label=labels[letter_id], **fields))
 
     occurrences = (
         Occurrence.objects.filter(dead_letter__in=labels)
@@ -325,29 +373,83 @@ def get_timeline(rows: Sequence[LetterRow], notes: Sequence[Note]) -> Timeline:
     )[: MAX_EVENTS + 1]
     # An occurrence is one failure of a letter. `rows` already have each letter's latest error, so only the errors of
     # earlier occurrences are loaded. The `number` of a letter's latest occurrence equals its `occurrence_count`.
-    latest_errors = {(row.letter.pk, row.letter.occurrence_count): row.letter.error_line for row in rows}
-    earlier = [row for row in occurrences if (row.dead_letter_id, row.number) not in latest_errors]
+    earlier = [row for row in occurrences if row.number != letters[row.dead_letter_id].occurrence_count]
     earlier_errors = _get_error_lines(earlier)
     for occurrence in occurrences:
-        letter_id = occurrence.dead_letter_id
-        summary = _("failed again") if occurrence.number > 1 else _("failed")
-        error = earlier_errors.get(occurrence.pk, latest_errors.get((letter_id, occurrence.number)))
-        add(letter_id, occurrence.dead_lettered_at, "dead-lettered", summary, text=error or "")
-        if occurrence.recovery_sent_at:
-            add(letter_id, occurrence.recovery_sent_at, "sent", _("recovery sent"), by=occurrence.recovery_actor or "")
+        letter = letters[occurrence.dead_letter_id]
+        add(
+            letter.pk,
+            occurrence.dead_lettered_at,
+            "dead-lettered",
+            _("Failed again") if occurrence.number > 1 else _("Failed"),
+            text=earlier_errors.get(occurrence.pk, letter.error_line) or "",
+            attempt_count=count_failed_attempts(letter, occurrence),
+            status=None if occurrence.pk in earlier_errors else letter.recovery_status,
+        )
+        sender = occurrence.recovery_actor or ""
         if occurrence.recovery_ended_at and occurrence.outcome == RecoveryOutcome.RECOVERED:
-            add(letter_id, occurrence.recovery_ended_at, "recovered", _("recovered"))
+            add(letter.pk, occurrence.recovery_ended_at, "recovered", _("Recovered"), by=sender)
+        elif occurrence.recovery_sent_at:
+            add(letter.pk, occurrence.recovery_sent_at, "sent", _("Recovery sent"), by=sender)
 
-    for note in Note.objects.filter(dead_letter__in=labels).order_by("-written_at", "-id")[: MAX_EVENTS + 1]:
-        add(note.dead_letter_id, note.written_at, "note", _("note"), text=note.text, by=note.author)
-
-    # Skip the audit entries for notes and recoveries, because their events were added above.
+    # Skip the audit entries for notes and recoveries, because those have their own events.
     actions = OperatorAction.objects.filter(dead_letter_id__in=labels).exclude(action__in=["note", "recover"])
     for action in actions.order_by("-at", "-id")[: MAX_EVENTS + 1]:
-        add(action.dead_letter_id, action.at, "action", describe(action), text=action.reason, by=action.actor)
+        add(action.dead_letter_id, action.at, "action", capfirst(describe(action)), text=action.reason, by=action.actor)
 
-    events.sort(key=lambda event: event.at)
-    return Timeline(events=events[-MAX_EVENTS:], truncated=len(events) > MAX_EVENTS)
+    events.sort(key=attrgetter("at"), reverse=True)
+    note_events = [HistoryEvent(at=note.written_at, kind="note", title=_("Note"), note=note) for note in notes]
+    merged = sorted([*events[:MAX_EVENTS], *note_events], key=attrgetter("at"), reverse=True)
+    shown, folded = _fold(merged, keeps_letters=len(rows) <= FEW_LETTERS)
+    return History(shown=shown, folded=folded, truncated=len(events) > MAX_EVENTS)
+
+
+def _fold(events: Sequence[HistoryEvent], *, keeps_letters: bool) -> tuple[list[HistoryEvent], list[HistoryEvent]]:
+    """Split events, which are newest first, into those that the page shows and those that it folds away.
+
+    The page shows the first `SHOWN_EVENTS`. It also shows the newest note of each group, subject and letter, which may
+    warn against a recovery. With `keeps_letters`, it also shows the latest failure of each letter.
+    """
+    shown, folded = [], []
+    noted_targets = set()
+    for index, event in enumerate(events):
+        is_kept = keeps_letters and event.status is not None
+        if event.note:
+            target = (event.note.group_id, event.note.subject_key, event.note.dead_letter_id)
+            is_kept = target not in noted_targets
+            noted_targets.add(target)
+        if is_kept or index < SHOWN_EVENTS:
+            shown.append(event)
+        else:
+            folded.append(event)
+    return shown, folded
+
+
+def get_next_step(rows: Sequence[LetterRow], waiting_count: int, *, now: datetime) -> NextStep | None:
+    """Return what happens next to the most urgent of a subject's letters.
+
+    Only the first `FEW_LETTERS` waiting letters in `rows` are checked. `waiting_count` is the number of all the
+    subject's letters in `WAITING_STATUSES`. The result is None if no letter waits, or if a letter that was not checked
+    could be more urgent.
+    """
+    waiting = [row.letter for row in rows if row.letter.recovery_status in WAITING_STATUSES][:FEW_LETTERS]
+    decisions = decide([letter.pk for letter in waiting], now=now)
+    waiting = [letter for letter in waiting if letter.pk in decisions]  # A letter may have just been recovered.
+    if not waiting:
+        return None
+    letter = min(waiting, key=lambda letter: _KINDS_BY_URGENCY.index(decisions[letter.pk].kind))
+    wait = decisions[letter.pk]
+    if len(waiting) < waiting_count and not wait.needs_attention:
+        return None
+    return NextStep(letter=letter, wait=wait, sentence=describe_waits([wait])[letter.pk])
+
+
+def count_same_error(summary: SubjectSummary) -> int:
+    """Count the letters outside a subject that have its error. Return 0 unless it has few letters and one error."""
+    if len(summary.errors) != 1 or summary.sample_size > FEW_LETTERS:
+        return 0
+    error = summary.errors[0]
+    return max(count_similar_letters(error.latest) + 1 - error.total, 0)
 
 
 def _get_error_lines(occurrences: Sequence[Any]) -> dict[Any, str]:

@@ -48,7 +48,7 @@ def test_task_gets_a_subject_and_is_debugged_tested_fixed_and_recovered(host, ho
     page.get_by_label("Subject type").fill("order")
     page.get_by_role("button", name="Create rule").click()
     page.get_by_role("link", name="order 42", exact=True).click()
-    expect(page.locator(f".subject-letters a[href^='{letter_url}']")).to_be_visible()
+    expect(page.locator(f"#timeline a[href^='{letter_url}']")).to_be_visible()
 
     page.goto(letter_url)
     page.get_by_text("Replay locally").click()

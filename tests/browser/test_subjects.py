@@ -27,8 +27,8 @@ def test_order_is_found_annotated_and_recovered(open_page, script):
     page.get_by_role("searchbox").fill(f"order {ORDER_ID}")
     page.get_by_role("button", name="Search").click()
     expect(page.get_by_role("heading", level=1)).to_have_text(f"order {ORDER_ID}")
-    expect(page.locator("[data-row]")).to_have_count(3)
-    expect(page.locator("#related li")).to_have_count(3)
+    expect(page.locator(".event-dead-lettered")).to_have_count(3)
+    expect(page.locator("#subject-header .subject")).to_have_count(3)
 
     page.get_by_label("New note").fill("refunded")
     page.get_by_role("button", name="Add note").click()

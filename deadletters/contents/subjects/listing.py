@@ -17,7 +17,7 @@ from deadletters.base.digests import get_sort_salt
 from deadletters.base.filters import STATUSES, CountCursor, Cursor, CursorPage, SubjectFilter
 from deadletters.contents.payloads.letters import get_view_version
 from deadletters.contents.subjects.queries import count_by_subject, list_queued_types
-from deadletters.models import DeadLetter, Note, RecoveryStatus, SubjectCount, SubjectDelta
+from deadletters.models import DeadLetter, Note, SubjectCount, SubjectDelta
 from queues.db import Row, fetch_all, fetch_distinct
 from queues.masking.text import mask_subject, mask_text
 
@@ -26,6 +26,8 @@ SCAN_LIMIT = 20_000
 TYPE_PREFIX = 100
 """How many leading characters of a subject's type are indexed. Queries compare this prefix to use the index."""
 MAX_TYPES = 50
+MAX_COUNTED = 1_000
+"""The subjects of one type are counted exactly up to this number."""
 
 # Matches "order", "order 1042", "order:1042" and "order #1042".
 _TYPE_AND_ID = re.compile(r"(?P<type>[^\s:#]+)(?:[\s:#]+(?P<id>.*))?", re.DOTALL)
@@ -78,18 +80,6 @@ class SubjectRow:
     latest: DeadLetter | None = None
     is_exact: bool = False
     is_queued: bool = False
-
-    @property
-    def open(self) -> int:
-        return self.by_status.get(RecoveryStatus.PENDING, 0)
-
-    @property
-    def held(self) -> int:
-        return self.by_status.get(RecoveryStatus.HELD, 0)
-
-    @property
-    def recovered(self) -> int:
-        return self.by_status.get(RecoveryStatus.RECOVERED, 0)
 
     @property
     def total(self) -> int:
@@ -159,6 +149,22 @@ def _fetch_page(filters: SubjectFilter) -> tuple[Sequence[Row], CountCursor | Cu
 def list_filter_types() -> list[str]:
     """Return up to `MAX_TYPES` subject types to filter by. Types that would be truncated or masked are left out."""
     return [name for name in _list_types() if 0 < len(name) < TYPE_PREFIX and mask_text(name) == name]
+
+
+def count_by_type(types: Sequence[str], status: str) -> dict[str, int]:
+    """Count the subjects of each type that have letters in `status`, such as "open", up to `MAX_COUNTED` + 1.
+
+    `types` come from `list_filter_types`, so each is shorter than the indexed prefix.
+    """
+    # The ordering makes PostgreSQL use the index. Otherwise it may expect early matches, and scan the table.
+    sql = f"""
+        SELECT name, (SELECT count(*) FROM (
+               SELECT FROM deadletters_subject_counts
+                WHERE left(type, {TYPE_PREFIX}) = name AND recovery_status = %s AND n > 0
+                ORDER BY n DESC LIMIT %s) subjects) AS total
+          FROM unnest(%s::text[]) name
+    """  # noqa: S608 - built from constants
+    return {row.name: row.total for row in fetch_all(sql, [STATUSES[status], MAX_COUNTED + 1, list(types)])}
 
 
 def _list_types() -> list[str]:

@@ -75,8 +75,14 @@ def get_page_context(
     page = subject_detail.get_letter_page(subject_type, subject_id, after, total=total)
     letter_ids = [row.letter.pk for row in page.rows]
     filters = _get_letter_filter(subject_type, subject_id)
-    notes_context = get_notes_context(request, subject_type, subject_id)
-    subject_key = notes_context["note_key"]
+    subject_key = get_subject_key(subject_type, subject_id)
+    refusal = explain_subject_refusal(request.user, subject_type, subject_id)
+    now = timezone.now()
+
+    related_notes = get_related_notes(letter_ids, ~Q(subject_key=subject_key))
+    history = subject_detail.get_history(page.rows, [*get_notes(subject_key=subject_key), *related_notes])
+    summary = subject_detail.get_summary(subject_type, subject_id)
+    waiting_count = sum(by_status.get(status, 0) for status in subject_detail.WAITING_STATUSES)
 
     subject_url = build_subject_url("subject_detail", subject_type, subject_id)
     poll_url = subject_url
@@ -93,7 +99,7 @@ def get_page_context(
     recovering_count = triage_counts.get(RecoveryStatus.RECOVERING, 0)
 
     return {
-        **notes_context,
+        "now": now,
         "subject_type": subject_type,
         "subject_id": subject_id,
         "subject_url": subject_url,
@@ -105,30 +111,23 @@ def get_page_context(
         "open_count": open_count,  # Only the open letters that the user may triage.
         "cancel_count": open_count + recovering_count,  # For actions that also cancel recoveries, such as Hold.
         "recoverable": counts.sum_statuses(recover_counts).recoverable,
-        "summary": subject_detail.get_summary(subject_type, subject_id),
+        "waiting_count": waiting_count,
+        "next_step": subject_detail.get_next_step(page.rows, waiting_count, now=now),
+        "summary": summary,
+        "same_error_count": subject_detail.count_same_error(summary),
         "page": page,
+        "shows_table": total > subject_detail.FEW_LETTERS or total > len(page.rows) or history.truncated,
         "queued": load_section("queued messages", lambda: _list_queued(subject_type, subject_id)),
-        # Other notes that concern the listed letters. The subject's own notes are already in `notes_context`.
-        "related_notes": get_related_notes(letter_ids, ~Q(subject_key=subject_key)),
-        "timeline": subject_detail.get_timeline(page.rows, notes_context["notes"]),
+        "history": history,
+        "omitted_note_count": getattr(related_notes[0], "total", 0) - len(related_notes) if related_notes else 0,
         "streams": subject_detail.get_streams(page.rows),
         "filters": filters,
-    }
-
-
-def get_notes_context(request: HttpRequest, subject_type: str, subject_id: str) -> dict[str, Any]:
-    """Return the context of `components/notes.html`."""
-    subject_key = get_subject_key(subject_type, subject_id)
-    refusal = explain_subject_refusal(request.user, subject_type, subject_id)
-    return {
-        # The reason why the user may not add a note, or "" if they may.
+        # The form that adds a note. `refusal` is the reason why the user may not add one, or "" if they may.
         "refusal": refusal,
-        "notes": get_notes(subject_key=subject_key),
         "note_url": build_subject_url("subject_add_note", subject_type, subject_id),
         "note_key": subject_key,
         "max_note": services.MAX_NOTE,
         "can_triage": request.user.has_perm(permissions.TRIAGE) and not refusal,
-        "now": timezone.now(),
     }
 
 

@@ -1,17 +1,14 @@
 """The list of all subjects: the orders, customers and other entities that letters are about."""
 
-from collections.abc import Iterable
 from dataclasses import replace
 
 from django import forms
 from django.http import HttpRequest, HttpResponse
 from django.utils import timezone
-from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
 from deadletters.base import permissions
 from deadletters.base.filters import SubjectFilter
-from deadletters.base.labels import display_name
 from deadletters.contents.subjects import fields as subject_fields
 from deadletters.contents.subjects import listing as subjects
 from deadletters.contents.subjects import scan
@@ -37,17 +34,19 @@ def _get_poll_state(_request: HttpRequest) -> object:
 @skip_unchanged(_get_poll_state)
 def subject_list(request: HttpRequest) -> HttpResponse:
     """List the subjects. If there are none at all, suggest message fields from which a rule could extract them."""
-    context = bind_filter_form(request, SubjectFilter)
-    subject_types = subjects.list_filter_types()
-
+    context = bind_filter_form(request, SubjectFilter, "type")
     fields = context["filter_form"].fields
-    type_choices = _get_type_choices(subject_types, selected_type=request.GET.get("type", ""))
-    fields["type"].widget = forms.Select(choices=type_choices)
     for name in ("status", "sort"):  # These fields have a default instead of "Any".
         fields[name].widget = forms.Select(choices=fields[name].choices)
 
     filters = context.get("filters")
     if filters:
+        subject_types = subjects.list_filter_types()
+        type_counts = subjects.count_by_type(subject_types, filters.status)
+        if filters.type:  # The selected type has a tab even if no subject has that type.
+            type_counts.setdefault(filters.type, 0)
+        context["type_counts"] = sorted(type_counts.items(), key=lambda pair: (-pair[1], pair[0]))
+        context["max_counted"] = subjects.MAX_COUNTED
         page = subjects.get_page(filters)
         unseen_count = _count_unseen()
         has_subjects = bool(subject_types or page.rows)
@@ -60,16 +59,8 @@ def subject_list(request: HttpRequest) -> HttpResponse:
             context["suggestions"] = subject_fields.suggest_fields()
 
     if wants_fragment(request):
-        return render_list(request, "deadletters/subjects/_results.html", context)
+        return render_list(request, "deadletters/subjects/_refresh.html", context)
     return render_list(request, "deadletters/subjects/list.html", context)
-
-
-def _get_type_choices(subject_types: Iterable[str], selected_type: str) -> list[tuple[str, str]]:
-    """Return the choices of the type filter. They include `selected_type` even if no subject has that type."""
-    names = {*subject_types, selected_type}
-    names.discard("")
-    choices = [(name, display_name(name)) for name in sorted(names)]
-    return [("", _("Any")), *choices]
 
 
 def _count_unseen() -> int:

@@ -14,7 +14,7 @@ from deadletters.triage.letters.services.notes import authorize_subject_note
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.notes import NoteForm, confirm_note_saved
-from deadletters.web.subjects.detail import get_notes_context, get_page_context
+from deadletters.web.subjects.detail import get_page_context
 from deadletters.web.subjects.params import build_subject_url, get_subject_or_404
 
 
@@ -32,19 +32,14 @@ def add_note(request: HttpRequest) -> HttpResponse:
     )
 
     if wants_fragment(request):
-        context = get_notes_context(request, subject_type, subject_id)
-        return confirm_note_saved(render(request, "deadletters/components/notes.html", context))
+        context = get_page_context(request, subject_type, subject_id)
+        return confirm_note_saved(render(request, "deadletters/subjects/_history.html", context))
     messages.success(request, _("Note added."))
     return redirect(build_subject_url("subject_detail", subject_type, subject_id))
 
 
 def _render_rejected_note(request: HttpRequest, subject_type: str, subject_id: str, form: NoteForm) -> HttpResponse:
-    """Show the error and the submitted text, in the notes section for htmx and otherwise on the whole page."""
-    if wants_fragment(request):
-        template = "deadletters/components/notes.html"
-        context = get_notes_context(request, subject_type, subject_id)
-    else:
-        template = "deadletters/subjects/detail.html"
-        context = get_page_context(request, subject_type, subject_id)
-    context |= form.get_error_context()
+    """Show the error and the submitted text, in the history section for htmx and otherwise on the whole page."""
+    template = "deadletters/subjects/_history.html" if wants_fragment(request) else "deadletters/subjects/detail.html"
+    context = get_page_context(request, subject_type, subject_id) | form.get_error_context()
     return render(request, template, context, status=HTTPStatus.UNPROCESSABLE_ENTITY)

@@ -18,7 +18,6 @@ import requests
 from django.conf import settings
 from psycopg.conninfo import make_conninfo
 
-from deadletters.models import RecoveryStatus
 from tests.support.host_project import ROOT, TIMEOUT_SECONDS, HostProject, get_conninfo
 from tests.support.html import get_form_data, get_text, select, select_one
 from tests.support.launcher import get_free_port, wait_until
@@ -204,21 +203,21 @@ def test_tutorial_works_from_startproject_to_its_test(reader):
     browser.submit("#login-form", username=USERNAME, password=PASSWORD)
     browser.submit("form.site-search", q="order 2")
     assert browser.read("h1") == "order 2"
-    assert "KeyError: 'ES'" in browser.read("#story")
+    assert "KeyError: 'ES'" in browser.read("#timeline")
     order_url = browser.page.url
     browser.press("Add note", text="The customer called")
-    assert "The customer called" in browser.read("#note-list")
+    assert "The customer called" in browser.read("#timeline")
 
     def read_status():
         browser.open(order_url)
-        return browser.read("#subject-header .subject-counts")
+        return browser.read("#letter-counts")
 
     recovered_tax = reader.take("Read the recovered tax")  # This applies the fix.
     reader.host.manage("dead_letters", "run-scheduled")
-    assert read_status() == f"{RecoveryStatus.PENDING.label} 1"
+    assert read_status() == "1 open"
     browser.press("Recover 1 letter")
     browser.press("Recover 1 letter")
-    wait_until(lambda: read_status() == f"{RecoveryStatus.RECOVERED.label} 1", "the letter is recovered")
+    wait_until(lambda: read_status() == "1 recovered", "the letter is recovered")
     reader.run(recovered_tax)
 
     reader.follow("Place an order for the warehouse")

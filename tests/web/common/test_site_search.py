@@ -77,7 +77,7 @@ def test_subjects_show_their_latest_error_and_its_age(page):
     response = find(page, "104")
 
     assert get_links(response, "#subjects .latest-error a") == [latest.get_absolute_url()]
-    assert select(response, "#subjects .latest-error time")
+    assert select(response, "#subjects .cell-time time")
 
 
 def test_a_guess_at_a_secret_is_not_confirmed(page):

@@ -47,7 +47,7 @@ def get_sentence(response):
 
 def get_rows(response):
     return [
-        [get_text(cell) for cell in select(row, "td:not(.latest-error, [data-label=Held])")]
+        [get_text(cell) for cell in select(row, "td:not(.latest-error, .cell-time)")]
         for row in select(response, "[data-row]")
     ]
 
@@ -86,7 +86,7 @@ def test_figures_of_a_merged_group_lead_to_its_subjects(page):
     (customers_csv,) = get_links(page.get(customers), ".export-menu a")
 
     assert [get_text(link) for link in select(figure, "a")] == ["3 orders", "2 customers"]
-    assert get_rows(page.get(customers)) == [["customer ann", "1", "1", "2"], ["customer bob", "0", "0", "1"]]
+    assert get_rows(page.get(customers)) == [["customer ann", "1 open, 1 recovered"], ["customer bob", "1 held"]]
     assert get_links(page.get(customers), ".latest-error a")[0] == latest.get_absolute_url()
     (ann, bob), _last, is_complete = download(page, customers_csv)
     assert (ann["id"], ann["open"], ann["recovered"], ann["latest_error"]) == ("ann", "1", "1", "KeyError: sku")
@@ -115,7 +115,7 @@ def test_ended_run_shows_who_is_still_affected(page):
 
     assert (get_sentence(still), get_sentence(everyone)) == ("Still affected: 2 customers", "Affected: 4 customers")
     rows = get_rows(page.get(get_links(still, "a")[0]))
-    assert rows == [["customer joe", "1", "1", "2"], ["customer eve", "0", "0", "1"]]
+    assert rows == [["customer joe", "1 open, 1 recovered"], ["customer eve", "1 unconfirmed"]]
 
 
 def test_export_menus_cover_the_subjects_of_their_page(page):

@@ -10,7 +10,15 @@ from django.core.exceptions import PermissionDenied
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
-from deadletters.models import FailureGroup, GroupFingerprint, Note, OperatorAction, RecoveryRun, RecoveryStatus
+from deadletters.models import (
+    Disposition,
+    FailureGroup,
+    GroupFingerprint,
+    Note,
+    OperatorAction,
+    RecoveryRun,
+    RecoveryStatus,
+)
 from deadletters.reports import subject_detail as queries
 from deadletters.triage.groups import rollup
 from deadletters.triage.letters import search, services
@@ -48,6 +56,11 @@ def create_order_letter(*other_subjects, **fields):
     return create_letter(subjects=[("order", "1"), *other_subjects], **fields)
 
 
+def get_events(response):
+    history = response.context["history"]
+    return [*history.shown, *history.folded]
+
+
 def find(page, **params):
     return [(row.type, row.id) for row in page.get("/subjects/", params).context["page"].rows]
 
@@ -71,13 +84,14 @@ def test_counts_include_letters_that_are_not_rolled_up(page):
     rollup.roll_up()
     create_order_letter(status=RecoveryStatus.PERMANENTLY_FAILED)
 
-    links = select(open_subject(page), "header .subject-counts a")
+    links = select(open_subject(page), "#letter-counts a")
 
-    assert [get_text(link) for link in links] == ["Open 2", "Held 1", "Recovered 1", "Given up 1"]
+    assert [get_text(link) for link in links] == ["2 open", "1 held", "1 recovered", "1 given up"]
     assert len(page.get(links[1]["href"]).context["page"].rows) == 1
 
 
-def test_errors_are_summarized_with_open_ones_first(page):
+def test_errors_are_summarized_with_open_ones_first(page, monkeypatch):
+    monkeypatch.setattr(queries, "FEW_LETTERS", 4)
     for _ in range(3):
         create_order_letter(error="OSError: disk", status=RecoveryStatus.RECOVERED)
     create_order_letter(error="KeyError: old", status=RecoveryStatus.RECOVERED)
@@ -125,7 +139,10 @@ def test_related_subjects_are_ranked_by_shared_letters(page):
 
     response = open_subject(page)
 
-    assert [get_text(item) for item in select(response, "#related li")] == ["customer 7 2", f"api_key {MASK} 1"]
+    assert [get_text(item) for item in select(response, "#related li")] == [
+        "customer 7 2 letters",
+        f"api_key {MASK} 1 letter",
+    ]
     assert "hunter2" not in response.text
 
 
@@ -143,14 +160,17 @@ def test_secret_subject_cannot_be_opened_annotated_or_matches(page, subject):
 
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
-def test_note_is_shown_on_its_subject_only(page, headers):
+def test_note_is_shown_on_its_subject_and_as_a_related_note(page, headers):
+    create_letter(subjects=[("order", "3")])
     create_order_letter(("order", "2"))
     url = select_one(open_subject(page), "#notes form")["action"]
 
     response = page.post(url, {"text": "refunded, token=abc123"}, headers=headers, follow=True)
 
     assert get_text(response, "#notes .text") == f"refunded, token={MASK}"
-    assert not select(open_subject(page, "2"), "#notes .text")
+    assert not select(response, ".event-note .subject")
+    assert get_text(open_subject(page, "2"), ".event-note .subject") == "order 1"
+    assert not select(open_subject(page, "3"), "#notes .text")
 
 
 def test_note_is_audited_without_the_subject_id(page):
@@ -199,7 +219,7 @@ def test_pages_cover_all_letters_with_either_query_plan(page, monkeypatch, large
 
     expected = sorted(letters, key=lambda letter: (letter.dead_lettered_at, letter.pk), reverse=True)
     assert [row.letter for response in (first, second) for row in response.context["page"].rows] == expected
-    assert {event.letter for event in second.context["timeline"].events} == {letter.pk for letter in expected[5:]}
+    assert {event.letter for event in get_events(second)} == {letter.pk for letter in expected[5:]}
     assert not select(second, "a[rel=next]")
 
 
@@ -214,11 +234,21 @@ def test_streams_show_their_name_queued_messages_and_blocker(page):
 
     response = open_subject(page)
 
-    assert [[get_text(cell) for cell in select(row, "td")] for row in select(response, "#streams tbody tr")] == [
-        ["order-1 Inbox · Blocked", "2", "3"],
-        ["order-1 Outbox", "1", "0"],
+    assert [get_text(stream) for stream in select(response, "#streams dd")] == [
+        "order-1 Inbox · 2 letters · Blocked · 3 queued",
+        "order-1 Outbox",
     ]
     assert blocker.get_absolute_url() in get_links(response, "#streams a")
+
+
+def test_blocked_stream_is_not_folded_away_with_the_others(page):
+    blocker, *_others = [create_order_letter(stream_id=uuid4()) for _ in range(4)]
+    Stream.objects.create(queue="wh_inbox", stream_id=blocker.stream_id, due_at=NOON, held_by=blocker.pk)
+
+    response = open_subject(page)
+
+    assert "Blocked" in get_text(response, "#streams dd")
+    assert len(select(response, "#all-streams li")) == 4
 
 
 def test_history_combines_the_events_of_all_letters(page, operator):
@@ -230,14 +260,14 @@ def test_history_combines_the_events_of_all_letters(page, operator):
 
     response = open_subject(page)
 
-    events = response.context["timeline"].events
+    events = get_events(response)
     kinds = Counter(event.kind for event in events)
-    assert kinds == {"dead-lettered": 3, "sent": 1, "recovered": 1, "note": 1, "action": 1}
-    assert [event.at for event in events] == sorted(event.at for event in events)
+    assert kinds == {"dead-lettered": 3, "recovered": 1, "note": 1, "action": 1}
+    assert [event.at for event in events] == sorted((event.at for event in events), reverse=True)
     assert "hunter2" not in response.text
 
 
-def test_history_tells_failure_note_and_recovery_in_order(page):
+def test_history_tells_failure_note_and_recovery_newest_first(page):
     letter = create_order_letter(error="OSError: disk full")
     page.post("/subject/notes?type=order&id=1", {"text": "Disk replaced."})
     url = get_url("letter_recover", letter.pk)
@@ -245,7 +275,7 @@ def test_history_tells_failure_note_and_recovery_in_order(page):
 
     events = select(open_subject(page), "#timeline li")
 
-    for event, text in zip(events, ["disk full", "Disk replaced.", "olga"], strict=True):
+    for event, text in zip(events, ["olga", "Disk replaced.", "disk full"], strict=True):
         assert text in get_text(event)
 
 
@@ -262,6 +292,74 @@ def test_poll_renders_the_page_only_after_a_change(page, url):
     assert "disk full" in "".join(get_text(select_one(response, part)) for part in poll["hx-select-oob"].split(","))
 
 
+@pytest.mark.parametrize(("count", "has_table"), [(10, False), (11, True)])
+def test_history_replaces_the_table_of_few_letters(page, count, has_table):
+    letters = [create_order_letter(occurrence_count=2) for _ in range(count)]
+
+    response = open_subject(page)
+
+    assert bool(select(response, "#letters table")) == has_table
+    links = get_links(response, "#letters a.cell-title" if has_table else "#timeline > ol a")
+    assert {link.partition("?")[0] for link in links} == {letter.get_absolute_url() for letter in letters}
+
+
+def test_newer_events_do_not_hide_the_note_of_a_group(page, monkeypatch):
+    monkeypatch.setattr(queries, "SHOWN_EVENTS", 1)
+    monkeypatch.setattr(queries, "MAX_EVENTS", 1)
+    create_order_letter(occurrence_count=3, dead_lettered_at=NOON)
+    rollup.roll_up()
+    for days, text in [(2, "Older."), (1, "Do not recover.")]:
+        written_at = NOON - timedelta(days=days)
+        Note.objects.create(group=FailureGroup.objects.get(), text=text, author="ann", written_at=written_at)
+
+    response = open_subject(page)
+
+    assert get_text(response, "#timeline > ol .text") == "Do not recover."
+    assert get_text(response, "#earlier-events .text") == "Older."
+
+
+def test_status_is_that_of_the_most_urgent_letter(page):
+    letter = create_order_letter(dead_lettered_at=NOON)
+    create_order_letter(status=RecoveryStatus.RECOVERING, dead_lettered_at=NOON + timedelta(hours=1))
+
+    assert get_links(open_subject(page), ".status.open a") == [letter.get_absolute_url()]
+
+
+def test_status_does_not_reassure_while_letters_are_unchecked(page, monkeypatch):
+    monkeypatch.setattr(queries, "FEW_LETTERS", 1)
+    create_order_letter(dead_lettered_at=NOON)
+    create_order_letter(status=RecoveryStatus.RECOVERING, dead_lettered_at=NOON + timedelta(hours=1))
+
+    assert "2 letters are waiting" in get_text(open_subject(page), ".status:not(.recovering)")
+
+
+@pytest.mark.parametrize(
+    ("status", "label"),
+    [
+        (RecoveryStatus.RECOVERED, "Recovered."),
+        (RecoveryStatus.HELD, "Held."),
+        (RecoveryStatus.PERMANENTLY_FAILED, "Given up."),
+        (RecoveryStatus.REDELIVERED, "Unconfirmed."),
+    ],
+)
+def test_subject_is_recovered_only_if_every_letter_is(page, status, label):
+    create_order_letter(status=RecoveryStatus.RECOVERED)
+    create_order_letter(status=status, operator_disposition=Disposition.HOLD_INDEFINITELY)
+
+    response = open_subject(page)
+
+    assert get_text(response, ".status b") == label
+    assert bool(select(response, ".status.recovered")) == (status == RecoveryStatus.RECOVERED)
+
+
+def test_same_error_counts_only_the_letters_outside_the_subject(page):
+    for subject_id in "11234":
+        create_letter(subjects=[("order", subject_id)])
+    rollup.roll_up()
+
+    assert get_text(open_subject(page), "#same-error") == "3 other letters"
+
+
 def test_summary_does_not_repeat_a_single_letter(page):
     create_order_letter()
 
@@ -276,7 +374,7 @@ def test_lists_show_the_latest_error_masked(page):
     for params in ({}, {"type": "order"}):
         response = page.get("/subjects/", params)
         assert get_text(response, ".latest-error a") == f"KeyError: password={MASK}"
-        assert select_one(response, ".latest-error time")["datetime"] == latest.dead_lettered_at.isoformat()
+        assert select_one(response, ".cell-time time")["datetime"] == latest.dead_lettered_at.isoformat()
 
 
 @pytest.mark.parametrize("error", [None, ""])
@@ -311,7 +409,7 @@ def test_hold_asks_to_confirm_the_open_letters(page):
 def test_subject_without_open_letters_has_no_actions(page):
     create_order_letter(status=RecoveryStatus.RECOVERED)
 
-    assert not select(open_subject(page), ".subject-header form")
+    assert not select(open_subject(page), "#subject-header form")
 
 
 def test_list_is_filtered_and_sorted_across_types(page):
@@ -325,7 +423,20 @@ def test_list_is_filtered_and_sorted_across_types(page):
     assert find(page, sort="last_seen") == [("order", "1"), ("customer", "7")]
     assert find(page, type="order") == [("order", "1")]
     assert find(page, status="held") == [("order", "2")]
-    assert [each["value"] for each in select(page.get("/subjects/"), "[name=type] option")] == ["", "customer", "order"]
+
+
+def test_tabs_count_the_subjects_of_each_type(page, monkeypatch):
+    monkeypatch.setattr("deadletters.contents.subjects.listing.MAX_COUNTED", 2)
+    for number in range(4):
+        create_letter(subjects=[("order", str(number)), ("customer", "7")])
+    create_letter(subjects=[("invoice", "1")], status=RecoveryStatus.HELD)
+    rollup.roll_up()
+
+    tabs = select(page.get("/subjects/"), "#types a")
+
+    assert [get_text(tab) for tab in tabs] == ["All", "orders 2+", "customers 1", "invoices"]
+    assert [row.id for row in page.get(tabs[2]["href"]).context["page"].rows] == ["7"]
+    assert get_text(page.get("/subjects/?status=held&type=invoice"), "#types [aria-current]") == "invoices 1"
 
 
 def test_list_leads_to_the_letters_without_a_subject(page):
@@ -449,7 +560,7 @@ def test_empty_list_shows_an_empty_state(page):
 @pytest.mark.parametrize("change_index", [search.update_index, search.clear_index])
 def test_query_count_does_not_grow_with_rows(page, change_index):
     counts = []
-    for number in (1, 30):
+    for number in (2, 30):
         for n in range(number):
             create_letter(subjects=[("order", "1"), (f"kind{n}", "x")], stream_id=uuid4(), error=f"Error{n}: x")
         rollup.roll_up()
