@@ -62,7 +62,7 @@ def show_subject(page: Page) -> Locator:
     page.get_by_role("button", name="Add note").click()
     expect(page.locator("#notes li")).to_have_count(1)
     page.reload()
-    return page.locator(".subject-letters table")
+    return page.locator("#timeline")
 
 
 def show_review(page: Page) -> Locator:
