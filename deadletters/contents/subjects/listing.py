@@ -156,12 +156,13 @@ def count_by_type(types: Sequence[str], status: str) -> dict[str, int]:
 
     `types` come from `list_filter_types`, so each is shorter than the indexed prefix.
     """
-    # The ordering makes PostgreSQL use the index. Otherwise it may expect early matches, and scan the table.
+    # The ordering makes PostgreSQL use the index. The subquery hides the limit from the planner, which underestimates
+    # the subjects of a type, and would read all of them.
     sql = f"""
         SELECT name, (SELECT count(*) FROM (
                SELECT FROM deadletters_subject_counts
                 WHERE left(type, {TYPE_PREFIX}) = name AND recovery_status = %s AND n > 0
-                ORDER BY n DESC LIMIT %s) subjects) AS total
+                ORDER BY n DESC LIMIT (SELECT %s::integer)) subjects) AS total
           FROM unnest(%s::text[]) name
     """  # noqa: S608 - built from constants
     return {row.name: row.total for row in fetch_all(sql, [STATUSES[status], MAX_COUNTED + 1, list(types)])}
