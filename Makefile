@@ -17,7 +17,7 @@
 #   test-kafka       Run the tests that need Java: a real Kafka broker, Spring, Kafka Connect and Kafka Streams.
 #   test-machines    Silence the database, a web server, a worker and the broker in turn, or one with ONLY=name.
 #   test-mutations   Drop random conditions from the SQL, and list those whose removal no test notices.
-#   screenshots      Regenerate the pictures in docs/images from the demo. It needs Chromium.
+#   screenshots      Regenerate the pictures in docs/images from the demo. It needs Chromium and fonts-inter.
 #   system-packages  As root on Debian, install the programs that some tests need, such as Chromium and RabbitMQ.
 #   rabbitmq4        Install RabbitMQ 4 from conda-forge with micromamba. Its tests are skipped without it.
 #   kafka            Fetch Kafka and Spring with Maven. It needs JDK 17 or later. Their tests are skipped without it.

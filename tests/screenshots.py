@@ -17,7 +17,7 @@ from tests.support.programs import require_program
 
 ROOT = Path(__file__).parents[1]
 IMAGES = ROOT / "docs" / "images"
-WIDTH, MARGIN = 1280, 12
+WIDTH, MARGIN, SCALE = 1280, 12, 2
 FLAGS = ["--disable-dev-shm-usage", "--disable-gpu", "--disable-background-networking", "--disable-lcd-text"]
 KEPT_VARIABLES = ("DEADLETTERS_CACHE_DIR", "DEADLETTERS_THIRD_PARTY_SERVERS")
 CARD_DECLINED = "deadletters.standalone.demo.handlers.payments.CardDeclined"
@@ -42,27 +42,28 @@ def open_group(page: Page, error: str) -> None:
 
 def show_overview(page: Page) -> Locator:
     page.goto("/")
-    return page.locator("#overview-groups")
+    return page.locator("#overview-groups [data-row]").nth(5)
 
 
 def show_group(page: Page) -> Locator:
-    open_group(page, "CardDeclined [insufficient_funds]")
-    return page.locator("#trend")
+    open_group(page, "RateExpired")
+    expect(page.locator(".findings li").first).to_be_visible()
+    return page.locator("#error")
 
 
 def show_letter(page: Page) -> Locator:
     open_group(page, "CardDeclined [insufficient_funds]")
     page.get_by_role("link", name="View this letter").click()
-    return page.locator("#error")
+    return page.locator("#payload")
 
 
 def show_subject(page: Page) -> Locator:
     page.goto("/subject/?type=customer&id=dolores-23")
     page.get_by_label("New note").fill("Called the customer, who will send us another card tomorrow.")
     page.get_by_role("button", name="Add note").click()
-    expect(page.locator("#notes li")).to_have_count(1)
+    expect(page.locator("#timeline")).to_contain_text("Called the customer")
     page.reload()
-    return page.locator("#timeline")
+    return page.locator(".frame")
 
 
 def show_review(page: Page) -> Locator:
@@ -161,10 +162,13 @@ def save_picture(page: Page, last: Locator, path: Path) -> None:
 
 def main() -> None:
     program = require_program("chromium-headless-shell", "chromium", package="chromium")
+    if not subprocess.run(["fc-list", "Inter"], capture_output=True, check=True).stdout:
+        sys.exit("The pictures need the font Inter. On Debian, install it with: sudo apt-get install fonts-inter")
     expect.set_options(timeout=60_000)
     with run_demo() as (url, password), sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=program, args=FLAGS)
-        page = browser.new_page(base_url=url, viewport={"width": WIDTH, "height": 1200}, timezone_id="UTC")
+        viewport = {"width": WIDTH, "height": 1200}
+        page = browser.new_page(base_url=url, viewport=viewport, device_scale_factor=SCALE, timezone_id="UTC")
         page.goto("/")
         page.get_by_label("Username").fill(ADMIN_USERNAME)
         page.get_by_label("Password").fill(password)

@@ -330,9 +330,7 @@ def test_page_renders_and_warns_if_the_due_times_cannot_be_read(page):
 def test_empty_lists_of_groups_do_not_claim_health_while_grouping_is_behind(page, disturb):
     def get_empty_states():
         overview = get_text(get_section(page, "groups"), "#needs-attention p")
-        return overview, get_text(
-            page.get("/groups/"), ".empty-state p"
-        )
+        return overview, get_text(page.get("/groups/"), ".empty-state p")
 
     run_scheduled()
     healthy = get_empty_states()
