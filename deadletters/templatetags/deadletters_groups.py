@@ -34,6 +34,12 @@ def sparkline_path(counts: Sequence[int], peak: int = 0) -> str:
 
 
 @register.filter
+def last_bar_path(counts: Sequence[int]) -> str:
+    """Return the part of `sparkline_path` that draws the last count."""
+    return sparkline_path([0] * (len(counts) - 1) + [counts[-1]], max(counts))
+
+
+@register.filter
 def percent(share: float) -> int:
     """Convert a fraction between 0 and 1 to a whole percentage.
 

@@ -171,7 +171,7 @@ The other sections also depend on workers or queues, and are rendered for every 
 LISTS = ("attention", "automatic", "retrying", "runs")
 
 _allow_filters = allow_params(
-    trend=one_of(span.name for span in trends.SPANS),
+    trend=one_of(["auto", *(span.name for span in trends.SPANS)]),
     groups=one_of(["all"]),
     list=one_of(LISTS),
     source=check_source_param,
@@ -198,6 +198,7 @@ def overview(request: HttpRequest) -> HttpResponse:
     context = {
         "sections": sections,
         "list": request.GET.get("list") or ("retrying" if is_empty and has_queue else "attention"),
+        "spans": trends.SPANS,
         "is_empty": is_empty,
         "previous_visit": previous_visit,
         "now": now,

@@ -87,17 +87,15 @@ def test_first_screen_of_a_busy_day_has_the_chart_and_the_groups(open_page, lead
 
 
 @pytest.mark.slow
-def test_changing_the_chart_range_keeps_the_focus(open_page):
+def test_period_applies_on_change_and_keeps_the_tab(open_page):
     create_group()
     page = open_page()
-    sign_in(page, "olga", "/")
-    chart = page.get_by_role("region", name="Letters over time")
+    sign_in(page, "olga", "/?list=runs")
 
-    chart.locator("#chart-range").press("Enter")
-    chart.get_by_role("link", name="7 days").press("Enter")
+    page.get_by_label("Chart").select_option("7d")
 
-    expect(chart.locator("#chart-range")).to_have_text("7 days")
-    expect(chart.locator("#chart-range")).to_be_focused()
+    expect(page.get_by_role("img", name="in the last 7 d")).to_be_visible()
+    expect(page.get_by_role("link", name="Active runs")).to_have_attribute("aria-current", "page")
 
 
 @pytest.mark.slow

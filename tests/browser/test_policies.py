@@ -20,7 +20,7 @@ def test_lead_adds_moves_and_deletes_a_policy(open_page, lead):
     page = open_page(viewport={"width": 1400, "height": 900}, java_script_enabled=False)
     sign_in(page, lead.username, FailureGroup.objects.get().get_absolute_url())
 
-    page.get_by_role("link", name="Recover these automatically").click()
+    page.get_by_role("link", name="Automate").click()
     expect(page.locator("#policy-doubt")).to_contain_text("Never charge twice")
     page.get_by_role("button", name="Save").click()
     expect(page.locator("[data-hidden]")).to_have_count(1)

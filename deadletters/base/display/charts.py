@@ -105,12 +105,13 @@ class Tick:
 
 @dataclass(frozen=True, kw_only=True)
 class MarkLine:
-    """The line of a `Mark`. `label` is its tooltip, and `time` a short form of its time."""
+    """The line of a `Mark`. `label` is its tooltip, and `total` the chart's count for the series of its build."""
 
     position: str
     build: str
     label: str
     time: str
+    total: int
 
     @property
     def is_on_the_left(self) -> bool:
@@ -169,7 +170,8 @@ def build_bar_chart(buckets: Iterable[Bucket], axis: Axis, *, height: int, marks
         height: The height of the chart in pixels.
         marks: The deploys.
     """
-    series, merged = _limit_series(_sum_by_step(buckets, axis), MAX_SERIES)
+    by_step = _sum_by_step(buckets, axis)
+    series, merged = _limit_series(by_step, MAX_SERIES)
     totals = [sum(counts.values()) for counts in merged]
     y_ticks = _get_y_values(max(totals, default=0))
     scale = _Scale(axis=axis, height=height, top_count=y_ticks[-1])
@@ -184,7 +186,7 @@ def build_bar_chart(buckets: Iterable[Bucket], axis: Axis, *, height: int, marks
             Tick(position=_format_number(scale.bottom - scale.bar_height(n)), label=_abbreviate(n)) for n in y_ticks
         ],
         x_ticks=_build_x_ticks(scale),
-        marks=[_build_mark_line(mark, scale) for mark in deploys],
+        marks=[_build_mark_line(mark, by_step, scale) for mark in deploys],
         zone=f"{axis.start:%Z}",
         total=sum(totals),
         summary=_summarize(totals, axis),
@@ -248,12 +250,13 @@ def _build_bar(index: int, counts: Counter[str], series: Sequence[str], scale: _
     )
 
 
-def _build_mark_line(mark: Mark, scale: _Scale) -> MarkLine:
+def _build_mark_line(mark: Mark, by_step: Sequence[Counter[str]], scale: _Scale) -> MarkLine:
     zone = scale.axis.start.tzinfo
     name = f"{mark.build} ({mark.source})" if mark.source else mark.build
     return MarkLine(
         position=_format_number(scale.x(mark.at)),
         build=mark.build,
+        total=sum(counts[mark.build] for counts in by_step),
         label=f"{name}, {dates.format_with_utc(mark.at, zone)}",
         time=mark.at.astimezone(zone).strftime("%H:%M" if scale.axis.span <= DAY else "%m-%d %H:%M"),
     )

@@ -36,7 +36,7 @@ def affected_list(request: HttpRequest) -> HttpResponse:
     except ValidationError as error:
         return invalid_request(request, error_message(error))
     now = timezone.now()
-    context: dict[str, Any] = {"filters": filters, "now": now}
+    context: dict[str, Any] = {"filters": filters, "now": now, "type_slice": ":2" if wants_fragment(request) else ":"}
 
     if wants_fragment(request):
         context["counts"] = load_section(

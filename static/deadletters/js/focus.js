@@ -56,8 +56,7 @@
     savedFocus = null;
     if (!next) return;
     if (next === section && !section.hasAttribute("tabindex")) section.tabIndex = -1;
-    // A menu is closed in the new content, so its summary takes the place of its items.
-    (next.closest("details:not([open])")?.querySelector("summary") ?? next).focus({ preventScroll: true });
+    next.focus({ preventScroll: true });
   });
 
   // If nothing was swapped, return the focus to the submit button.

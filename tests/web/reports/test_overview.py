@@ -16,7 +16,7 @@ from deadletters.web import overview
 from queues.models import ServiceInstance, SourcePause
 from tests.support.factories import NOON, create_build, create_letter, create_run
 from tests.support.grouping import add_letter, create_group, get_row_titles
-from tests.support.html import HTMX, get_links, get_text, select, select_one
+from tests.support.html import HTMX, get_form_data, get_links, get_text, select, select_one
 from tests.support.overview import OVERVIEW, count_listed_letters, create_visit, get_section, get_section_value
 from tests.support.queued import create_message, create_pause, from_now
 from tests.support.rows import insert_row
@@ -148,6 +148,7 @@ def test_deploy_links_to_the_letters_of_its_build(page):
     link = select_one(get_section(page, "failures"), ".chart-labels a")
 
     assert get_text(link, "text").startswith("Deploy dda1415 at")
+    assert get_text(link, "tspan") == "· 1 failure on this build"
     assert count_listed_letters(page, link["href"]) == 1
 
 
@@ -327,3 +328,9 @@ def test_recovered_section_links_to_letters_given_up_within_a_day(page, params, 
 
     assert get_section_value(page, "recovered", **params).given_up == expected
     assert count_listed_letters(page, link.get("href")) == expected
+
+
+def test_filters_can_be_submitted_unchanged(page):
+    create_group()
+
+    assert page.get(OVERVIEW, get_form_data(page.get(OVERVIEW), "main .filter-bar")).status_code == 200
