@@ -210,13 +210,13 @@ def module_prefix(line: str) -> str:
 def note_items(context: template.Context, own: Sequence[Note], related: Sequence[Note] = ()) -> dict[str, Any]:
     """Render a page's own notes and the notes from `get_related_notes` as one list, newest first.
 
-    The list shows `SHOWN_NOTES` notes, and folds the others away. It prefers the newest note of each group, subject
-    and letter, so that a long discussion on one of them cannot hide a warning on another.
+    Beyond `SHOWN_NOTES`, notes are folded away. The newest note of each group, subject and letter is always shown, so
+    that a discussion on one of them cannot hide a warning on another.
     """
     own, related = own or (), related or ()
     notes = sorted({*own, *related}, key=lambda note: (note.written_at, note.pk), reverse=True)
     newest = {(note.group_id, note.subject_key, note.dead_letter_id): note for note in reversed(notes)}.values()
-    shown = set(sorted(notes, key=lambda note: note not in newest)[:SHOWN_NOTES])
+    shown = set(sorted(notes, key=lambda note: note not in newest)[: max(SHOWN_NOTES, len(newest))])
     # The `total` of the related notes includes the page's own notes, unless the query has excluded those.
     listed_count = len(related) if set(own).isdisjoint(related) else len(notes)
     return {

@@ -14,15 +14,13 @@ from deadletters.recovery import progress
 from deadletters.recovery.queries.runs import describe_scope
 from deadletters.templatetags.deadletters import letter_count, masked, shorten
 from deadletters.templatetags.deadletters_health import is_recovery_paused
-from deadletters.triage.letters.descriptions import described, group_title
+from deadletters.triage.letters.descriptions import group_title
 
 register = template.Library()
 register.filter(describe_scope)
 register.filter("duration", progress.format_duration)
 
 MAX_GROUP_TITLE = 120
-MAX_TITLE_MESSAGE = 30
-"""A run's title includes an error's message of up to this length, such as the key of a KeyError."""
 METER_WIDTH = 300
 
 
@@ -77,8 +75,9 @@ def status_class(run_progress: progress.Progress) -> str:
 
 @register.filter
 def run_title(run: RecoveryRun, group: FailureGroup | None) -> str:
-    """Return a masked title for a run, such as "Recover 28 letters: KeyError 'title'".
+    """Return a masked title for a run, such as "Recover 28 letters: KeyError".
 
+    The group's message is left out, because it comes from a sample letter that may not be in the run.
     Without a `group`, the title names the subject or the filter that selected the letters.
     """
     if run.snapshot_size:
@@ -86,22 +85,12 @@ def run_title(run: RecoveryRun, group: FailureGroup | None) -> str:
     else:
         title = _("Recover letters")
     if group:
-        title = f"{title}: {_describe_error(group)}"
+        title = f"{title}: {group_title(group)}"
     elif subject := _get_only_subject(run):
         title = f"{title}: {masked(subject).replace(':', ' ', 1)}"
     elif terms := masked(describe_scope(run)).partition(" (")[2]:  # As in "Dead letters (Task: shop.Pay)".
         title = f"{title} ({terms}"
     return escape_controls(truncate(title, MAX_GROUP_TITLE))
-
-
-def _describe_error(group: FailureGroup) -> str:
-    title = group_title(group)
-    message = masked(described(group).sample_message)
-    # The message is that of one sample letter, so a number in it, such as an order's, may not apply to the run.
-    has_number = any(character.isdigit() for character in message)
-    if has_number or len(message) > MAX_TITLE_MESSAGE or message in title:
-        return title
-    return f"{title} {message}"
 
 
 def _get_only_subject(run: RecoveryRun) -> str:

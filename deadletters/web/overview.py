@@ -195,9 +195,11 @@ def overview(request: HttpRequest) -> HttpResponse:
         sections["setup"] = get_section_context(request, "setup", now)
     # False if no built-in queue is shown, or if the page is filtered to another source, such as a connector.
     has_queue = any(filters.source_table in (None, queue) for queue in list_shown_queues())
+    retrying = sections["retrying"]["result"].value
+    has_only_retries = is_empty and retrying and retrying["retrying"].total
     context = {
         "sections": sections,
-        "list": request.GET.get("list") or ("retrying" if is_empty and has_queue else "attention"),
+        "list": request.GET.get("list") or ("retrying" if has_only_retries else "attention"),
         "spans": trends.SPANS,
         "is_empty": is_empty,
         "previous_visit": previous_visit,

@@ -49,6 +49,9 @@ def test_operator_pauses_finds_removes_and_resumes_in_twelve_clicks(open_page, s
     send_many([NewMessage(type=MAIL, payload=payload) for payload in PAYLOADS])
 
     # The overview refreshes itself.
+    expect(page.locator("#retrying-sentence a")).to_be_in_viewport(timeout=60_000)
+    clicks.append("messages")
+    page.locator("#retrying-sentence a").click()
     retrying = page.locator("#overview-retrying")
     expect(retrying).to_contain_text("KeyError: 'total'", timeout=60_000)
     expect(retrying).to_be_in_viewport()

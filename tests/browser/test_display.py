@@ -4,7 +4,7 @@ import pytest
 from django.utils import timezone
 from playwright.sync_api import expect
 
-from tests.support.browser import sign_in
+from tests.support.browser import open_menu, sign_in
 from tests.support.factories import NOON, create_letter
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
@@ -62,7 +62,7 @@ def test_copying_works_without_the_clipboard_api(open_page):
     page.get_by_role("button", name="Copy the replay command").click()
 
     expect(page.locator(".toast")).to_be_visible()
-    assert page.evaluate("window.copied") == page.locator("#replay li code").inner_text()
+    assert page.evaluate("window.copied") == page.locator("#replay .snippet code").inner_text()
 
 
 def test_markdown_is_copied_without_the_clipboard_api(open_page):
@@ -72,6 +72,7 @@ def test_markdown_is_copied_without_the_clipboard_api(open_page):
     sign_in(page, "olga", letter.get_absolute_url())
     page.evaluate("document.addEventListener('copy', () => { window.copied = document.activeElement.value })")
 
+    open_menu(page)
     page.get_by_role("button", name="Copy as Markdown").click()
 
     expect(page.locator(".toast")).to_be_visible()
@@ -84,6 +85,7 @@ def test_markdown_is_shown_if_it_cannot_be_copied(open_page):
     page.add_init_script("Object.defineProperty(navigator, 'clipboard', {}); document.execCommand = () => false")
     sign_in(page, "olga", create_letter().get_absolute_url())
 
+    open_menu(page)
     page.get_by_role("button", name="Copy as Markdown").click()
 
     expect(page.locator("#markdown")).to_be_focused()
@@ -93,6 +95,7 @@ def test_markdown_is_shown_without_javascript(open_page):
     page = open_page(java_script_enabled=False)
     sign_in(page, "olga", create_letter().get_absolute_url())
 
+    open_menu(page)
     page.get_by_text("Show as Markdown").click()
 
     expect(page.locator("#markdown")).to_be_visible()

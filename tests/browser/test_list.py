@@ -112,3 +112,20 @@ def test_back_button_restores_the_previous_filter(open_page):
 
     expect(page.locator("[data-filter=status]")).to_contain_text("Open")
     expect(page.locator("[data-row]")).to_have_count(1)
+
+
+def test_filter_text_applies_with_enter_and_a_choice_on_change(open_page):
+    page = open_page()
+    sign_in(page, "olga", "/audit/")
+    filters = page.locator("main .filter-bar")
+
+    filters.locator("[name=q]").fill("hold")
+    page.keyboard.press("Tab")
+    page.keyboard.type("tomasz")
+    page.keyboard.press("Enter")
+    page.wait_for_url("**q=hold*=tomasz*")
+    choice = filters.get_by_role("combobox").first
+    with page.expect_navigation():
+        choice.select_option(index=1)
+
+    expect(choice).to_be_focused()

@@ -63,11 +63,12 @@ def test_empty_overview_shows_the_first_letter_without_a_reload(open_page):
     expect(page.get_by_role("heading", level=1)).to_have_text("No dead letters yet")
     expect(tabs).to_be_hidden()
 
-    create_group()
+    group = create_group()
     page.clock.run_for(16_000)
 
     expect(page.get_by_role("heading", level=1)).to_have_text("1 group needs attention")
     expect(tabs.get_by_role("link", name="Needs attention 1")).to_be_visible()
+    expect(page.get_by_role("link", name=group.title)).to_be_visible()
 
 
 @pytest.mark.slow

@@ -120,8 +120,8 @@ class PolicyForm(MaskedTextMixin, _ModelForm):
             "max_recoveries": _("After this many retries, a letter is held."),
             "first_delay_seconds": _("Later delays double, up to two hours."),
             "retries_after_deploy": _(
-                "Each new build or rollback sends a letter once, whatever the mode and limit (for Celery, choose the"
-                " source)."
+                "A letter is sent once more on each new build or rollback, regardless of the mode and the limit. For"
+                " Celery tasks, you must also choose their source."
             ),
         }
         widgets = {

@@ -24,7 +24,7 @@ def describe_policy(policy: RecoveryPolicy) -> str:
     if not policy.is_automatic:
         return _("Recover %(failures)s manually") % values
     if not policy.max_recoveries:
-        return _("Hold %(failures)s at once") % values
+        return _("Hold %(failures)s without a retry") % values
     text = ngettext(
         "Retry %(failures)s up to %(count)s time", "Retry %(failures)s up to %(count)s times", policy.max_recoveries
     )

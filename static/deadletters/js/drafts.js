@@ -127,7 +127,7 @@
   const noteKey = (textarea) => NOTE_PREFIX + textarea.dataset.draft;
 
   const deleteNoteDraft = (textarea) => tryStorage(() => sessionStorage.removeItem(noteKey(textarea)));
-  const countNotes = (text) => [...document.querySelectorAll(".notes .text")].filter((note) => note.textContent === text.trim()).length;
+  const countNotes = (text) => [...document.querySelectorAll("#notes .text")].filter((note) => note.textContent === text.trim()).length;
 
   function restoreNotes() {
     for (const textarea of document.querySelectorAll("[data-draft]")) {

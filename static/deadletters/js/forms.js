@@ -1,12 +1,31 @@
 // Apply filters on change, prevent double submits of data-once forms, and save a note with Ctrl+Enter.
 "use strict";
 {
+  // A text input reports its change when the user has moved on, and loading a page would discard what they do next.
+  // So unless htmx submits the form, text applies with Enter.
   document.addEventListener("change", ({ target }) => {
     if (!target.form?.matches(".filter-bar")) return;
-    // A text input also reports its change when a click takes the focus away. Loading a page would cancel that click.
-    const isLeaving = target.matches("input") && document.querySelector(":is(a, button, summary, [data-row]):active");
-    if (!isLeaving) target.form.requestSubmit();
+    const loadsPage = !target.form.matches("[hx-get]");
+    const isClicking = document.querySelector(":is(a, button, summary, [data-row]):active");
+    if (target.matches("input") && (loadsPage || isClicking)) return;
+    if (loadsPage) swapFilterFocus(target.name);
+    target.form.requestSubmit();
   });
+
+  // Store the name of the filter to focus on the next page, and return the name that was stored before.
+  function swapFilterFocus(name) {
+    try {
+      const previous = sessionStorage.getItem("deadletters-filter");
+      if (name) sessionStorage.setItem("deadletters-filter", name);
+      else sessionStorage.removeItem("deadletters-filter");
+      return previous;
+    } catch {
+      return null; // Storage is unavailable.
+    }
+  }
+
+  const changedFilter = swapFilterFocus("");
+  [...document.querySelectorAll(".filter-bar select")].find(({ name }) => name === changedFilter)?.focus();
 
   document.addEventListener("submit", (event) => {
     if (!event.target.matches("[data-once]")) return;

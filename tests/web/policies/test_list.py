@@ -76,7 +76,7 @@ def test_viewer_sees_the_list_in_order_followed_by_the_defaults(signed_in, viewe
     [
         ({"error_class": "bank.Busy", "error_code": "503"}, "Retry Busy [503] of shop.Pay up to 10 times"),
         ({"source": "billing", "mode": "manual"}, "Recover failures of shop.Pay in billing manually"),
-        ({"cause": "terminal", "max_recoveries": 0}, "Hold failures of shop.Pay (terminal) at once"),
+        ({"cause": "terminal", "max_recoveries": 0}, "Hold failures of shop.Pay (terminal) without a retry"),
         ({"cause": "terminal", "is_default": True}, "Retry failures of shop.Pay (terminal) up to 10 times"),
     ],
 )

@@ -339,3 +339,14 @@ def test_note_is_kept_if_it_is_too_late_to_hold_the_letter(page):
     assert letter.notes.count() == 1
     assert "not held" in response.text
     assert not select(response, "#notes [name=hold]")
+
+
+def test_newer_notes_on_subjects_do_not_fold_the_note_of_the_group(page):
+    subjects = [("order", str(number)) for number in range(6)]
+    letter = create_letter(subjects=subjects)
+    rollup.roll_up()
+    Note.objects.create(group=get_letter_group(letter), author="vera", text="Do not recover")
+    for subject in letter.subjects.all():
+        Note.objects.create(subject_key=subject.subject_key, author="vera", text="Called")
+
+    assert "Do not recover" in get_text(page.get(letter.get_absolute_url()), "#note-list > .notes")

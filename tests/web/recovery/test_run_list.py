@@ -89,7 +89,7 @@ def test_title_counts_the_letters_and_its_page_names_their_only_error(page, oper
     run_id = services.prepare(user=operator, scope=Matching(filters=LetterFilter(**terms)))
 
     assert get_text(page.get("/runs/"), "#results a.cell-title") == list_title
-    assert get_text(page.get(f"/runs/{run_id}/"), "h1") == "Recover 1 letter: KeyError 'title'"
+    assert get_text(page.get(f"/runs/{run_id}/"), "h1") == "Recover 1 letter: KeyError"
 
 
 def test_title_omits_a_sample_message_that_may_name_another_letter(page):

@@ -338,7 +338,7 @@ def test_status_does_not_reassure_while_letters_are_unchecked(page, monkeypatch)
     [
         (RecoveryStatus.RECOVERED, "Recovered."),
         (RecoveryStatus.HELD, "Held."),
-        (RecoveryStatus.PERMANENTLY_FAILED, "Given up."),
+        (RecoveryStatus.PERMANENTLY_FAILED, "Closed."),
         (RecoveryStatus.REDELIVERED, "Unconfirmed."),
     ],
 )
