@@ -45,9 +45,9 @@ def test_pages_of_groups_do_not_call_a_manual_recovery_automatic(page):
     letter = create_grouped_letter()
     page.post(get_url("letter_recover", letter.pk))
     labels = {
-        get_letter_group(letter).get_absolute_url(): ".next-step h3",
+        get_letter_group(letter).get_absolute_url(): "#next",
         get_url("group_list"): ".group-wait",
-        get_url("overview"): "#automatic h2",
+        get_url("overview"): "main .tabs",
     }
 
     for url, selector in labels.items():
