@@ -12,7 +12,7 @@ from tests.support.factories import PASSWORD, create_user
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 COLOURS = """[
-    getComputedStyle(document.querySelector("header")).backgroundColor,
+    getComputedStyle(document.querySelector("#header") ?? document.documentElement).backgroundColor,
     getComputedStyle(document.querySelector(".brand .icon")).color,
 ]"""
 

@@ -93,7 +93,7 @@ def test_failed_order_is_found_from_its_admin_annotated_and_recovered(shop, page
     page.get_by_role("link", name="1 open").click()
     page.get_by_label("New note").fill("The customer has a new card.")
     page.get_by_role("button", name="Add note").click()
-    expect(page.locator(".notes .text")).to_have_text("The customer has a new card.")
+    expect(page.locator("#notes .text")).to_have_text("The customer has a new card.")
     shop.append("fixed", "")
     shop.start_worker_and_beat()
     page.get_by_role("button", name="Recover 1 letter").click()

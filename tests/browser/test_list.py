@@ -6,8 +6,9 @@ import pytest
 from playwright.sync_api import expect
 
 from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.triage.letters import services
 from tests.support.browser import PHONE, open_menu, sign_in
-from tests.support.factories import NOON, create_letter
+from tests.support.factories import NOON, create_letter, create_user
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
@@ -115,6 +116,7 @@ def test_back_button_restores_the_previous_filter(open_page):
 
 
 def test_filter_text_applies_with_enter_and_a_choice_on_change(open_page):
+    services.change_letter(dead_letter_id=create_letter().pk, user=create_user("ada", "Operators"), action="hold")
     page = open_page()
     sign_in(page, "olga", "/audit/")
     filters = page.locator("main .filter-bar")
@@ -124,7 +126,7 @@ def test_filter_text_applies_with_enter_and_a_choice_on_change(open_page):
     page.keyboard.type("tomasz")
     page.keyboard.press("Enter")
     page.wait_for_url("**q=hold*=tomasz*")
-    choice = filters.get_by_role("combobox").first
+    choice = filters.locator("select").first
     with page.expect_navigation():
         choice.select_option(index=1)
 

@@ -568,14 +568,14 @@ def test_page_says_why_it_offers_no_action(signed_in, stranger, name):
 
 
 @pytest.mark.sweep
-@pytest.mark.parametrize("name", ["letter_list", "group_list"])
-def test_list_offers_recovery_for_own_rows_without_more_queries_for_more_rows(signed_in, member, name):
+@pytest.mark.parametrize(("name", "control"), [("letter_list", "[value=recover]"), ("group_list", "[name=groups]")])
+def test_list_offers_actions_for_own_rows_without_more_queries_for_more_rows(signed_in, member, name, control):
     client, counts = signed_in(member), []
     for rows in (1, 2, 3):
         create_in_group(INBOX, uuid4().hex[:16])
         create_in_group(OUTBOX, uuid4().hex[:16])
         with CaptureQueriesContext(connection) as queries:
-            assert len(select(client.get(get_url(name)), "[data-row] :is([value=recover], [name=filter])")) == rows
+            assert len(select(client.get(get_url(name)), f"[data-row] {control}")) == rows
         counts.append(len(queries))
 
     assert counts[1] == counts[2]

@@ -97,7 +97,7 @@ def test_overview_counts_only_the_source(client, shared):
     assert (summary.status.open, summary.status.held, summary.status.workers) == (1, 1, 0)
     assert (summary.last_hour, summary.recovered) == (1, 0)
     assert summary.oldest.source_table == "billing"
-    assert [(row.group, row.share.letters) for row in values["groups"].needing_attention] == [(shared, 1)]
+    assert [(row.group, row.share.open_letters) for row in values["groups"].needing_attention] == [(shared, 1)]
     assert values["activity"]["changes"]["letters"] == 2
     assert [row.run.sources for row in values["runs"].rows] == [["billing"]]
     assert values["recovered"].rows == []
@@ -194,7 +194,7 @@ def test_subject_page_has_every_source_with_its_own_counts(client, shared):
     assert [(rows[0].letter.source_table, len(rows)) for rows in listed] == [
         ("billing", 1), ("billing", 1), ("shipping", 5)
     ]  # fmt: skip
-    assert [link.b.text for link in links] == ["1", "1", "5"]
+    assert [link.text.split()[0] for link in links] == ["1", "1", "5"]
     assert [error.sources for error in response.context["summary"].errors] == [["billing", "shipping"]]
 
 

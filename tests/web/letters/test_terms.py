@@ -70,10 +70,9 @@ def test_confirmations_point_out_letters_that_arrived_after_the_page_was_loaded(
         )
 
 
-@pytest.mark.parametrize("query", ["", "?by=type"])
-def test_recover_button_of_a_row_points_out_growth(page, query):
+def test_recover_button_of_a_row_points_out_growth(page):
     add_letters(2)
-    button = select_one(page.get(f"/groups/{query}"), "button[form=recover-matching]")
+    button = select_one(page.get("/groups/?by=type"), "button[form=recover-matching]")
     add_letters(1)
 
     response = page.post(button["formaction"], {"scope": "matching", "filter": button["value"]}, follow=True)

@@ -179,7 +179,7 @@ def test_message_in_flight_shows_attempt_worker_and_build(page, handlers):
     response = page.get(message_url(message_id))
 
     assert "host-a" in get_text(response, "#state")
-    assert {"2 / 4", "build-9"} <= {get_text(value) for value in select(response, "#facts dd")}
+    assert {"attempt 2 of 4", "build-9"} <= {get_text(value) for value in select(response, "#facts dd")}
 
 
 @pytest.mark.parametrize(

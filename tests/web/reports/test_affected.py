@@ -111,7 +111,7 @@ def test_ended_run_shows_who_is_still_affected(page):
     create_letter(subjects=[("customer", "ann")])
     run = create_run(letters, state=RunState.FINISHED)
 
-    still, everyone = load_counts(page, run.get_absolute_url())
+    everyone, still = load_counts(page, run.get_absolute_url())
 
     assert (get_sentence(still), get_sentence(everyone)) == ("Still affected: 2 customers", "Affected: 4 customers")
     rows = get_rows(page.get(get_links(still, "a")[0]))
@@ -132,7 +132,7 @@ def test_export_menus_cover_the_subjects_of_their_page(page):
 def test_letters_without_subjects_are_no_all_clear(page):
     run = create_run([create_letter()], states=[ItemState.FAILED_AGAIN], state=RunState.FINISHED)
 
-    unrecovered, everyone = map(get_sentence, load_counts(page, run.get_absolute_url()))
+    everyone, unrecovered = map(get_sentence, load_counts(page, run.get_absolute_url()))
 
     assert "No known subject" in unrecovered
     assert "name no subject" in everyone
@@ -159,7 +159,7 @@ def test_run_with_a_deleted_letter_has_a_lower_bound(page, state, unrecovered):
 
     sentences = [get_sentence(counts) for counts in load_counts(page, run.get_absolute_url())]
 
-    assert sentences == [f"Still affected: {unrecovered}", "Affected: at least 1 order"]
+    assert sentences == ["Affected: at least 1 order", f"Still affected: {unrecovered}"]
     assert not download(page, f"{URL}.csv?run={run.pk}")[2]
 
 
