@@ -11,7 +11,6 @@ from django import template
 
 from deadletters.base import source_permissions
 from deadletters.base.filters import STATUSES, LetterFilter
-from deadletters.reports.backlog import BacklogRow
 from deadletters.triage.groups.queries.group_rows import GroupRow
 from deadletters.triage.queues.pauses import get_affected_sources
 
@@ -34,7 +33,7 @@ def may_match(allowed: source_permissions.AllowedSources, filters: LetterFilter)
 
 
 @register.simple_tag(takes_context=True)
-def count_permitted(context: template.Context, row: GroupRow | BacklogRow, status: str, permission: str) -> int:
+def count_permitted(context: template.Context, row: GroupRow, status: str, permission: str) -> int:
     """Count a list row's letters that have `status`, such as "open", and for which the user has `permission`.
 
     If the row is filtered to one source (`row.source`), only that source is counted.

@@ -7,12 +7,12 @@ from typing import Any
 from django import template
 from django.utils.translation import gettext as _
 
-from deadletters.base.labels import MAX_NAME
+from deadletters.base.labels import MAX_NAME, letter_count
 from deadletters.common.text import escape_controls, truncate
 from deadletters.models import FailureGroup, ItemState, RecoveryRun, RunState
 from deadletters.recovery import progress
 from deadletters.recovery.queries.runs import describe_scope
-from deadletters.templatetags.deadletters import letter_count, masked, shorten
+from deadletters.templatetags.deadletters import masked, shorten
 from deadletters.templatetags.deadletters_health import is_recovery_paused
 from deadletters.triage.letters.descriptions import group_title
 
