@@ -9,6 +9,7 @@ from django.db.models.functions import Coalesce, Left, Now
 
 from deadletters.models.groups import FailureGroup
 from deadletters.models.letters import DeadLetter
+from deadletters.models.search import PENDING
 
 NAME_PREFIX = 200
 """The number of leading characters of `OperatorAction.actor` and `action` that are indexed.
@@ -25,6 +26,11 @@ class Note(models.Model):
 
     A *subject* is a business entity, such as a customer, and is identified by `DeadLetterSubject.subject_key`. A
     subject's notes are deleted when the subject's last letter is purged, or when the subject is erased.
+
+    Attributes:
+        text: The note as it was written. It is not masked.
+        search_text, rules_version: The masked copy of `text` that searches read, and the version of the masking rules
+            that produced it. See `triage.letters.search`.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -34,6 +40,8 @@ class Note(models.Model):
     text = models.TextField()
     author = models.TextField()
     written_at = models.DateTimeField(db_default=Now())
+    search_text = models.TextField(null=True)
+    rules_version = models.TextField(db_default=PENDING)
 
     class Meta:
         db_table = "deadletters_notes"
@@ -48,6 +56,8 @@ class Note(models.Model):
             ),
         ]
         indexes = [
+            models.Index(name="deadletters_notes_newest", fields=["written_at"]),
+            models.Index(name="deadletters_notes_version", fields=["rules_version"]),
             models.Index(name="deadletters_notes_letter", fields=["dead_letter", "written_at"]),
             models.Index(
                 name="deadletters_notes_group", fields=["group", "written_at"], condition=Q(group__isnull=False)

@@ -1,4 +1,4 @@
-"""The search box in the header, which searches subjects, letters and queued messages at once.
+"""The search box in the header, which searches subjects, notes, letters and queued messages at once.
 
 If the search has an obvious destination, such as the only matching letter, it redirects there. Otherwise it shows a
 results page with up to `MAX_ROWS` results of each kind.
@@ -7,6 +7,7 @@ results page with up to `MAX_ROWS` results of each kind.
 import re
 from collections.abc import Sequence
 from dataclasses import replace
+from datetime import datetime
 from functools import partial
 
 from django.core.exceptions import ValidationError
@@ -26,53 +27,63 @@ from deadletters.contents.subjects import listing as subject_listing
 from deadletters.contents.subjects.listing import SubjectRow
 from deadletters.reports import affected
 from deadletters.triage.letters.queries import listing
+from deadletters.triage.letters.queries.notes import search_notes
 from deadletters.triage.letters.queries.rows import LetterRow
 from deadletters.triage.queues.queries.lookup import find_messages
 from deadletters.triage.queues.queries.messages import MessagePage, QueuedMessage
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import get_list_url
-from deadletters.web.common.params import allow_params
+from deadletters.web.common.params import allow_params, check_timestamp
 from queues.core.sources import SHORT_NAMES
 from queues.masking.text import mask_text
 
 MAX_ROWS = 10
+NOTES_PER_PAGE = 30
 
 
 @require_permission(permissions.VIEW)
 @require_safe
-@allow_params("q")
+@allow_params("q", before=check_timestamp)
 def search(request: HttpRequest) -> HttpResponse:
-    """Search subjects, letters and queued messages for the query parameter `q`.
+    """Search subjects, notes, letters and queued messages for the query parameter `q`.
 
     The view shows a results page, except in these cases:
 
     - The text is a subject's type and ID, such as "order 42". That subject opens, even if there are other results.
     - The text identifies one subject, letter or message, and nothing else matches. That result opens.
     - The text occurs in letters, and nothing else matches. The letter list opens, filtered by the text.
+    - There is no text, or `before` selects a later page of the notes. The page then has only notes.
     """
     text = request.GET.get("q", "").strip()
     try:
         filters = LetterFilter.parse({"q": text[:MAX_TEXT]})  # The beginning of a pasted error is enough to find it.
     except ValidationError as exc:
         return invalid_request(request, error_message(exc))
-    if not text:
-        return redirect("deadletters:letter_list")
+    if not text or request.GET.get("before"):
+        return _render_notes(request, text[:MAX_TEXT])
 
     subjects = subject_listing.get_page(SubjectFilter(q=filters.q, size=MAX_ROWS))
     if subject := _find_subject_by_type_and_id(text, subjects.rows):
         return redirect(_get_subject_url(subject))
-    return _search_letters_and_messages(request, text, filters, subjects)
+    return _search_everything_else(request, text, filters, subjects)
 
 
-def _search_letters_and_messages(
+def _render_notes(request: HttpRequest, text: str) -> HttpResponse:
+    before = request.GET.get("before")
+    page = search_notes(text, limit=NOTES_PER_PAGE, before=datetime.fromisoformat(before) if before else None)
+    return render(request, "deadletters/search/notes.html", {"site_query": text, "notes": page, "now": timezone.now()})
+
+
+def _search_everything_else(
     request: HttpRequest, text: str, filters: LetterFilter, subjects: CursorPage[SubjectRow]
 ) -> HttpResponse:
-    """Search the letters and queued messages, and then show all results or redirect to the only one.
+    """Search the notes, letters and queued messages, and then show all results or redirect to the only one.
 
     `filters` is the parsed form of `text`, and `subjects` has the results of the subject search.
     """
     now = timezone.now()
+    notes = search_notes(text[:MAX_TEXT], limit=MAX_ROWS)
     queued = load_section("queued messages", partial(find_messages, filters.q, MAX_ROWS))
     letters = listing.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
 
@@ -100,9 +111,9 @@ def _search_letters_and_messages(
     if id_matches:
         letters_url = rows[0].letter.get_absolute_url() if len(rows) == 1 else None
 
-    # An incomplete search of the queued messages may have missed results, so redirect only after a complete one.
+    # An incomplete search may have missed results, so redirect only after a complete one.
     lookup = queued.value
-    if lookup and not (lookup.is_timed_out or lookup.unexamined):
+    if lookup and not (lookup.is_timed_out or lookup.unexamined or notes.is_indexing or notes.notes):
         messages = _exclude_recoveries(lookup.pages, rows)
         if url := _get_redirect_url(subjects.rows, messages, has_letters=bool(rows), letters_url=letters_url):
             return redirect(url)
@@ -110,6 +121,7 @@ def _search_letters_and_messages(
     context = {
         "site_query": text[:MAX_TEXT],
         "subjects": replace(subjects, rows=affected.add_latest_letters(subjects.rows)),
+        "notes": notes,
         "page": letters,
         "rows": rows,
         "now": now,
@@ -117,7 +129,7 @@ def _search_letters_and_messages(
         "queued": queued,
         "value": _get_payload_search_term(text[:MAX_TEXT]),
     }
-    return render(request, "deadletters/search.html", context)
+    return render(request, "deadletters/search/results.html", context)
 
 
 def _find_subject_by_type_and_id(text: str, subjects: Sequence[SubjectRow]) -> SubjectRow | None:

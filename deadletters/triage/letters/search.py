@@ -1,7 +1,7 @@
-"""Build the search index: masked copies of the text of letters, groups and subjects.
+"""Build the search index: masked copies of the text of letters, groups, subjects and notes.
 
 Searches read these copies instead of the originals, so that a search cannot reveal a secret. The copies are stored in
-the rows of three models: `LetterSearchEntry` (one *entry* for each letter), `FailureGroup` and `SubjectCount`.
+the rows of four models: `LetterSearchEntry` (one *entry* for each letter), `FailureGroup`, `SubjectCount` and `Note`.
 
 Each row records the version of the masking rules that produced it, as `rules_version`. A row is *stale* if that is not
 the current version, and searches then ignore it. A row can be stale for two reasons:
@@ -36,13 +36,13 @@ from deadletters.contents.payloads.attributes import ROOTS, extract_attributes
 from deadletters.contents.payloads.identifiers import find_identifiers
 from deadletters.contents.payloads.letters import get_view_version, mask_letter, read_letters
 from deadletters.contents.payloads.page_errors import index_errors
-from deadletters.models import DeadLetter, FailureGroup, IndexVersion, LetterSearchEntry, SubjectCount
+from deadletters.models import DeadLetter, FailureGroup, IndexVersion, LetterSearchEntry, Note, SubjectCount
 from deadletters.models.search import OUTDATED, PENDING
 from deadletters.triage.letters import descriptions
 from deadletters.triage.letters.backlogs import find_newest_work
 from deadletters.triage.letters.tasks import describe_task
 from queues.logs import get_logger
-from queues.masking.text import MASK, mask_and_truncate, mask_subject
+from queues.masking.text import MASK, mask_and_truncate, mask_subject, mask_text
 
 log = get_logger(__name__)
 
@@ -52,7 +52,7 @@ MAX_INDEXED_LENGTH = 1_000
 TAKEOVER_DELAY = timedelta(minutes=5)
 """How long newer masking rules must be unused before workers with older rules may rebuild, as after a rollback."""
 
-_MODELS: Sequence[Any] = (LetterSearchEntry, FailureGroup, SubjectCount)
+_MODELS: Sequence[Any] = (LetterSearchEntry, FailureGroup, SubjectCount, Note)
 _ENTRY_FIELDS = (
     "rules_version",
     "error_line",
@@ -105,13 +105,18 @@ def encode_identifier(identifier: str) -> str:
     return "".join(ascii_uppercase[byte % 26] for byte in blake2b(identifier.encode(), digest_size=12).digest())
 
 
+def get_note_index(text: str) -> dict[str, str]:
+    """Return the values of the fields by which a search finds a `Note` with this text."""
+    return {"search_text": fold(mask_text(text)), "rules_version": get_view_version()}
+
+
 def get_current_entries() -> QuerySet[LetterSearchEntry]:
     """Return the search entries that were masked with the current rules. Other entries must not be used."""
     return LetterSearchEntry.objects.filter(rules_version=get_view_version())
 
 
 def get_stale(model: Any) -> QuerySet[Any]:
-    """Return the rows of `LetterSearchEntry`, `FailureGroup` or `SubjectCount` that need to be masked again."""
+    """Return the rows of an indexed model that need to be masked again."""
     version = get_view_version()
     # An index can serve `<` and `>`, but not `!=`.
     rows: QuerySet[Any] = model.objects.filter(Q(rules_version__lt=version) | Q(rules_version__gt=version))
@@ -119,12 +124,12 @@ def get_stale(model: Any) -> QuerySet[Any]:
 
 
 def has_stale_rows(*models: Any) -> bool:
-    """Return True if any row of `models` is waiting to be masked. Without arguments, check all three indexed models."""
+    """Return True if any row of `models` is waiting to be masked. Without arguments, check all indexed models."""
     return any(model.objects.filter(is_waiting(model)).exists() for model in models or _MODELS)
 
 
 def is_waiting(*models: Any) -> Q:
-    """Return an SQL condition that is true if any row of `models` (by default, all three) is waiting to be masked.
+    """Return an SQL condition that is true if any row of `models` (by default, all) is waiting to be masked.
 
     A row is waiting if it is stale, or if it is a group without `search_text`.
     """
@@ -145,11 +150,16 @@ def is_waiting(*models: Any) -> Q:
 def update_index(seconds: float = 60) -> int:
     """Mask stale rows until none is left or about `seconds` have passed, and return the number of rows updated.
 
-    New and changed letters, groups and subjects are masked first. Rows that were masked with other rules follow. Locked
-    rows are left for a later call.
+    New and changed rows are masked first. Rows that were masked with other rules follow. Locked rows are left for a
+    later call.
     """
     deadline = time.monotonic() + seconds
-    steps = ((FailureGroup, _index_groups), (SubjectCount, _index_subjects), (LetterSearchEntry, _index_fairly))
+    steps = (
+        (FailureGroup, _index_groups),
+        (SubjectCount, _index_subjects),
+        (Note, _index_notes),
+        (LetterSearchEntry, _index_fairly),
+    )
     may_rebuild = _register_version()
     total = 0
     while True:
@@ -428,3 +438,18 @@ def _index_subjects(subject_keys: Sequence[UUID], deadline: float) -> int:
         update_fields=["masked_id", "rules_version"],
     )
     return len(subjects)
+
+
+@transaction.atomic
+def _index_notes(note_ids: Sequence[int], deadline: float) -> int:
+    """Store the masked text of stale notes until `deadline`, and return the number of rows updated."""
+    notes = []
+    for note in get_stale(Note).filter(pk__in=note_ids).select_for_update(skip_locked=True):
+        for name, value in get_note_index(note.text).items():
+            setattr(note, name, value)
+        notes.append(note)
+        if time.monotonic() >= deadline:
+            break
+    fields = ["search_text", "rules_version"]
+    Note.objects.bulk_create(notes, update_conflicts=True, unique_fields=["id"], update_fields=fields)
+    return len(notes)

@@ -73,7 +73,7 @@ FILTERS = {
 }
 PARAMETERS = {
     "policy_add": ["group", "source"],
-    "search": ["q"],
+    "search": ["q", "before"],
     "letter_list": ["search"],
     "letter_detail": ["in", "before"],
     "letter_status": ["in", "seen"],

@@ -21,9 +21,11 @@ RETURNS TABLE (dead_letter_id uuid, line text) LANGUAGE sql STABLE SET jit = off
            'deadletters_subjects', ARRAY(
                SELECT to_jsonb(s) FROM deadletters_subjects s WHERE s.dead_letter_id = l.dead_letter_id),
            'deadletters_notes', ARRAY(
-               SELECT to_jsonb(n) FROM deadletters_notes n WHERE n.dead_letter_id = l.dead_letter_id
+               SELECT to_jsonb(n) - 'search_text' - 'rules_version'
+                 FROM deadletters_notes n WHERE n.dead_letter_id = l.dead_letter_id
                UNION ALL
-               SELECT to_jsonb(n) FROM deadletters_subjects s JOIN deadletters_notes n USING (subject_key)
+               SELECT to_jsonb(n) - 'search_text' - 'rules_version'
+                 FROM deadletters_subjects s JOIN deadletters_notes n USING (subject_key)
                 WHERE s.dead_letter_id = l.dead_letter_id))::text
       FROM wh_dead_letters l
      WHERE l.dead_letter_id = ANY (p_dead_letters)

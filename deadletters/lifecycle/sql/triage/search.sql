@@ -1,8 +1,8 @@
--- Triggers that keep the search data of letters and groups up to date.
+-- Triggers that keep the search data of letters, groups and notes up to date.
 --
--- Search reads a masked copy of each letter, which is its *search entry* in deadletters_search_entries. A group's
--- masked copy is its column search_text. These triggers only clear a copy when its original changes. Python code in
--- triage/letters/search then masks the original again.
+-- Search reads a masked copy of each letter, which is its *search entry* in deadletters_search_entries. The masked
+-- copy of a group or note is its column search_text. These triggers only clear a copy when its original changes. Python
+-- code in triage/letters/search then masks the original again.
 --
 -- Lock order: a letter, then its search entry.
 
@@ -60,3 +60,13 @@ END $$;
 CREATE TRIGGER deadletters_reset_group_search
     BEFORE UPDATE OF title, pattern, location, message_type, sample_message, ticket ON deadletters_failure_groups
     FOR EACH ROW EXECUTE FUNCTION deadletters_reset_group_search();
+
+-- Trigger: clears a note's search_text when its text is updated, as it is by the erasure of a subject.
+CREATE FUNCTION deadletters_reset_note_search() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    NEW.search_text := NULL;
+    NEW.rules_version := '';
+    RETURN NEW;
+END $$;
+CREATE TRIGGER deadletters_reset_note_search BEFORE UPDATE OF text ON deadletters_notes
+    FOR EACH ROW EXECUTE FUNCTION deadletters_reset_note_search();

@@ -29,6 +29,7 @@ from deadletters.models import DeadLetter, Note
 from deadletters.triage.letters.actions import BULK_ACTIONS, TRIAGE_COLUMNS, Action
 from deadletters.triage.letters.forms import LetterTriageForm
 from deadletters.triage.letters.queries import listing
+from deadletters.triage.letters.search import get_note_index
 from deadletters.triage.letters.services.changes import ChangeSet
 from deadletters.triage.letters.services.notes import clean_note, find_duplicates
 from deadletters.triage.letters.services.triage import find_refused_retries, get_action, record_changes, save_values
@@ -217,8 +218,9 @@ def _add_notes(letters: Sequence[DeadLetter], text: str, actor: Actor, reason: s
     A letter is skipped if the actor has just added that note to it, as when a form is submitted twice.
     """
     duplicates = set(find_duplicates(text, actor).filter(dead_letter__in=letters).values_list("dead_letter", flat=True))
+    index = get_note_index(text)
     notes = {
-        letter.pk: Note(dead_letter=letter, text=text, author=actor.name)
+        letter.pk: Note(dead_letter=letter, text=text, author=actor.name, **index)
         for letter in letters
         if letter.pk not in duplicates
     }

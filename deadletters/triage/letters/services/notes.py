@@ -26,6 +26,7 @@ from deadletters.common.text import make_storable
 from deadletters.contents.subjects.queries import get_subject_key, list_subject_queues, select_subject_letters
 from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, GroupFingerprint, Note
 from deadletters.triage.letters.actions import ACTIONS
+from deadletters.triage.letters.search import get_note_index
 from queues.db import execute
 
 MAX_NOTE = 4_000
@@ -59,7 +60,9 @@ def add_note(*, text: str, user: Any, dead_letter_id: UUID | None = None, group_
     duplicate = find_duplicates(text, actor).filter(dead_letter_id=dead_letter_id, group_id=group_id).first()
     if duplicate:
         return duplicate
-    note = Note.objects.create(dead_letter_id=dead_letter_id, group_id=group_id, text=text, author=actor.name)
+    note = Note.objects.create(
+        dead_letter_id=dead_letter_id, group_id=group_id, text=text, author=actor.name, **get_note_index(text)
+    )
     if dead_letter_id:
         DeadLetter.objects.filter(pk=dead_letter_id).record_operator(actor.name, text)
     log.record(actor=actor, action="note", dead_letter_id=dead_letter_id, group_id=group_id, after={"note_id": note.pk})
@@ -87,7 +90,7 @@ def add_subject_note(*, subject_type: str, subject_id: str, text: str, user: Any
     duplicate = find_duplicates(text, actor).filter(subject_key=key).first()
     if duplicate:
         return duplicate
-    note = Note.objects.create(subject_key=key, text=text, author=actor.name)
+    note = Note.objects.create(subject_key=key, text=text, author=actor.name, **get_note_index(text))
     # The audit entry outlives a purge of the subject's letters, so it does not name the subject.
     log.record(actor=actor, action="subject_note", after={"note_id": note.pk, "subject_type": subject_type[:200]})
     return note
