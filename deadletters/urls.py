@@ -4,6 +4,7 @@ from django.urls import path, re_path, register_converter
 from django.urls.converters import StringConverter
 
 from deadletters.web import (
+    assignments,
     audit,
     common_attributes,
     destinations,
@@ -65,6 +66,7 @@ urlpatterns = [
     path("overview/<deadletters_section:name>", overview.section, name="overview_section"),
     path("health-notice", overview.health_notice, name="health_notice"),
     path("search", search.search, name="search"),
+    path("assigned", assignments.assigned_to_me, name="assigned_to_me"),
     # Dead letters
     path("letters/", listing.letter_list, name="letter_list"),
     path("letters/newer", listing.poll, name="letter_list_poll"),

@@ -59,6 +59,7 @@ ACCESS_RULES = {
     "overview_section": page(),
     "health_notice": fragment(),
     "search": page(),
+    "assigned_to_me": page(),
     "letter_list": page(),
     "letter_list_poll": fragment(),
     "letter_count": fragment(),

@@ -56,7 +56,6 @@ def get_views_context(request: HttpRequest, filters: LetterFilter) -> dict[str, 
         (_("Held"), LetterFilter(status="held")),
         (_("Recovering"), LetterFilter(status="recovering")),
         (_("Failed again"), LetterFilter(status="open", again="yes")),
-        (_("Assigned to me"), LetterFilter(owner=request.user.get_username())),
         (_("All letters"), LetterFilter()),
     ]
     saved = saved_views.list_views(request.user)

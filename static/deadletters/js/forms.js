@@ -45,6 +45,14 @@
     for (const form of document.querySelectorAll("[data-once]")) delete form.dataset.sent;
   });
 
+  // The browser suggests only the user names that contain the text, so select the default name to have it replaced.
+  document.addEventListener("toggle", ({ target }) => {
+    const owner = target.matches(".popover[open]") && target.querySelector("[list=assignees]");
+    if (!owner || target.querySelector("[autofocus]")) return;
+    owner.focus();
+    owner.select();
+  }, { capture: true });
+
   // Popovers share a name, so only one can be open. htmx inserts a rejected form before it removes the submitted one,
   // and the browser would close the new popover with its errors.
   document.addEventListener("htmx:beforeSwap", ({ detail }) => {
