@@ -42,6 +42,7 @@ from deadletters.web.subjects import affected, erasure
 from deadletters.web.subjects import detail as subject_detail
 from deadletters.web.subjects import listing as subject_listing
 from deadletters.web.subjects import notes as subject_notes
+from deadletters.web.subjects import recovery as subject_recovery
 
 
 class SourceConverter(StringConverter):
@@ -113,6 +114,7 @@ urlpatterns = [
     path("subject/", subject_detail.subject, name="subject_detail"),
     path("subject/erase", erasure.erase, name="subject_erase"),
     path("subject/notes", subject_notes.add_note, name="subject_add_note"),
+    path("subject/recover", subject_recovery.recover, name="subject_recover"),
     # Recovery runs
     path("runs/", run_listing.run_list, name="run_list"),
     path("runs/pause", recovery_pauses.pause, name="recovery_pause"),

@@ -5,8 +5,8 @@ from datetime import datetime
 
 from django.db.models.functions import Left
 
-from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoveryStatus
-from deadletters.models.letters import OWNER_PREFIX
+from deadletters.models import DeadLetter, FailureGroup, GroupState
+from deadletters.models.letters import OWNER_PREFIX, UNRESOLVED
 from deadletters.triage.groups.queries import group_rows, lookup
 from deadletters.triage.groups.queries.unfinished import count_shares
 from deadletters.triage.letters.queries.rows import LIST_FIELDS, LetterRow, with_subjects
@@ -34,6 +34,6 @@ def list_groups(owner: str, *, limit: int, now: datetime) -> Sequence[group_rows
 def list_letters(owner: str, *, limit: int) -> Sequence[LetterRow]:
     """Return the open, held and recovering letters of `owner`, newest first."""
     letters = DeadLetter.objects.alias(owner_prefix=Left("owner", OWNER_PREFIX)).filter(
-        owner_prefix=owner, recovery_status__in=[RecoveryStatus.PENDING, RecoveryStatus.HELD, RecoveryStatus.RECOVERING]
+        owner_prefix=owner, recovery_status__in=UNRESOLVED
     )
     return with_subjects(list(letters.newest_first().only(*LIST_FIELDS)[:limit]))

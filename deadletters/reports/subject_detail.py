@@ -33,6 +33,7 @@ from deadletters.models import (
     DeadLetter,
     DeadLetterSubject,
     DecisionKind,
+    FailureGroup,
     GroupFingerprint,
     Note,
     Occurrence,
@@ -41,7 +42,8 @@ from deadletters.models import (
     RecoveryStatus,
 )
 from deadletters.models.letters import EARLIEST_TIME
-from deadletters.triage.groups.queries.counts import count_similar_letters
+from deadletters.triage.groups.queries.counts import count_by_group, count_similar_letters
+from deadletters.triage.groups.queries.lookup import get_by_fingerprint
 from deadletters.triage.letters.queries.attempts import Attempts, count_failed_attempts
 from deadletters.triage.letters.queries.detail import get_stream_name
 from deadletters.triage.letters.queries.listing import get_cursor
@@ -193,6 +195,15 @@ class NextStep:
     letter: DeadLetter
     wait: LetterDecision
     sentence: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class LastRecovery:
+    """A subject's most recently recovered letter, its group if it has one yet, and that group's open letters."""
+
+    letter: DeadLetter
+    group: FailureGroup | None
+    open_count: int
 
 
 def get_summary(subject_type: str, subject_id: str) -> SubjectSummary:
@@ -442,6 +453,18 @@ def get_next_step(rows: Sequence[LetterRow], waiting_count: int, *, now: datetim
     if len(waiting) < waiting_count and not wait.needs_attention:
         return None
     return NextStep(letter=letter, wait=wait, sentence=describe_waits([wait])[letter.pk])
+
+
+def get_last_recovery(rows: Sequence[LetterRow]) -> LastRecovery | None:
+    """Return the most recently recovered of the letters in `rows`, or None if none is recovered."""
+    recovered_ids = [row.letter.pk for row in rows if row.letter.recovery_status == RecoveryStatus.RECOVERED]
+    letters = DeadLetter.objects.filter(pk__in=recovered_ids, recovered_at__isnull=False).order_by("-recovered_at")
+    letter = letters.only("message_type", "recovered_at", "error_fingerprint", "error_fingerprint_version").first()
+    if letter is None:
+        return None
+    group = get_by_fingerprint(letter.error_fingerprint or "", letter.error_fingerprint_version)
+    by_status = count_by_group([group.pk])[group.pk].by_status if group else {}
+    return LastRecovery(letter=letter, group=group, open_count=by_status.get(RecoveryStatus.PENDING, 0))
 
 
 def count_same_error(summary: SubjectSummary) -> int:

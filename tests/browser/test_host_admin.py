@@ -96,8 +96,7 @@ def test_failed_order_is_found_from_its_admin_annotated_and_recovered(shop, page
     expect(page.locator("#notes .text")).to_have_text("The customer has a new card.")
     shop.append("fixed", "")
     shop.start_worker_and_beat()
-    page.get_by_role("button", name="Recover 1 letter").click()
-    page.locator("#start").get_by_role("button", name="Recover").click()
+    page.get_by_role("button", name="Recover", exact=True).click()
 
     recovered = [(RecoveryStatus.RECOVERED,)]
     eventually(lambda: shop.query("SELECT recovery_status FROM wh_dead_letters") == recovered, "it is recovered")

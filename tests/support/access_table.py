@@ -100,6 +100,7 @@ ACCESS_RULES = {
     "affected_export": download(),
     "subject_detail": page(),
     "subject_add_note": action(permissions.TRIAGE),
+    "subject_recover": action(permissions.RECOVER),
     "subject_erase": form_page(permissions.PURGE),
     "run_list": page(),
     "run_create": page_action(permissions.RECOVER),

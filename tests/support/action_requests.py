@@ -166,6 +166,7 @@ REQUEST_BUILDERS = {
     "letter_add_note": letter_request("letter_add_note", text="called the bank"),
     "letter_row_action": row_request,
     "letter_assign": letter_request("letter_assign", owner="vera"),
+    "subject_recover": letter_request("subject_recover"),
     "subject_add_note": letter_request("subject_add_note", text="refunded"),
     "letter_set_status": letter_request("letter_set_status", decision="hold"),
     "letter_reveal": letter_request("letter_reveal", field="bytes", reason="chargeback"),

@@ -47,6 +47,8 @@ def get_url(name: str, *objects: Any) -> str:
     else:
         args = [PARAM_FACTORIES[parameter]() for parameter in get_url_params(name)]
     url = reverse(f"deadletters:{name}", args=args)
+    if name == "subject_recover":
+        return f"{url}?type=order&id=42&letter={letter().pk}"
     return url + REQUIRED_QUERIES.get(name, "")
 
 

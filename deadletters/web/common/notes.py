@@ -1,12 +1,15 @@
 """The form in `components/notes.html`, which adds a note."""
 
+from collections.abc import Iterable
 from typing import Any
 
 from django import forms
-from django.http import HttpResponse
+from django.http import HttpRequest, HttpResponse
 from django_htmx.http import trigger_client_event
 
+from deadletters.models import Note
 from deadletters.triage.letters.services.notes import clean_note
+from deadletters.web.common.forms import NoteCheckingForm
 
 
 class NoteForm(forms.Form):
@@ -26,6 +29,19 @@ class NoteForm(forms.Form):
     def get_error_context(self) -> dict[str, Any]:
         """Return the context with which `components/notes.html` shows a rejected text and its error."""
         return {"note_error": str(self.errors["text"][0]), "note_text": self.data.get("text", "")}
+
+
+def is_only_new_note(request: HttpRequest, note: Note, notes: Iterable[Note]) -> bool:
+    """Return True if the user's own `note` is the only one of `notes` that their page had not shown.
+
+    The response can then advance the page's `latest_note` field (see `NoteCheckingForm`), without marking an unread
+    note as seen.
+    """
+    if "latest_note" not in request.POST:
+        return False
+    form = NoteCheckingForm(request.POST)
+    form.set_notes([other for other in notes if other != note])
+    return form.is_valid_without_new_notes()
 
 
 def confirm_note_saved(response: HttpResponse) -> HttpResponse:

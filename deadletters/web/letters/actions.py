@@ -25,9 +25,8 @@ from deadletters.triage.letters.actions import ACTIONS, TRIAGE_ACTIONS, TRIAGE_P
 from deadletters.triage.letters.queries.notes import get_related_notes
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
-from deadletters.web.common.forms import NoteCheckingForm
 from deadletters.web.common.http import wants_fragment
-from deadletters.web.common.notes import NoteForm, confirm_note_saved
+from deadletters.web.common.notes import NoteForm, confirm_note_saved, is_only_new_note
 from deadletters.web.common.users import get_owner_warning
 from deadletters.web.letters.action_forms import RecoverForm, TriageActionForm
 from deadletters.web.letters.detail import (
@@ -65,18 +64,24 @@ def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Send a letter back to its queue. If it cannot be sent, show the letter's page with the reason."""
     letter = get_permitted_letter(request, dead_letter_id, ACTIONS["recover"])
     form = RecoverForm(letter, request.POST)
+    if not send_recovery(request, form):
+        return render_letter(request, letter, status=form.status_code, rejected_form=form)
+    return _report_success(request, letter, str(RECOVER_MESSAGES[RecoverResult.SENT]))
+
+
+def send_recovery(request: HttpRequest, form: RecoverForm) -> bool:
+    """Recover the locked letter of a submitted form. If it is not sent, add the reason to the form and return False."""
     # If the letter's status forbids a recovery, do not check whether the letter has changed. The service then refuses,
     # audits the attempt, and gives a more specific reason than "changed", such as "the letter was given up".
-    blocking_status = form.action.get_blocking_status(letter)
+    blocking_status = form.action.get_blocking_status(form.letter)
     is_valid = form.is_valid() if blocking_status else form.is_valid_and_current()
     if not is_valid:
-        return render_letter(request, letter, status=form.status_code, rejected_form=form)
+        return False
 
-    # A request with the form's `digest` field comes from the letter's page, which shows the warnings. A script sends
-    # no digest.
+    # A request with the form's `digest` field comes from a page, which shows the warnings. A script sends no digest.
     has_seen_warnings = bool(form.cleaned_data["digest"])
     recovery = services.recover(
-        dead_letter_id=letter.pk,
+        dead_letter_id=form.letter.pk,
         user=request.user,
         ignore_eta=form.cleaned_data["ignore_eta"],
         acknowledge_warnings=has_seen_warnings,
@@ -85,8 +90,7 @@ def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     )
     if not recovery.is_sent:
         form.add_conflict(form.get_changes(), message=describe_recovery(recovery))
-        return render_letter(request, letter, status=form.status_code, rejected_form=form)
-    return _report_success(request, letter, describe_recovery(recovery))
+    return recovery.is_sent
 
 
 @require_permission(*TRIAGE_PERMISSIONS)
@@ -155,14 +159,8 @@ def _render_added_note(request: HttpRequest, letter: DeadLetter, note: Note) -> 
     """Render the notes section for htmx after the user has added `note`."""
     related_notes = get_related_notes([letter.pk])
     context = get_notes_context(request, letter, related_notes)
-    # `RecoverForm` rejects a recovery if there is a note that the user has not seen. Its hidden field `latest_note` has
-    # the ID of the newest seen note. Setting `added_note` makes the template mark the user's own note as seen.
-    if "latest_note" in request.POST:
-        other_notes = [other for other in related_notes if other != note]
-        form = NoteCheckingForm(request.POST)
-        form.set_notes(other_notes)
-        if form.is_valid_without_new_notes():  # No other note has arrived, so no unread note gets marked as seen.
-            context["added_note"] = note
+    if is_only_new_note(request, note, related_notes):
+        context["added_note"] = note
     return render(request, "deadletters/components/notes.html", context)
 
 

@@ -201,6 +201,21 @@ def is_recoverable(letter: DeadLetter) -> bool:
     return ACTIONS["recover"].applies_to(letter) and not letter.unrecoverable_reason
 
 
+def needs_own_page(letter: DeadLetter) -> bool:
+    """Return True if a letter is held, or `letters/_header.html` has a warning to read before its recovery.
+
+    The letter must be loaded with its payload.
+    """
+    if letter.recovery_status == RecoveryStatus.HELD or letter.get_warnings():
+        return True
+    if letter.is_expected or letter.unrecoverable_reason or letter.refusal or letter.logged_warning:
+        return True
+    if any(queries.get_notices(letter).values()) or queries.list_other_letters(letter):
+        return True
+    stream = streams.get_stream_context(letter)
+    return bool(stream and stream.applied_later)
+
+
 def get_notes_context(request: HttpRequest, letter: DeadLetter, related_notes: Sequence[Note]) -> dict[str, Any]:
     """Return the context of `components/notes.html`.
 

@@ -1,7 +1,8 @@
 """The page of one subject, such as order 42, with its letters, queued messages, history and notes."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
+from urllib.parse import urlencode
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
@@ -29,16 +30,20 @@ from deadletters.triage.letters import services
 from deadletters.triage.letters.queries import counts
 from deadletters.triage.letters.queries.detail import get_notes
 from deadletters.triage.letters.queries.notes import get_related_notes
+from deadletters.triage.letters.queries.rows import LetterRow
 from deadletters.triage.letters.services.notes import explain_subject_refusal
 from deadletters.triage.queues.queries.messages import MessagePage, get_first_messages
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.params import allow_params
 from deadletters.web.common.polling import skip_unchanged
+from deadletters.web.letters.action_forms import RecoverForm
+from deadletters.web.letters.detail import get_letter_or_404, is_recoverable, needs_own_page
 from deadletters.web.subjects.params import build_subject_url, get_subject_or_404
 
 MAX_QUEUED = 10
 """The page shows up to this number of the subject's messages from each queue."""
+POLLED_PARTS = "#subject-header,#subject-status,#timeline,#messages,#summary"
 
 
 def _get_poll_state(request: HttpRequest) -> object:
@@ -51,10 +56,13 @@ def _get_poll_state(request: HttpRequest) -> object:
 
 @require_permission(permissions.VIEW)
 @require_safe
-@allow_params("type", "id", "after")
+@allow_params("type", "id", "after", "letter")
 @skip_unchanged(_get_poll_state)
 def subject(request: HttpRequest) -> HttpResponse:
-    """Show a subject's history, queued messages, letters and notes. `after` selects a later page of its letters."""
+    """Show a subject's history, queued messages, letters and notes.
+
+    `after` selects a later page of its letters. For `letter`, see `_get_recovery_context`.
+    """
     subject_type, subject_id = get_subject_or_404(request)
     after = None
     if request.GET.get("after"):
@@ -80,14 +88,12 @@ def get_page_context(
     now = timezone.now()
 
     related_notes = get_related_notes(letter_ids, ~Q(subject_key=subject_key))
-    history = subject_detail.get_history(page.rows, [*get_notes(subject_key=subject_key), *related_notes])
+    notes = [*get_notes(subject_key=subject_key), *related_notes]
+    history = subject_detail.get_history(page.rows, notes)
     summary = subject_detail.get_summary(subject_type, subject_id)
     waiting_count = sum(by_status.get(status, 0) for status in subject_detail.WAITING_STATUSES)
 
     subject_url = build_subject_url("subject_detail", subject_type, subject_id)
-    poll_url = subject_url
-    if after:
-        poll_url = f"{subject_url}&after={after}"
     erase_url = ""
     if get_allowed_sources(request.user, permissions.PURGE).is_all:
         erase_url = build_subject_url("subject_erase", subject_type, subject_id)
@@ -97,22 +103,31 @@ def get_page_context(
     recover_counts = _count_permitted(request, permissions.RECOVER, subject_key, by_status)
     open_count = triage_counts.get(RecoveryStatus.PENDING, 0)
     recovering_count = triage_counts.get(RecoveryStatus.RECOVERING, 0)
+    recoverable = counts.sum_statuses(recover_counts).recoverable
+    recovery = _get_recovery_context(request, subject_key, page.rows, recoverable)
+    query = urlencode({"letter": recovery["chosen_letter"]} | ({"after": after} if after else {}))
 
     return {
         "now": now,
         "subject_type": subject_type,
         "subject_id": subject_id,
         "subject_url": subject_url,
-        "poll_url": poll_url,
+        "poll_url": f"{subject_url}&{query}",
+        "recover_url": f"{build_subject_url('subject_recover', subject_type, subject_id)}&{query}",
+        "polled_parts": POLLED_PARTS,
         "erase_url": erase_url,
         "by_status": by_status,
         "total": total,
         "open_total": by_status.get(RecoveryStatus.PENDING, 0),  # All open letters.
         "open_count": open_count,  # Only the open letters that the user may triage.
         "cancel_count": open_count + recovering_count,  # For actions that also cancel recoveries, such as Hold.
-        "recoverable": counts.sum_statuses(recover_counts).recoverable,
+        "recoverable": recoverable,
+        **recovery,
+        "notes": notes,
+        "latest_note": max((note.pk for note in notes), default=0),
         "waiting_count": waiting_count,
         "next_step": subject_detail.get_next_step(page.rows, waiting_count, now=now),
+        "last_recovery": None if waiting_count else subject_detail.get_last_recovery(page.rows),
         "summary": summary,
         "same_error_count": subject_detail.count_same_error(summary),
         "page": page,
@@ -129,6 +144,34 @@ def get_page_context(
         "max_note": services.MAX_NOTE,
         "can_triage": request.user.has_perm(permissions.TRIAGE) and not refusal,
     }
+
+
+def _get_recovery_context(
+    request: HttpRequest, subject_key: UUID, rows: Sequence[LetterRow], recoverable: int
+) -> dict[str, Any]:
+    """Return the context of the Recover button, given the number of letters that the user may recover.
+
+    A page chooses its letter when it loads, and its polls and actions repeat that choice in the query parameter
+    `letter`, which is empty if there was none. Any other letter is only linked to, so an update never changes which
+    letter the button sends.
+
+    Returns:
+        `only_letter_id` if exactly one letter can be recovered, `recover_form` if this page may send that letter, and
+        `chosen_letter`, the value for `letter`.
+    """
+    letter_id = None
+    if recoverable == 1:
+        letters = select_subject_letters(subject_key).filter(recovery_status__in=counts.RECOVERABLE_STATUSES)
+        letters = letters.filter(get_allowed_sources(request.user, permissions.RECOVER).as_filter())
+        letter_id = next(iter(letters.order_by().values_list("pk", flat=True)[:1]), None)
+    chosen = request.GET.get("letter", str(letter_id or ""))
+    form = None
+    # The history shows the notes of only the letters in `rows`.
+    if letter_id and chosen == str(letter_id) and any(row.letter.pk == letter_id for row in rows):
+        letter = get_letter_or_404(letter_id)
+        if is_recoverable(letter) and not needs_own_page(letter):
+            form = RecoverForm(letter)
+    return {"only_letter_id": letter_id, "recover_form": form, "chosen_letter": chosen}
 
 
 def _list_queued(subject_type: str, subject_id: str) -> list[MessagePage]:

@@ -13,7 +13,7 @@ from deadletters.triage.letters import services
 from deadletters.triage.letters.services.notes import authorize_subject_note
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
-from deadletters.web.common.notes import NoteForm, confirm_note_saved
+from deadletters.web.common.notes import NoteForm, confirm_note_saved, is_only_new_note
 from deadletters.web.subjects.detail import get_page_context
 from deadletters.web.subjects.params import build_subject_url, get_subject_or_404
 
@@ -27,12 +27,14 @@ def add_note(request: HttpRequest) -> HttpResponse:
     form = NoteForm(request.POST)
     if not form.is_valid():
         return _render_rejected_note(request, subject_type, subject_id, form)
-    services.add_subject_note(
+    note = services.add_subject_note(
         subject_type=subject_type, subject_id=subject_id, text=form.cleaned_data["text"], user=request.user
     )
 
     if wants_fragment(request):
         context = get_page_context(request, subject_type, subject_id)
+        if is_only_new_note(request, note, context["notes"]):
+            context["added_note"] = note
         return confirm_note_saved(render(request, "deadletters/subjects/_history.html", context))
     messages.success(request, _("Note added."))
     return redirect(build_subject_url("subject_detail", subject_type, subject_id))

@@ -23,11 +23,11 @@ def get_menu(client):
     return {get_text(link): link["href"] for link in select(client.get("/letters/"), "#views a")}
 
 
-def test_built_in_view_lists_the_users_letters(page):
-    mine = create_letter(owner="olga")
-    create_letter(owner="vera")
+def test_built_in_view_lists_its_letters(page):
+    failed_again = create_letter(occurrence_count=2)
+    create_letter()
 
-    assert get_row_ids(page.get(get_menu(page)["Assigned to me"])) == [mine.pk]
+    assert get_row_ids(page.get(get_menu(page)["Failed again"])) == [failed_again.pk]
 
 
 def test_current_view_is_marked(page):

@@ -40,7 +40,7 @@ def test_resolved_group_is_listed_only_while_it_has_unfinished_letters(page):
     group = create_group(owner="olga", state=GroupState.RESOLVED)
     assert list_groups(page) == [group.get_absolute_url()]
 
-    set_status(group, RecoveryStatus.GIVEN_UP)
+    set_status(group, RecoveryStatus.PERMANENTLY_FAILED)
 
     assert list_groups(page) == []
 
@@ -49,7 +49,7 @@ def test_newer_groups_without_work_do_not_hide_a_held_one(page):
     held = create_group(owner="olga")
     set_status(held, RecoveryStatus.HELD)
     for _ in range(MAX_ROWS):
-        set_status(create_group(owner="olga"), RecoveryStatus.GIVEN_UP)
+        set_status(create_group(owner="olga"), RecoveryStatus.PERMANENTLY_FAILED)
 
     assert list_groups(page)[0] == held.get_absolute_url()
     assert "View more groups" in get_text(open_assigned(page), "#groups")
