@@ -79,11 +79,11 @@ class Decision(StrEnum):
     RUN_PAUSED = "run_paused", _SUSPENDED, _("The run is paused until an operator resumes or stops it.")
 
     # Open, and left to an operator.
-    MANUAL = ("manual", _ATTENTION, _("No policy recovers this failure, so fix the cause and recover, or give up."))
+    MANUAL = ("manual", _ATTENTION, _("No policy recovers this failure. You can recover it now."))
     AWAITS_HANDLER = (
         "awaits_handler",
         _ATTENTION,
-        _("No worker knew this task, so check its name, or deploy a worker that knows it to start the recovery."),
+        _("No worker knew this task. Its recovery starts when a worker that knows it is deployed."),
     )
     IN_FLIGHT = (
         "in_flight",
@@ -93,14 +93,18 @@ class Decision(StrEnum):
     HAS_WARNINGS = (
         "has_warnings",
         _ATTENTION,
-        _("No policy may ignore a warning, so read it, then recover or give up."),
+        _("No policy recovers a letter with a warning. You can recover it after reading the warning."),
     )
     SCHEDULE_DISABLED = (
         "schedule_disabled",
         _ATTENTION,
         _("Automatic recovery is switched off, so enable its schedule in the admin, or recover manually."),
     )
-    LINKED_TASK = "linked_task", _ATTENTION, _("No policy recovers a linked task, so add one, or recover manually.")
+    LINKED_TASK = (
+        "linked_task",
+        _ATTENTION,
+        _("No policy recovers a linked task, so only a manual recovery sends the task."),
+    )
     UNSUPPORTED = (
         "unsupported",
         _ATTENTION,
@@ -118,11 +122,11 @@ class Decision(StrEnum):
         _ATTENTION,
         _("Check whether the work is still to be done, then recover or give up."),
     )
-    REFUSED = "refused", _ATTENTION, _("The recovery was refused, so remove the cause, then recover.")
+    REFUSED = "refused", _ATTENTION, _("The letter is held, because its recovery was refused.")
     EXHAUSTED = (
         "exhausted",
         _ATTENTION,
-        _("Automatic recovery has ended without success, so fix the cause and recover, or give up."),
+        _("Automatic recovery has ended without success. You can still recover manually."),
     )
 
     # Recovering.

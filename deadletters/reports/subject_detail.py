@@ -44,6 +44,7 @@ from deadletters.models import (
 from deadletters.models.letters import EARLIEST_TIME
 from deadletters.triage.groups.queries.counts import count_by_group, count_similar_letters
 from deadletters.triage.groups.queries.lookup import get_by_fingerprint
+from deadletters.triage.groups.queries.unfinished import is_letter_overdue
 from deadletters.triage.letters.queries.attempts import Attempts, count_failed_attempts
 from deadletters.triage.letters.queries.detail import get_stream_name
 from deadletters.triage.letters.queries.listing import get_cursor
@@ -195,6 +196,7 @@ class NextStep:
     letter: DeadLetter
     wait: LetterDecision
     sentence: str
+    is_overdue: bool
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -452,7 +454,8 @@ def get_next_step(rows: Sequence[LetterRow], waiting_count: int, *, now: datetim
     wait = decisions[letter.pk]
     if len(waiting) < waiting_count and not wait.needs_attention:
         return None
-    return NextStep(letter=letter, wait=wait, sentence=describe_waits([wait])[letter.pk])
+    is_overdue = wait.is_automatic and is_letter_overdue(letter.pk, now=now)
+    return NextStep(letter=letter, wait=wait, sentence=describe_waits([wait])[letter.pk], is_overdue=is_overdue)
 
 
 def get_last_recovery(rows: Sequence[LetterRow]) -> LastRecovery | None:

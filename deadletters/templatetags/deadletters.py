@@ -40,6 +40,7 @@ from deadletters.conf import conf
 from deadletters.contents.errors.tracebacks import ChainedException, Relation, split_traceback
 from deadletters.models import (
     DeadLetter,
+    Decision,
     DecisionKind,
     FailureGroup,
     GroupState,
@@ -58,6 +59,12 @@ from queues.core.outcomes import FailureReason
 from queues.masking.text import mask_and_truncate, mask_subject, mask_text
 
 register = template.Library()
+
+_WAIT_CLASSES = {
+    DecisionKind.NEEDS_ATTENTION: "open",
+    DecisionKind.AUTOMATIC: "recovering",
+    DecisionKind.SUSPENDED: "held",
+}
 
 MAX_ERROR = 64_000
 """The maximum number of characters of an error text that a page shows."""
@@ -134,13 +141,23 @@ def status_chip(status: int) -> dict[str, Any]:
 
 
 @register.filter
-def status_class(letter: DeadLetter, kind: DecisionKind) -> str:
-    """Return the CSS class that colours the status of a waiting letter, or "" for no colour."""
-    if kind is DecisionKind.NEEDS_ATTENTION:
-        return "open"
-    if kind is DecisionKind.AUTOMATIC:
-        return "recovering"
-    return "held" if letter.recovery_status == RecoveryStatus.HELD else ""
+def wait_class(wait: Any) -> str:
+    """Return the CSS class that colours the status of waiting letters. `wait` has a `DecisionKind` as its `kind`."""
+    return _WAIT_CLASSES.get(wait.kind, "")
+
+
+@register.filter
+def wait_label(wait: Any) -> str:
+    """Return the words that start the status of waiting letters. `wait` has a `decision` and a `kind`."""
+    if wait.decision is Decision.RECOVERY_PAUSED:
+        return _("Recovery paused")
+    if wait.kind is not DecisionKind.SUSPENDED:
+        return str(wait.kind.label)
+    if wait.decision is Decision.HELD:
+        return _("Held")
+    if wait.decision is Decision.RUN_PAUSED:
+        return _("Run paused")
+    return _("Muted")
 
 
 @register.simple_tag

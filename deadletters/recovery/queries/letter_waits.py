@@ -16,6 +16,7 @@ from deadletters.lifecycle.policies.decisions import LetterDecision, decide
 from deadletters.models import DeadLetter, Decision, DecisionKind, RecoveryItem, RecoveryRun, RecoveryStatus, RunKind
 from deadletters.models.recovery import DeployRetry
 from deadletters.recovery.queries.runs import read_retry_errors
+from deadletters.triage.groups.queries.unfinished import is_letter_overdue
 from deadletters.triage.letters.queries.detail import get_secrets
 from deadletters.triage.letters.queries.sentences import describe_waits
 from queues.db import fetch_value
@@ -31,12 +32,13 @@ class LetterWait:
     The attributes that are not listed here are copied from `LetterDecision`, which documents them.
 
     Attributes:
-        sentence: Why the letter waits and, if it needs attention, what to do. Masked plain text.
+        sentence: Why the letter waits, and what happens next. Masked plain text.
         until: When the wait ends by itself, if that is known.
         policy_id: The letter's policy, or None if no policy explains the wait.
         earlier_letter_id: The earlier letter that blocks this letter's stream, if that is the reason for the wait.
         error: The masked error of the last attempt, while the letter's recovery is being retried. Otherwise "".
         started_by: The user whose manual recovery is under way, or "". Not masked.
+        is_overdue: The letter is being recovered, but that is taking so long that its group needs attention.
     """
 
     decision: Decision
@@ -51,6 +53,7 @@ class LetterWait:
     earlier_letter_id: UUID | None
     error: str
     started_by: str
+    is_overdue: bool
 
     @property
     def sends(self) -> int:
@@ -91,6 +94,7 @@ def get_wait(letter: DeadLetter, *, now: datetime, with_error: bool = True) -> L
         earlier_letter_id=earlier_letter_id,
         error=mask_error_line(get_secrets(letter).hide(errors[letter.pk])) if errors else "",
         started_by=_get_manual_actor(letter, letter_decision) if letter_decision.kind is DecisionKind.AUTOMATIC else "",
+        is_overdue=letter_decision.is_automatic and is_letter_overdue(letter.pk, now=now),
     )
 
 

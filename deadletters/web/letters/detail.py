@@ -401,7 +401,7 @@ def _get_poll_token(
     `history` must be the newest page of the letter's timeline.
     """
     newest_event_at = history.events[0].at.timestamp() if history.events else 0
-    decision = wait.decision if wait else None
+    decision = (wait.decision, wait.kind, wait.is_overdue) if wait else None
     due_at = wait.until.timestamp() if wait and wait.until else 0
     note_ids = [note.pk for note in notes]
     return get_digest(letter.row_version, newest_event_at, decision, due_at, note_ids)

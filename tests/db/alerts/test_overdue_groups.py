@@ -39,6 +39,7 @@ def test_overdue_incident_lists_the_group_that_its_letter_is_in_now(timeline, or
     run_schedule(after=timedelta(minutes=2))
     timeline.check()
     assert list_needing_attention() == []
+    assert not select(admin_client.get(DeadLetter.objects.get().get_absolute_url()), "[data-overdue]")
 
     timeline.wait(21)
     timeline.check()
@@ -46,6 +47,7 @@ def test_overdue_incident_lists_the_group_that_its_letter_is_in_now(timeline, or
     group = FailureGroup.objects.get(title="TimeoutError")
     assert list_needing_attention() == [group]
     assert select(admin_client.get(group.get_absolute_url()), "#next [data-overdue]")
+    assert select(admin_client.get(DeadLetter.objects.get().get_absolute_url()), "[data-overdue]")
 
 
 def test_old_page_does_not_make_the_next_outage_of_its_group_overdue(timeline, orders):

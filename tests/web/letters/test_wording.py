@@ -36,9 +36,9 @@ def test_recovery_names_its_sender_only_if_it_is_manual(page, run_kind):
         )
         letter.occurrences.update(recovery_item_id=run.items.get().pk)
 
-    label = get_text(page.get(letter.get_absolute_url()), "[data-kind]")
+    senders = [get_text(sender) for sender in select(page.get(letter.get_absolute_url()), "[data-started-by] bdi")]
 
-    assert ("olga" if run_kind in (None, RunKind.MANUAL) else "Automatic") in label
+    assert senders == (["olga"] if run_kind in (None, RunKind.MANUAL) else [])
 
 
 def test_pages_of_groups_do_not_call_a_manual_recovery_automatic(page):
@@ -58,7 +58,7 @@ def test_letter_that_waits_in_a_manual_run_names_its_user(page):
     letter = create_grouped_letter()
     create_run([letter], state=RunState.RUNNING, starts_at=NOON, confirmed_at=NOON, actor="ann")
 
-    assert "ann" in get_text(page.get(letter.get_absolute_url()), "[data-kind]")
+    assert "ann" in get_text(page.get(letter.get_absolute_url()), "[data-started-by]")
 
 
 @pytest.mark.parametrize(

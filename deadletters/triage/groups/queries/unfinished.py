@@ -63,3 +63,18 @@ def is_overdue(group_id: UUID, *, source: str | None, now: datetime) -> bool:
          WHERE group_id = %s AND source IN ('', coalesce(%s, source))
     """
     return bool(fetch_value(sql, [now, group_id, source]))
+
+
+def is_letter_overdue(letter_id: UUID, *, now: datetime) -> bool:
+    """Return True if `is_overdue` applies to a letter's group and source, and the group is not muted for the source."""
+    sql = """
+        SELECT count(*) FROM wh_dead_letters l
+          JOIN deadletters_group_fingerprints f
+            ON (f.fingerprint, f.version) = (l.error_fingerprint, l.error_fingerprint_version)
+          JOIN deadletters_failure_groups g USING (group_id)
+          JOIN deadletters_list_overdue_groups(%(now)s) o
+            ON o.group_id = g.group_id AND o.source IN ('', l.source_table)
+         WHERE l.dead_letter_id = %(id)s
+           AND NOT deadletters_is_muted(g.muted_until, g.muted_sources, ARRAY[l.source_table::text], %(now)s)
+    """
+    return bool(fetch_value(sql, {"id": letter_id, "now": now}))

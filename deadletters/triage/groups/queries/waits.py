@@ -38,7 +38,7 @@ class GroupWait:
     Attributes:
         decision: The reason, as a code.
         kind: Whether the letters need attention, are being recovered, or are suspended (held, muted or paused).
-        sentence: Why the letters wait and, if they need an operator, what to do. Masked plain text.
+        sentence: Why the letters wait, and what happens next. Masked plain text.
         message_type: The type of the letters. Not masked.
         letters: The number of such letters that were found.
         is_lower_bound: The real number may be higher than `letters`, because only a sample was examined.

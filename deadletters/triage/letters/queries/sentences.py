@@ -1,4 +1,6 @@
-"""Explain to the operator why a letter is waiting and, if it needs attention, what to do.
+"""Explain to the operator why a letter is waiting, and what the system will do with it.
+
+A sentence gives no advice about the failure itself, because its cause may be fixed already, or may not be in the code.
 
 The input is a `LetterDecision`, here called a *wait*. Its `decision` is the reason for waiting, and its `kind` says
 whether automation or an operator ends the wait. Each `Decision` has a `general_sentence`. This module replaces that
@@ -30,6 +32,7 @@ from deadletters.common.text import escape_controls
 from deadletters.conf import conf
 from deadletters.contents.payloads.page_errors import hide_in_letter_errors
 from deadletters.lifecycle.policies.decisions import LetterDecision
+from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.models import Decision, DecisionKind, HoldReason
 from deadletters.models.recovery import DeployRetry
 from queues.db import fetch_all, uuid_array
@@ -39,18 +42,20 @@ MAX_QUOTE = 300
 
 QUOTING_SENTENCES: Mapping[tuple[Decision, DecisionKind], Any] = {
     (Decision.HAS_WARNINGS, DecisionKind.NEEDS_ATTENTION): _(
-        "Recover or give up after reading this warning: “%(fact)s”"
+        "No policy recovers a letter with this warning: “%(fact)s”"
     ),
     (Decision.IN_FLIGHT, DecisionKind.AUTOMATIC): _("Automatic recovery waits because of this warning: “%(fact)s”"),
     (Decision.IN_FLIGHT, DecisionKind.NEEDS_ATTENTION): _(
         "Wait for the task’s result, or recover from the letter’s own page despite this warning: “%(fact)s”"
     ),
-    (Decision.REFUSED, DecisionKind.NEEDS_ATTENTION): _("Remove the cause of this refusal, then recover: “%(fact)s”"),
+    (Decision.REFUSED, DecisionKind.NEEDS_ATTENTION): _(
+        "The letter is held, because its recovery was refused: “%(fact)s”"
+    ),
     (Decision.INSPECT, DecisionKind.NEEDS_ATTENTION): _(
-        "Recover again or give up, because the last recovery was skipped: “%(fact)s”"
+        "The letter is held, because its last recovery was skipped: “%(fact)s”"
     ),
     (Decision.LINKED_TASK, DecisionKind.NEEDS_ATTENTION): _(
-        "No policy recovers the linked task “%(fact)s”, so add one, or recover manually."
+        "No policy recovers the linked task “%(fact)s”, so only a manual recovery sends the task."
     ),
     (Decision.STREAM_BLOCKED, DecisionKind.AUTOMATIC): _(
         "Recovery waits until an earlier letter of “%(fact)s” in the same stream is sent or given up."
@@ -71,9 +76,10 @@ _HOLD_NOTES: Mapping[str | None, Any] = {
 }
 # Sentences for a letter that no policy recovers. The key says whether a deploy would retry the letter.
 _MANUAL_SENTENCES = {
-    DeployRetry.ON: _("Deploy a fix or roll back. Each different build can retry the message once."),
+    DeployRetry.ON: _("No policy recovers this failure. A deploy may retry it, or you can recover it now."),
     DeployRetry.NO_BUILD: _(
-        "The build has no name, so a deploy does not send the task again: fix the cause and recover, or give up."
+        "No policy recovers this failure, and no deploy retries it, because the build has no name. "
+        "You can recover it now."
     ),
 }
 # Sentences that follow the policy's limit of recoveries, and say whether a deploy would retry the letter anyway.
@@ -111,8 +117,15 @@ def describe_waits(decisions: Sequence[LetterDecision]) -> dict[UUID, str]:
     Most explanations need no query. Some quote a stored text, such as a warning. One query loads all these quotes, and
     further queries hide the letters' secrets in them.
     """
+    # A deploy retries nothing while the recovery schedule is disabled.
+    if any(_promises_deploy_retry(wait) for wait in decisions) and not is_recovery_enabled():
+        decisions = [wait._replace(deploy_retry=DeployRetry.OFF) for wait in decisions]
     facts = _load_facts([wait for wait in decisions if wait.decision in _QUOTING])
     return {wait.letter_id: _describe(wait, facts.get(wait.letter_id, "")) for wait in decisions}
+
+
+def _promises_deploy_retry(wait: LetterDecision) -> bool:
+    return wait.deploy_retry is DeployRetry.ON and wait.decision in (Decision.MANUAL, Decision.EXHAUSTED)
 
 
 def _load_facts(waits: Sequence[LetterDecision]) -> dict[UUID, str]:
@@ -136,7 +149,7 @@ def _describe(wait: LetterDecision, fact: str) -> str:
     # Muting makes a wait `SUSPENDED`, while `wait.decision.kind` remains the kind that the decision normally has.
     if wait.kind is DecisionKind.SUSPENDED and wait.decision.kind is not DecisionKind.SUSPENDED:
         unmuted_sentence = _describe(wait._replace(kind=wait.decision.kind), fact)
-        return gettext("Muted, so nobody is asked to act on this yet: %(wait)s") % {"wait": unmuted_sentence}
+        return gettext("Nobody is asked to act while the group is muted. %(wait)s") % {"wait": unmuted_sentence}
     # These two decisions cover several reasons for which the system holds a letter, so name the reason first.
     if wait.decision in (Decision.INSPECT, Decision.REFUSED) and wait.hold_reason in _HOLD_NOTES:
         return f"{_HOLD_NOTES[wait.hold_reason]} {_describe_decision(wait, fact)}"
@@ -160,7 +173,7 @@ def _describe_decision(wait: LetterDecision, fact: str) -> str:
     # No policy sends the letter. A policy with a limit of 0 recoveries is described in the same way.
     if wait.decision is Decision.MANUAL or (wait.decision is Decision.EXHAUSTED and wait.max_recoveries == 0):
         if wait.deploy_retry is DeployRetry.TOO_OLD:
-            return _describe_age_limit() + " " + gettext("Fix the cause and recover, or give up.")
+            return f"{Decision.MANUAL.general_sentence} {_describe_age_limit()}"
         return str(_MANUAL_SENTENCES.get(wait.deploy_retry, Decision.MANUAL.general_sentence))
     # For `SCHEDULED` and `EXHAUSTED`, describe the policy's limit, and add whether a deploy would retry the letter.
     # Any other decision gets its general sentence.
@@ -200,15 +213,14 @@ def _describe_policy(wait: LetterDecision) -> str:
         return ""
     elif wait.sends_left:  # The policy has run out of time, rather than out of recoveries.
         sentence = gettext(
-            "The policy “%(policy)s” sends no more after a day without success, so fix the cause and recover, "
-            "or give up."
+            "The policy “%(policy)s” sends no more after a day without success. You can still recover manually."
         )
     else:
         sentence = ngettext(
-            "The policy “%(policy)s” has reached its limit of %(limit)s recovery without success, so fix the cause and "
-            "recover, or give up.",
-            "The policy “%(policy)s” has reached its limit of %(limit)s recoveries without success, so fix the cause "
-            "and recover, or give up.",
+            "The policy “%(policy)s” has reached its limit of %(limit)s recovery without success. "
+            "You can still recover manually.",
+            "The policy “%(policy)s” has reached its limit of %(limit)s recoveries without success. "
+            "You can still recover manually.",
             limit,
         )
     return sentence % {"policy": display_name(wait.policy_name), "limit": limit}

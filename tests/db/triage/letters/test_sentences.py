@@ -88,7 +88,7 @@ def test_mute_is_named_if_it_sets_another_wait_aside():
     letter = create_waiting(cause="terminal")
     FailureGroup.objects.update(muted_until=TOMORROW)
 
-    assert describe(letter).startswith("Muted")
+    assert "muted" in describe(letter)
 
 
 def test_letters_with_different_warnings_are_counted_apart():

@@ -1,0 +1,64 @@
+"""The status of waiting letters, on the pages of a group, a letter and a subject."""
+
+from datetime import timedelta
+
+import pytest
+from django.utils import timezone
+from django_celery_beat.models import PeriodicTask
+
+from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
+from deadletters.models import FailureGroup
+from deadletters.triage.letters import services
+from queues.workers.schedule import create_database_entries
+from tests.support.grouping import get_letter_group
+from tests.support.html import get_text, select_one
+from tests.support.scheduling import create_grouped_letter
+
+pytestmark = pytest.mark.django_db
+
+
+@pytest.fixture
+def letter():
+    return create_grouped_letter(subjects=[("order", "7")], dead_lettered_at=timezone.now() - timedelta(hours=1))
+
+
+def read_status(client, letter):
+    """Return the label and the sentence of a letter's status, asserting that its three pages agree."""
+    statuses = set()
+    for url in (get_letter_group(letter).get_absolute_url(), letter.get_absolute_url(), "/subject/?type=order&id=7"):
+        status = select_one(client.get(url), ".status:has([data-sentence])")
+        statuses.add((get_text(status, "[data-kind]"), get_text(status, "[data-sentence]"), *status["class"]))
+    assert len(statuses) == 1
+    return statuses.pop()[:2]
+
+
+def test_manual_letter_gets_no_advice_about_its_cause(page, letter):
+    assert read_status(page, letter) == (
+        "Needs attention.",
+        "No policy recovers this failure. A deploy may retry it, or you can recover it now.",
+    )
+
+
+def test_no_deploy_is_promised_while_the_schedule_is_disabled(page, letter):
+    create_database_entries()
+    PeriodicTask.objects.filter(name=RECOVERY_SCHEDULE.name).update(enabled=False)
+
+    assert "deploy" not in read_status(page, letter)[1]
+
+
+def test_held_letter_is_called_held(page, operator, letter):
+    services.change_letter(dead_letter_id=letter.pk, user=operator, action="hold")
+
+    assert read_status(page, letter)[0] == "Held."
+
+
+def test_letter_of_a_muted_group_is_called_muted(page, letter):
+    FailureGroup.objects.update(muted_until=timezone.now() + timedelta(hours=1))
+
+    assert read_status(page, letter)[0] == "Muted."
+
+
+def test_sent_letter_is_being_recovered(page, operator, letter):
+    services.recover(dead_letter_id=letter.pk, user=operator)
+
+    assert read_status(page, letter)[0] == "Being recovered."
