@@ -68,7 +68,7 @@ def test_outcome_offers_the_open_letters_with_the_same_error(page, letter):
 
     response = poll(page, started)
 
-    assert "was recovered just now. 1 other letter with the same error" in get_text(response, "#subject-status")
+    assert "succeeded just now. 1 other letter with the same error" in get_text(response, "#subject-status")
     assert get_links(response, "#subject-status a") == [get_letter_group(letter).get_absolute_url()]
 
 
