@@ -11,6 +11,8 @@ import sys
 from collections.abc import Iterator
 from datetime import timedelta
 from functools import partial
+from random import Random
+from string import ascii_lowercase
 from urllib.parse import urlencode, urljoin
 
 from bs4 import BeautifulSoup
@@ -29,6 +31,7 @@ from deadletters.models import (
     GroupFingerprint,
     ItemState,
     LetterSearchEntry,
+    Note,
     OperatorAction,
     RecoveryRun,
     RunState,
@@ -186,9 +189,22 @@ def seed(count: int) -> DeadLetter:
         )
         for number in range(5_000)
     )
-    update_index()
+    seed_notes(count // 10)
+    update_index(seconds=600)
     execute("VACUUM ANALYZE")
     return oldest
+
+
+def seed_notes(count: int) -> None:
+    """Add a note of 12 words to each of `count` letters. All notes have the word "refund"."""
+    random = Random(1)
+    words = ["".join(random.choices(ascii_lowercase, k=random.randint(3, 9))) for _ in range(5_000)]
+    letters = DeadLetter.objects.order_by("source_id").values_list("pk", "dead_lettered_at")[:count]
+    notes = (
+        Note(dead_letter_id=pk, text=" ".join(["refund", *random.choices(words, k=11)]), author="ada", written_at=at)
+        for pk, at in letters
+    )
+    Note.objects.bulk_create(notes, batch_size=5_000)
 
 
 def create_large_group(count: int) -> FailureGroup:
@@ -223,6 +239,9 @@ def get_urls() -> dict[str, str]:
         "search, oldest letter": url("letter_list", q=RARE_TEXT),
         "search, common text": url("letter_list", q="timeout"),
         "search, ID": url("letter_list", q=letter.pk),
+        "header search, oldest letter": url("search", q=RARE_TEXT),
+        "header search, common word of notes": url("search", q="refund"),
+        "newest notes": url("search"),
         "overview": url("overview"),
         "groups": url("group_list"),
         "groups, search": url("group_list", q="timeout"),
