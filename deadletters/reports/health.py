@@ -66,7 +66,7 @@ class OverdueCause(StrEnum):
     """The likely reason why a periodic job is overdue. `components/health_problems.html` has the text for each."""
 
     FAILING = "failing"  # The last run raised an exception.
-    STALLED = "stalled"  # A check in `progress` has found that a run, a queue or beat is stuck.
+    STALLED = "stalled"  # A check in `progress` has found that a run or a queue is stuck.
     INTERRUPTED = "interrupted"  # The last run hung, or its process was killed.
     HANGING = "hanging"  # The current run has taken too long.
     NO_WORKER = "no_worker"  # No live worker consumes the job's Celery queue.
@@ -75,6 +75,7 @@ class OverdueCause(StrEnum):
     TICK_DISABLED = "tick_disabled"  # Beat's entry for the tick is disabled or missing.
     BUSY = "busy"  # Every connected worker for the job's Celery queue is busy.
     NO_BEAT = "no_beat"  # A worker is free, but no tick has arrived recently.
+    BEAT_STOPPED = "beat_stopped"  # Workers stand in for beat, so beat's tick is overdue although the jobs may not be.
     NOT_STARTED = "not_started"  # A worker is free and ticks arrive, but the job does not start.
 
 
@@ -87,7 +88,7 @@ class Problem:
             - FAILING: The masked error.
             - STALLED: A sentence that says what is stuck.
             - TICK_DISABLED: The name of the Celery beat entry.
-            - HANGING, INTERRUPTED and NO_BROKER: An empty string.
+            - HANGING, INTERRUPTED, NO_BROKER and BEAT_STOPPED: An empty string.
             - Any other cause: The name of the job's Celery queue.
         connectors: The names of the connectors whose imports are overdue.
         succeeded_at: The earliest of the jobs' last successes, or None if one of the jobs has never succeeded.
@@ -145,18 +146,21 @@ class Health:
         # `get_states` reads the jobs' `DueWork` rows. It also evaluates each job's `is_needed`, an SQL condition that
         # says whether the job has work. Remove those conditions, because they would read other tables.
         jobs = [replace(job, is_needed=None) for job in periodic.get_periodic_jobs()]
-        # To save two queries on every page, let `get_states` also answer two questions that are not about jobs. Each
+        # To save queries on every page, let `get_states` also answer three questions that are not about jobs. Each
         # question is passed as the `is_needed` of an arbitrary job:
         # - `behind_job`: Are any source's failure reports delayed? Such a source is *behind*.
         # - `paused_job`: Is recovery paused?
+        # - `beat_job`: Has Celery beat stopped? The alert uses the same condition, so that the two always agree.
         behind_job = replace(jobs[0], is_needed=lambda: models.Q(models.Exists(Reception.objects.behind())))
         paused_job = replace(jobs[1], is_needed=lambda: models.Q(models.Exists(get_recovery_pauses())))
-        jobs[:2] = [behind_job, paused_job]
+        beat_job = replace(jobs[2], is_needed=lambda: models.Q(ticks.get_stopped_condition()))
+        jobs[:3] = [behind_job, paused_job, beat_job]
         states = periodic.get_states(jobs)
         is_needed_by_name = {state.job.name: state.is_needed for state in states}
         # A job without a row gives no answer. Then assume that no source is behind, and let `recovery_pauses` query.
         self._is_behind = is_needed_by_name.get(behind_job.name, False)
         self._may_be_paused = is_needed_by_name.get(paused_job.name, True)
+        self._is_beat_stopped = is_needed_by_name.get(beat_job.name, False)
 
         self.now = states[0].now if states else timezone.now()
         names_with_rows = {state.job.name for state in states}
@@ -185,8 +189,13 @@ class Health:
             self.overdue.append(state)
 
     def get_delay(self, activity: Activity) -> timedelta:
-        """Return how late the activity's most overdue job is. Return zero if none of its jobs is in `overdue`."""
-        delays = (state.overdue for state in self.overdue if get_activity(state.job) == activity)
+        """Return how late the activity's most overdue job is. Return zero if none of its jobs is in `overdue`.
+
+        The tick of a stopped beat counts as overdue maintenance.
+        """
+        delays = [state.overdue for state in self.overdue if get_activity(state.job) == activity]
+        if activity == Activity.MAINTENANCE and self._is_beat_stopped and self._last_tick:
+            delays.append(self.now - self._last_tick)
         return max(delays, default=timedelta(0))
 
     @cached_property
@@ -205,11 +214,11 @@ class Health:
 
     @cached_property
     def problems(self) -> Sequence[Problem]:
-        """The overdue jobs, grouped by cause, with the most important activities first."""
+        """The overdue jobs, grouped by cause, with the most important activities first, after a stopped beat."""
         by_cause = defaultdict(list)
         for state in sorted(self.overdue, key=lambda state: list(Activity).index(get_activity(state.job))):
             by_cause[self._find_cause(state)].append(state)
-        return [
+        problems = [
             Problem(
                 cause=cause,
                 detail=detail,
@@ -223,6 +232,12 @@ class Health:
             )
             for (cause, detail), states in by_cause.items()
         ]
+        if self._is_beat_stopped:
+            cause = OverdueCause.BEAT_STOPPED
+            problems.insert(
+                0, Problem(cause=cause, detail="", activities=[], connectors=[], succeeded_at=self._last_tick)
+            )
+        return problems
 
     def _find_cause(self, state: periodic.PeriodicJobState) -> tuple[OverdueCause, str]:
         """Return why a job is overdue, and the text for `Problem.detail`."""

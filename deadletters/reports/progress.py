@@ -1,4 +1,4 @@
-"""Periodic checks that detect a stuck recovery run, a queue that nobody drains, or a stopped Celery beat.
+"""Periodic checks that detect a stuck recovery run, or a queue that nobody drains.
 
 Each check is a periodic job that raises `NoProgress` while its problem lasts. A job that keeps failing becomes overdue,
 so `health` then repeats its check, and shows the exception's message to operators if the problem still exists.
@@ -13,7 +13,7 @@ from deadletters.models import RecoveryRun
 from deadletters.recovery.dispatcher import IS_DUE
 from deadletters.triage.queues.queries.depth import get_depth
 from queues.core.sources import SHORT_NAMES
-from queues.maintenance import periodic, polling, ticks
+from queues.maintenance import periodic, polling
 from queues.models import ServiceInstance
 from queues.store.controls import database_now
 
@@ -22,7 +22,7 @@ PATIENCE = timedelta(minutes=1)
 
 
 class NoProgress(Exception):
-    """A recovery run, a queue or Celery beat is stuck. The message is shown to operators."""
+    """A recovery run or a queue is stuck. The message is shown to operators."""
 
 
 STALL_PREFIX = f"{NoProgress.__name__}: "
@@ -61,16 +61,6 @@ def check_queues() -> None:
         raise NoProgress(f"Messages wait, but no worker drains the {' or the '.join(stalled)}.")
 
 
-def check_beat() -> None:
-    """Raise `NoProgress` if Celery beat has stopped.
-
-    While beat is down, workers start the periodic jobs themselves. No job becomes overdue, so without this check the
-    outage would go unnoticed.
-    """
-    if ticks.is_beat_stopped():
-        raise NoProgress("Celery beat has stopped. Workers run the periodic jobs until you start it again.")
-
-
 def recheck(job: periodic.PeriodicJob) -> str | None:
     """Run one of the `JOBS` without recording the result. Return what is stuck, or None if nothing is."""
     try:
@@ -83,5 +73,4 @@ def recheck(job: periodic.PeriodicJob) -> str | None:
 JOBS = (
     periodic.PeriodicJob(name="watch runs", function=check_runs, seconds=30, is_urgent=True),
     periodic.PeriodicJob(name="watch queues", function=check_queues, seconds=30, is_urgent=True),
-    periodic.PeriodicJob(name="watch beat", function=check_beat, seconds=30, is_urgent=True),
 )

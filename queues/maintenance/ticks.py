@@ -5,12 +5,13 @@ worker then *stands in* for beat: it sends a tick of its own to the same Celery 
 no tick from beat follows, beat has stopped.
 
 The state is stored in the `DueWork` row named TICK, although that row is not a periodic job. Only this module knows
-what the columns of that row mean, and `_get_beat_state` decodes them.
+what the columns of that row mean, and `BeatState` describes them.
 """
 
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
+from django.db.models import Exists
 from django.db.models.functions import Now
 
 from queues.conf import conf
@@ -48,10 +49,6 @@ class BeatState:
         patience = max(BEAT_PATIENCE, timedelta(seconds=3 * conf().poll_interval_seconds))
         return self.last_tick_at is not None and self.last_tick_at < self.now - patience
 
-    @property
-    def is_stopped(self) -> bool:
-        return self.standing_in_since is not None and self.standing_in_since <= self.now - STAND_IN_GRACE
-
 
 def _get_beat_state() -> BeatState | None:
     """Decode the tick's row. Return None if no tick from beat has ever arrived."""
@@ -85,14 +82,17 @@ def is_tick_late() -> bool:
     return beat is not None and beat.is_late
 
 
-def is_beat_stopped() -> bool:
-    """Return True if Celery beat counts as stopped.
+def get_stopped_condition() -> Exists:
+    """Return the query condition that is true while Celery beat counts as stopped.
 
     When beat's ticks are late, workers send ticks of their own. Beat counts as stopped if it has still sent no tick
     STAND_IN_GRACE after the first of those arrived.
     """
-    beat = _get_beat_state()
-    return beat is not None and beat.is_stopped
+    return Exists(DueWork.objects.filter(name=TICK, due_at__lte=Now() - STAND_IN_GRACE))
+
+
+def is_beat_stopped() -> bool:
+    return DueWork.objects.filter(get_stopped_condition()).exists()
 
 
 def get_last_tick() -> datetime | None:

@@ -99,10 +99,10 @@ def crash_database(cluster):
     cluster.servers.postgres.start()
 
 
-def test_worker_stands_in_for_a_stopped_beat_and_reports_it(cluster):
+def test_worker_stands_in_for_a_stopped_beat(cluster):
     eventually(lambda: cluster.execute("SELECT name FROM queues_due_work WHERE name = 'tick'"), "a tick arrives")
     stand_in = "UPDATE queues_due_work SET due_at = due_at - interval '1 min' WHERE name = 'tick' RETURNING due_at"
-    report = "SELECT error FROM queues_due_work WHERE name = 'watch beat' AND error <> ''"
+    is_stopped = "SELECT name FROM queues_due_work WHERE name = 'tick' AND due_at <= now() - interval '1 min'"
 
     def has_stood_in():
         # A tick that was already queued may record itself once more.
@@ -112,7 +112,7 @@ def test_worker_stands_in_for_a_stopped_beat_and_reports_it(cluster):
     with cluster.beat_paused():
         eventually(has_stood_in, "the worker stands in")
         cluster.assert_handled_once(insert_without_wakeup(cluster))
-        eventually(lambda: has_stood_in() and cluster.execute(report), "the worker reports it")
+        eventually(lambda: has_stood_in() and cluster.execute(is_stopped), "beat counts as stopped")
 
     eventually(lambda: cluster.execute(stand_in) == [(None,)], "beat ticks again")
 

@@ -241,6 +241,23 @@ def test_cause_follows_from_the_workers(page, workers, cause):
     assert get_causes(page) == [cause]
 
 
+@pytest.mark.parametrize(("seconds", "is_stopped"), [(30, False), (61, True)])
+def test_stopped_beat_is_reported_as_soon_as_its_alert_is_due(page, seconds, is_stopped):
+    run_scheduled()
+    ticks.record_tick()
+    pass_time(LATE, ticks.TICK)
+    ticks.record_stand_in()
+
+    pass_time(timedelta(seconds=seconds), ticks.TICK)
+
+    assert ticks.is_beat_stopped() == is_stopped
+    report = get_causes(page, get_url("worker_list")), get_overdue_metrics(page)
+    assert report == ((["beat_stopped"], {"maintenance"}) if is_stopped else ON_TIME)
+
+    ticks.record_tick()
+    assert (get_causes(page), get_overdue_metrics(page)) == ON_TIME
+
+
 def test_disabled_tick_is_a_fault(page):
     create_worker(metadata=WORKER)
     PeriodicTask.objects.filter(task=schedule.get_tick().task).update(enabled=False)
