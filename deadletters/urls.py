@@ -128,6 +128,7 @@ urlpatterns = [
     path("runs/<uuid:run_id>/state", run_actions.change_state, name="run_action"),
     # Recovery policies
     path("policies/", policies.policy_list, name="policy_list"),
+    path("policies/interval", policies.change_interval, name="recovery_interval"),
     path("policies/add", policies.add, name="policy_add"),
     path("policies/<int:policy_id>/edit", policies.edit, name="policy_edit"),
     path("policies/<int:policy_id>/move", policies.move, name="policy_move"),

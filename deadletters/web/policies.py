@@ -1,4 +1,4 @@
-"""The pages that list, add, edit, reorder and delete recovery policies.
+"""The pages that list, add, edit, reorder and delete recovery policies, and that change the recovery interval.
 
 A policy decides which letters are recovered automatically. Order matters, because the first matching policy applies.
 
@@ -8,27 +8,31 @@ the views report to the user.
 
 from collections.abc import Sequence
 from copy import copy
+from datetime import timedelta
 from http import HTTPStatus
-from typing import Any
+from typing import Any, Self
 
 from django import forms
 from django.apps import apps
 from django.contrib import messages
+from django.core.exceptions import ValidationError
 from django.http import Http404, HttpRequest, HttpResponse
 from django.shortcuts import get_object_or_404, redirect, render
 from django.urls import NoReverseMatch, reverse
 from django.utils import timezone
 from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_http_methods, require_POST, require_safe
 
 from deadletters.base.display.sections import load_section
 from deadletters.base.exceptions import StaleChange
 from deadletters.base.labels import display_name
-from deadletters.base.permissions import ADD_POLICY, CHANGE_POLICY, DELETE_POLICY, RECOVER, VIEW
+from deadletters.base.permissions import ADD_POLICY, CHANGE_POLICY, CHANGE_SCHEDULE, DELETE_POLICY, RECOVER, VIEW
 from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.lifecycle.rules import ORDINARY_CAUSES
 from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
 from deadletters.models import RecoveryPolicy
+from deadletters.recovery import interval
 from deadletters.recovery.policies import activity, known, order, services
 from deadletters.recovery.policies.forms import STALE_MESSAGE, PolicyForm
 from deadletters.recovery.policies.preview import describe_deletion
@@ -38,10 +42,10 @@ from deadletters.recovery.queries.build_retries import get_deploy_retries
 from deadletters.reports.schedule import get_recovery_schedule
 from deadletters.triage.groups.queries.examples import find_example
 from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.forms import ActionForm
 from deadletters.web.common.http import report_cancellation, wants_fragment
 from deadletters.web.common.language import use_host_language
 from deadletters.web.common.params import allow_params
-from queues.workers.schedule import is_overridden
 
 require_form_methods = require_http_methods(["GET", "HEAD", "POST"])
 
@@ -57,21 +61,63 @@ class MoveForm(forms.Form):
     seen = forms.RegexField(r"\A([0-9]{1,19}( [0-9]{1,19})*)?\Z", required=False)
 
 
+class IntervalForm(ActionForm):
+    """Changes how often Celery beat starts a check for due letters."""
+
+    PERIOD_SECONDS = {"hours": 3600, "minutes": 60, "seconds": 1}
+
+    every = forms.IntegerField(
+        label=gettext_lazy("Check every"),
+        error_messages=dict.fromkeys(("required", "invalid"), interval.RANGE_MESSAGE),
+    )
+    period = forms.ChoiceField(
+        label=gettext_lazy("Unit"),
+        choices={
+            "seconds": gettext_lazy("seconds"),
+            "minutes": gettext_lazy("minutes"),
+            "hours": gettext_lazy("hours"),
+        },
+    )
+
+    @classmethod
+    def for_interval(cls, current: timedelta) -> Self:
+        """Return an unbound form that shows `current` in the largest unit that gives a whole number."""
+        seconds = round(current.total_seconds())
+        period = next(name for name, length in cls.PERIOD_SECONDS.items() if seconds % length == 0)
+        return cls(initial={"every": seconds // cls.PERIOD_SECONDS[period], "period": period})
+
+    def get_seconds(self) -> int:
+        return int(self.cleaned_data["every"] * self.PERIOD_SECONDS[self.cleaned_data["period"]])
+
+
 @require_permission(VIEW)
 @require_safe
 @allow_params()
 def policy_list(request: HttpRequest) -> HttpResponse:
     """Show the recovery schedule and the policies. For htmx, which keeps the schedule up to date, return only that."""
-    # An edit in the admin would not last, or have no effect, if the settings override the schedule.
-    is_set_in_admin = apps.is_installed("django_celery_beat") and not is_overridden(RECOVERY_SCHEDULE)
-    schedule_context = {
-        "schedule": load_section("recovery schedule", get_recovery_schedule),
-        "schedule_url": _get_schedule_url(request) if is_set_in_admin else "",
-        "is_set_in_admin": is_set_in_admin,
-        "now": timezone.now(),
-    }
     if wants_fragment(request):
-        return render(request, "deadletters/policies/_schedule.html", schedule_context)
+        return render(request, "deadletters/policies/_schedule.html", _get_schedule_context(request))
+    return _render_list(request)
+
+
+@require_permission(CHANGE_SCHEDULE)
+@require_POST
+def change_interval(request: HttpRequest) -> HttpResponse:
+    """Change the interval of the recovery schedule, and redirect to the list."""
+    form = IntervalForm(request.POST)
+    if form.is_valid():
+        try:
+            interval.change_interval(seconds=form.get_seconds(), user=request.user)
+        except ValidationError as error:
+            form.add_service_error(error)
+        except StaleChange:
+            messages.warning(request, _("The schedule was changed after you loaded the page. Nothing was saved."))
+        else:
+            messages.success(request, _("Saved the interval."))
+    return _render_list(request, form) if form.errors else redirect("deadletters:policy_list")
+
+
+def _render_list(request: HttpRequest, rejected_form: IntervalForm | None = None) -> HttpResponse:
     policies = list(RecoveryPolicy.objects.all())
     rows = _build_rows(request.user, policies)
     context = {
@@ -82,7 +128,26 @@ def policy_list(request: HttpRequest) -> HttpResponse:
         "can_add": bool(get_allowed_sources(request.user, ADD_POLICY, RECOVER)),
         "days": activity.DAYS,
     }
-    return render(request, "deadletters/policies/list.html", context | schedule_context)
+    context |= _get_schedule_context(request, rejected_form)
+    status = rejected_form.status_code if rejected_form else HTTPStatus.OK
+    return render(request, "deadletters/policies/list.html", context, status=status)
+
+
+def _get_schedule_context(request: HttpRequest, form: IntervalForm | None = None) -> dict[str, Any]:
+    """Return the context of `_schedule.html`. It offers the form for the interval, or else a link to the admin."""
+    schedule = load_section("recovery schedule", get_recovery_schedule)
+    is_on = schedule.value and schedule.value.intervals
+    may_change = get_allowed_sources(request.user, CHANGE_SCHEDULE).is_all
+    if form is None and is_on and may_change and (task := interval.find_editable_task()):
+        form = IntervalForm.for_interval(task.interval.schedule.run_every)
+    is_set_in_admin = interval.is_stored_in_database()
+    return {
+        "schedule": schedule,
+        "interval_form": form,
+        "schedule_url": _get_schedule_url(request) if is_set_in_admin and not form else "",
+        "is_set_in_admin": is_set_in_admin,
+        "now": timezone.now(),
+    }
 
 
 def _get_schedule_url(request: HttpRequest) -> str:
@@ -91,7 +156,7 @@ def _get_schedule_url(request: HttpRequest) -> str:
     If the recovery task does not have exactly one django-celery-beat row, the URL is that of the list of rows.
     """
     is_staff = getattr(request.user, "is_staff", False)  # A custom user model need not have this attribute.
-    if not (is_staff and request.user.has_perm("django_celery_beat.change_periodictask")):
+    if not (is_staff and request.user.has_perm(CHANGE_SCHEDULE)):
         return ""
     rows = apps.get_model("django_celery_beat", "PeriodicTask").objects.filter(task=RECOVERY_SCHEDULE.task)
     row_ids = list(rows.values_list("pk", flat=True)[:2])

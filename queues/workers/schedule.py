@@ -226,20 +226,26 @@ def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
             _update_row(row, entry)
             continue
         seconds = max(round(entry.interval_seconds), 1)
-        # IntervalSchedule has no unique constraint, so get_or_create() fails if the host project has duplicates.
-        intervals = models.IntervalSchedule.objects
-        lookup = {"every": seconds, "period": "seconds"}
-        interval = intervals.filter(**lookup).first() or intervals.create(**lookup)
         models.PeriodicTask.objects.get_or_create(
             name=entry.name,
             defaults={
                 "task": entry.task,
-                "interval": interval,
+                "interval": get_or_create_interval(seconds),
                 "queue": entry.queue,
                 "headers": json.dumps({QUEUE_HEADER: entry.queue, ENTRY_HEADER: entry.task}),
                 "start_time": timezone.now() - timedelta(seconds=seconds),  # Due at once.
             },
         )
+
+
+def get_or_create_interval(seconds: int) -> Any:
+    """Return a django-celery-beat `IntervalSchedule` of this length. Other tasks may share it."""
+    from django_celery_beat import models
+
+    # IntervalSchedule has no unique constraint, so get_or_create() fails if the host project has duplicates.
+    intervals = models.IntervalSchedule.objects
+    lookup = {"every": seconds, "period": "seconds"}
+    return intervals.filter(**lookup).first() or intervals.create(**lookup)
 
 
 def _find_row(entry: Entry) -> Any:

@@ -114,6 +114,7 @@ ACCESS_RULES = {
     "recovery_pause": page_action(permissions.RECOVER),
     "recovery_resume": page_action(permissions.RECOVER),
     "policy_list": page(),
+    "recovery_interval": page_action(permissions.CHANGE_SCHEDULE),
     "policy_add": form_page(permissions.ADD_POLICY),
     "policy_edit": form_page(permissions.CHANGE_POLICY),
     "policy_move": page_action(permissions.CHANGE_POLICY),

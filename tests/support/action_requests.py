@@ -192,6 +192,7 @@ REQUEST_BUILDERS = {
     "run_action": run_pause_request,
     "recovery_pause": lambda _page, _letter: ("/runs/pause", {"reason": "deploying"}),
     "recovery_resume": recovery_resume_request,
+    "recovery_interval": lambda _page, _letter: ("/policies/interval", {"every": "5", "period": "minutes"}),
     "policy_add": policy_add_request,
     "policy_edit": policy_edit_request,
     "policy_move": lambda _page, _letter: (get_url("policy_move"), {"direction": "up"}),

@@ -70,7 +70,7 @@ _numbers = count()
 def join(user: User, sources: list[str] | None, *permissions: str) -> User:
     """Add a user to a new group that has the permissions, or all of them. Return the user with an empty cache."""
     group = Group.objects.create(name=f"team {next(_numbers)}")
-    granted = Permission.objects.filter(content_type__app_label__in=["deadletters", "queues"])
+    granted = Permission.objects.filter(content_type__app_label__in=["deadletters", "queues", "django_celery_beat"])
     codenames = [name.partition(".")[2] for name in (VIEW, *permissions)]
     group.permissions.set(granted.filter(codename__in=codenames) if permissions else granted)
     if sources is not None:
@@ -153,7 +153,7 @@ def test_limit_without_sources_allows_none(stranger):
 
 # `test_audited.py` checks that REQUEST_BUILDERS has every URL that changes anything.
 WITHOUT_SOURCES = {"saved_view_create", "saved_view_update", "recovery_pause"}  # A pause covers the user's own.
-NEED_EVERY_SOURCE = {"subject_erase", "source_add"}
+NEED_EVERY_SOURCE = {"subject_erase", "source_add", "recovery_interval"}
 
 
 @pytest.mark.sweep

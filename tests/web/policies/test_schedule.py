@@ -89,8 +89,9 @@ def test_scan_that_no_worker_has_started_is_shown_as_due(page):
     assert "due" in get_text(page.get(POLICIES), "#next-scan")
 
 
-def test_only_a_user_who_may_edit_the_schedule_gets_a_link(page, admin_client):
-    select_entry().update(name="Renamed by an administrator")
+def test_only_a_user_who_may_edit_a_crontab_gets_a_link(page, admin_client):
+    crontab = CrontabSchedule.objects.create(minute="0")
+    select_entry().update(name="Renamed by an administrator", interval=None, crontab=crontab)
 
     (link,) = get_links(admin_client.get(POLICIES), "#schedule a")
 
