@@ -6,6 +6,7 @@ from playwright.sync_api import expect
 from deadletters.models import FailureGroup, RecoveryPolicy
 from deadletters.triage.groups import rollup
 from tests.support.browser import find_overflow, sign_in
+from tests.support.factories import create_user
 from tests.support.protocol import RemoteWorker
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
@@ -41,3 +42,16 @@ def test_lead_adds_moves_and_deletes_a_policy(open_page, lead):
     page.get_by_role("link", name="Delete “Never charge twice”").click()
     page.get_by_role("button", name="Delete").click()
     expect(page.locator("#policies tbody tr")).to_have_count(1)
+
+
+def test_interval_is_changed_in_three_clicks(open_page):
+    page = open_page(viewport={"width": 390, "height": 800}, java_script_enabled=False)
+    sign_in(page, create_user("rita", is_superuser=True).username, "/policies/")
+    schedule = page.get_by_role("region", name="Recovery schedule")
+
+    schedule.get_by_text("Change the interval").click()
+    assert find_overflow(page) == []
+    schedule.get_by_role("spinbutton", name="Check every").fill("5")
+    schedule.get_by_role("button", name="Save").click()
+
+    expect(schedule).to_contain_text("Every 5 minutes")
