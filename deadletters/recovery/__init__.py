@@ -11,8 +11,9 @@ To follow an automatic recovery from its Celery beat task (`deadletters/tasks.py
 6. `timeouts` ends the recoveries that get no outcome.
 
 An operator's run starts in `services` instead, and `snapshot` selects its letters. `builds` and `missing_handlers`
-also start runs. `pausing` suspends all recovery of a source. `preview`, `waits` and `progress` describe a run to the
-user. The subpackage `policies` edits the recovery policies.
+also start runs. `pausing` suspends all recovery of a source, and `joint_pauses` does so together with the queues.
+`preview`, `waits` and `progress` describe a run to the user. The subpackage `policies` edits the recovery policies, and
+`interval` their schedule.
 
 Terms:
 

@@ -103,7 +103,7 @@ class Result:
 
 
 @transaction.atomic
-def pause(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Result:
+def pause(*, user: Any, sources: Sequence[str] = (), reason: str = "", paused_at: datetime | None = None) -> Result:
     """Pause the recovery of these sources until `resume`, and withdraw their recoveries that are still queued.
 
     If the same user has already paused a source, that pause keeps its original reason.
@@ -112,6 +112,7 @@ def pause(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Result
         user: The acting user.
         sources: Names as in the `source` filter. The default is every source that the user may recover.
         reason: Shown on every page.
+        paused_at: The start time to store, by default now. See `joint_pauses`.
 
     Raises:
         PermissionDenied: The user may not recover the letters of these sources.
@@ -123,7 +124,7 @@ def pause(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Result
     lock_pauses()
     paused_by_actor = set(get_recovery_pauses().filter(paused_by=actor.name).values_list("value", flat=True))
     added = source_tables - paused_by_actor
-    fields = {"paused_at": database_now(), "reason": clean_reason(reason), "until": None}
+    fields = {"paused_at": paused_at or database_now(), "reason": clean_reason(reason), "until": None}
     for value in added:
         SourcePause.with_recovery.update_or_create(
             source=RECOVERY, kind=RECOVERY, value=value, paused_by=actor.name, defaults=fields
@@ -145,7 +146,7 @@ def pause(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Result
 
 @transaction.atomic
 def resume(
-    *, user: Any, sources: Sequence[str] = (), reason: str = "", force: bool = True, seen_at: datetime | None = None
+    *, user: Any, sources: Sequence[str] = (), reason: str = "", force: bool = True, paused_at: datetime | None = None
 ) -> Result:
     """End the pauses of recovery for these sources. The result's message names any sources that stay paused.
 
@@ -155,7 +156,7 @@ def resume(
         reason: A comment for the audit log.
         force: Also end the pauses of other users. A deploy script can pass False, so that it does not end an operator's
             emergency pause.
-        seen_at: The start of the newest pause that the user has seen. Later pauses remain, even with `force`.
+        paused_at: End only the pause that began at this time.
 
     Raises:
         PermissionDenied: The user may not recover the letters of these sources.
@@ -163,8 +164,8 @@ def resume(
     actor, source_tables = _authorize(user, sources)
     lock_pauses()
     pauses = get_recovery_pauses().filter(value__in=source_tables)
-    if seen_at:
-        pauses = pauses.filter(paused_at__lte=seen_at)
+    if paused_at:
+        pauses = pauses.filter(paused_at=paused_at)
     other_users_pauses = [] if force else list(pauses.exclude(paused_by=actor.name))
     if other_users_pauses:
         pauses = pauses.filter(paused_by=actor.name)

@@ -23,9 +23,9 @@ from django.utils import timezone
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.base.display.sections import load_section
-from deadletters.lifecycle.pauses import get_recovery_pauses
 from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
 from deadletters.models import Reception
+from deadletters.recovery import joint_pauses
 from deadletters.reports import progress
 from queues.conf import conf
 from queues.maintenance import periodic, ticks
@@ -130,7 +130,7 @@ def _confirm_stall(state: periodic.PeriodicJobState) -> str | None:
 
 
 class Health:
-    """A snapshot of whether the periodic jobs run on time, and whether recovery is paused or disabled.
+    """A snapshot of whether the periodic jobs run on time, and of what is paused or disabled.
 
     Creating an instance reads the jobs' due times and the recovery schedule. Further queries are made only if there may
     be something to report.
@@ -149,15 +149,15 @@ class Health:
         # To save queries on every page, let `get_states` also answer three questions that are not about jobs. Each
         # question is passed as the `is_needed` of an arbitrary job:
         # - `behind_job`: Are any source's failure reports delayed? Such a source is *behind*.
-        # - `paused_job`: Is recovery paused?
+        # - `paused_job`: Is recovery or a whole queue paused?
         # - `beat_job`: Has Celery beat stopped? The alert uses the same condition, so that the two always agree.
         behind_job = replace(jobs[0], is_needed=lambda: models.Q(models.Exists(Reception.objects.behind())))
-        paused_job = replace(jobs[1], is_needed=lambda: models.Q(models.Exists(get_recovery_pauses())))
+        paused_job = replace(jobs[1], is_needed=lambda: models.Q(models.Exists(joint_pauses.get_active())))
         beat_job = replace(jobs[2], is_needed=lambda: models.Q(ticks.get_stopped_condition()))
         jobs[:3] = [behind_job, paused_job, beat_job]
         states = periodic.get_states(jobs)
         is_needed_by_name = {state.job.name: state.is_needed for state in states}
-        # A job without a row gives no answer. Then assume that no source is behind, and let `recovery_pauses` query.
+        # A job without a row gives no answer. Then assume that no source is behind, and let `pauses` query.
         self._is_behind = is_needed_by_name.get(behind_job.name, False)
         self._may_be_paused = is_needed_by_name.get(paused_job.name, True)
         self._is_beat_stopped = is_needed_by_name.get(beat_job.name, False)
@@ -204,12 +204,9 @@ class Health:
         return sorted(Reception.objects.behind().values_list("source", flat=True)) if self._is_behind else []
 
     @cached_property
-    def recovery_pauses(self) -> Sequence[Sequence[SourcePause]]:
-        """The active pauses of recovery, oldest first.
-
-        One pause can cover several sources, so each pause is a list with one `SourcePause` for each source.
-        """
-        rows = get_recovery_pauses() if self._may_be_paused else ()
+    def pauses(self) -> Sequence[Sequence[SourcePause]]:
+        """The active joint pauses of recovery and whole queues, oldest first. Each is a list of its rows."""
+        rows = joint_pauses.get_active() if self._may_be_paused else ()
         return [list(pause) for _at, pause in groupby(rows, attrgetter("paused_at"))]
 
     @cached_property

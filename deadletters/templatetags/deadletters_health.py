@@ -1,4 +1,4 @@
-"""Template tags that warn the user when background work is overdue, messages are retrying or recovery is paused.
+"""Template tags that warn the user when background work is overdue, messages are retrying or work is paused.
 
 Without these warnings, an empty list could suggest that nothing has failed, while failures are still waiting to be
 imported or grouped.
@@ -7,7 +7,7 @@ The data comes from `reports.health.Health`, which is loaded once per request. E
 which applies a timeout and returns a `Section` whose `value` is None if the query failed.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from itertools import chain
 from typing import Any
 
@@ -17,15 +17,17 @@ from django.utils.translation import gettext as _
 
 from deadletters.base import permissions
 from deadletters.base.display.sections import Section, load_section
-from deadletters.base.source_permissions import get_allowed_sources
+from deadletters.base.labels import source_label
+from deadletters.base.source_permissions import describe_sources, get_allowed_sources
 from deadletters.lifecycle.pauses import ALL_SOURCES
-from deadletters.recovery import pausing
+from deadletters.recovery import joint_pauses
 from deadletters.reports.health import Activity, Health
 from deadletters.triage.groups.refingerprint import has_ungrouped_letters
 from deadletters.triage.queues.queries.lanes import is_any_retrying
 from deadletters.triage.queues.queries.streams import get_unreachable_destinations
-from deadletters.web.recovery.forms import PauseRecoveryForm
+from deadletters.web.recovery.forms import JointPauseForm
 from queues.models import SourcePause
+from queues.models.controls import RECOVERY
 
 register = template.Library()
 
@@ -70,50 +72,38 @@ def explain_empty(context: Any, *, needs_grouping: bool = False) -> str:
     return ""
 
 
-@register.inclusion_tag("deadletters/components/recovery_pause.html", takes_context=True)
-def recovery_pause(context: Any, rows: Sequence[SourcePause]) -> dict[str, Any]:
-    """Render the notice that says who has paused recovery and why, with a Resume button if the user may resume it.
-
-    `rows` describes a single pause, with one `SourcePause` for each paused source. The button resumes only the sources
-    for which the user has the recover permission.
-    """
-    allowed = get_allowed_sources(context["request"].user, permissions.RECOVER)
-    # In a pause of recovery, `value` is the name of the paused source.
-    paused_sources = [row.value for row in rows]
-    # A pause of every source is stored with an empty name (`ALL_SOURCES`), but `covers` expects None for that case.
-    resumable_sources = [source for source in paused_sources if allowed.covers([source] if source else None)]
-    # The rows of all the recovery pauses that the page shows, including this one.
-    shown_pauses = chain.from_iterable(context["health"].value.recovery_pauses)
+@register.inclusion_tag("deadletters/components/pause_notice.html", takes_context=True)
+def pause_notice(context: Any, rows: Sequence[SourcePause]) -> dict[str, Any]:
+    """Render the notice about one joint pause, with a Resume button if the user may end any of its `rows`."""
+    labels = [source_label(row.source) for row in rows if row.source != RECOVERY]
+    if recovery_sources := [row.value for row in rows if row.source == RECOVERY]:
+        labels.insert(0, _get_recovery_label(recovery_sources))
     return {
         "pause": rows[0],
-        # The form submits this time, so that it cannot end a pause that began after the page was loaded.
-        "seen_at": max(pause.paused_at for pause in shown_pauses),
-        "sources": pausing.describe(paused_sources),
-        "own_values": resumable_sources,
+        "labels": labels,
+        "may_resume": any(joint_pauses.may_resume(context["request"].user, row) for row in rows),
         "csrf_token": context.get("csrf_token"),
     }
 
 
-@register.inclusion_tag("deadletters/recovery/_pause_all.html", takes_context=True)
-def pause_recovery_button(context: Any) -> dict[str, Any]:
-    """Render the button that pauses recovery for all the sources that the user may recover.
+@register.inclusion_tag("deadletters/components/pause_button.html", takes_context=True)
+def pause_button(context: Any, queues: Sequence[str]) -> dict[str, Any]:
+    """Render the header's form, which offers recovery and those of the `queues` that the user may pause.
 
-    The button is hidden if this user has already paused all those sources. If another user has paused them, this user
-    can still add a pause, because the other can end at any moment.
+    A target is left out if this user has already paused it. If another user has paused it, this user can still add a
+    pause, because the other can end at any moment.
     """
     user = context["request"].user
+    choices = {}
     allowed = get_allowed_sources(user, permissions.RECOVER)
-    # `allowed.names` is None if the user may recover every source.
-    if not allowed or is_recovery_paused(context, allowed.names, by=user.get_username()):
+    if allowed and not is_recovery_paused(context, allowed.names, by=user.get_username()):
+        choices[RECOVERY] = _get_recovery_label(allowed.names or [ALL_SOURCES])
+    for queue in queues:
+        if joint_pauses.may_pause_queue(user, queue) and not _list_pauses(context, queue, by=user.get_username()):
+            choices[queue] = source_label(queue)
+    if not choices:
         return {}
-    sources = {ALL_SOURCES} if allowed.names is None else allowed.names
-    is_paused_by_others = is_recovery_paused(context, allowed.names)
-    return {
-        "form": PauseRecoveryForm(),
-        "submit_label": _("Keep recovery paused") if is_paused_by_others else _("Pause all recovery"),
-        "sources": pausing.describe(sources),
-        "csrf_token": context.get("csrf_token"),
-    }
+    return {"form": JointPauseForm.offering(choices), "csrf_token": context.get("csrf_token")}
 
 
 @register.simple_tag(takes_context=True)
@@ -122,11 +112,21 @@ def is_recovery_paused(context: Any, sources: Iterable[str] | None, by: str | No
 
     If `by` is a username, only the pauses that this user has made count.
     """
-    health = _load_health(context["request"]).value
-    paused: set[str] = set()
-    for rows in health.recovery_pauses if health else ():
-        paused.update(row.value for row in rows if by in (None, row.paused_by))
+    paused = {row.value for row in _list_pauses(context, RECOVERY, by=by)}
     return ALL_SOURCES in paused or (sources is not None and paused.issuperset(sources))
+
+
+def _list_pauses(context: Any, target: str, *, by: str | None) -> list[SourcePause]:
+    """Return the active pauses of recovery or of one whole queue. If `by` is a username, return only that user's."""
+    health = _load_health(context["request"]).value
+    rows = chain.from_iterable(health.pauses if health else ())
+    return [row for row in rows if row.source == target and by in (None, row.paused_by)]
+
+
+def _get_recovery_label(sources: Collection[str]) -> str:
+    if ALL_SOURCES in sources:
+        return _("Recovery")
+    return _("Recovery (%(sources)s)") % {"sources": describe_sources(sources)}
 
 
 def _load_health(request: HttpRequest) -> Section[Health]:
@@ -135,7 +135,7 @@ def _load_health(request: HttpRequest) -> Section[Health]:
     def load() -> Health:
         health = Health()
         # Evaluate these cached properties now, so that their queries run under the timeout of `load_section`.
-        health.problems, health.behind_sources, health.recovery_pauses  # noqa: B018
+        health.problems, health.behind_sources, health.pauses  # noqa: B018
         return health
 
     if not hasattr(request, "deadletters_health"):

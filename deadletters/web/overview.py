@@ -31,7 +31,6 @@ from deadletters.reports.changes import get_letters_state
 from deadletters.reports.setup import get_setup
 from deadletters.triage.groups.queries import trends
 from deadletters.triage.letters.queries.sources import list_sources
-from deadletters.triage.queues.pauses import name_authors
 from deadletters.triage.queues.queries import depth, lanes, pauses, perspectives, streams
 from deadletters.triage.queues.queries.usage import list_shown_queues
 from deadletters.web.common.decorators import require_permission
@@ -104,24 +103,19 @@ def _load_queue_notices(_request: HttpRequest, now: datetime, source: str | None
     """Return the reasons why queued messages are held up, although they may have neither a retry nor a letter.
 
     The keys are:
-        paused_queues: The users who paused each queue that is paused as a whole.
         paused_lanes: The names of the paused message types and destinations.
         backlogs: For each queue in which a message has waited `BACKLOG_AGE` for a worker, when that message was due.
         perspectives: A `PerspectiveSummary`, or None if the page is filtered to another source.
     """
     queues = [queue for queue in list_shown_queues() if source in (None, queue)]
     active_pauses = pauses.summarize(now)
-    paused_queues = {}
     backlogs = {}
     for queue in queues:
-        if queue in active_pauses.by_source:
-            paused_queues[queue] = name_authors(active_pauses.by_source[queue])
         due_at = depth.get_depth(queue, now=now, due_only=True).oldest_due_at
         if due_at and due_at < now - BACKLOG_AGE:
             backlogs[queue] = due_at
     lane_pauses = [newest for newest, *_older in active_pauses.lane_pauses if newest.source in queues]
     return {
-        "paused_queues": paused_queues,
         # A paused perspective is reported with the states of the perspectives.
         "paused_lanes": [pause.value for pause in lane_pauses if pause.source != PERSPECTIVES],
         "backlogs": backlogs,

@@ -6,11 +6,11 @@ from django.utils import timezone
 from playwright.sync_api import expect
 
 from deadletters.models import RecoveryRun, RunState
-from queues.models import DueWork, SourcePause
+from queues.models import DueWork
 from tests.support.browser import PHONE, sign_in
 from tests.support.factories import create_build, create_run
 from tests.support.grouping import add_letter, create_group
-from tests.support.queued import create_message
+from tests.support.queued import create_message, create_pause
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
@@ -32,9 +32,10 @@ def test_group_is_recovered_in_three_clicks(open_page, javascript):
 
 
 @pytest.mark.slow
-def test_notice_about_a_paused_queue_loads_itself(open_page):
+def test_notice_about_a_paused_type_loads_itself(open_page):
     create_group()
-    SourcePause.objects.create(source="wh_inbox", kind="source", paused_by="lea")
+    create_message()
+    create_pause("shop.Pack")
     page = open_page()
     sign_in(page, "olga", "/")
 
@@ -42,9 +43,10 @@ def test_notice_about_a_paused_queue_loads_itself(open_page):
 
 
 @pytest.mark.slow
-def test_notice_about_a_paused_queue_is_linked_without_javascript(open_page):
+def test_notice_about_a_paused_type_is_linked_without_javascript(open_page):
     create_group()
-    SourcePause.objects.create(source="wh_inbox", kind="source", paused_by="lea")
+    create_message()
+    create_pause("shop.Pack")
     page = open_page(java_script_enabled=False)
     sign_in(page, "olga", "/")
 

@@ -6,7 +6,7 @@ from playwright.sync_api import expect
 from deadletters.models import DeadLetter
 from queues import handles, send
 from queues.models import Perspective
-from tests.support.browser import open_menu, sign_in
+from tests.support.browser import PHONE, open_menu, sign_in
 from tests.support.draining import drain
 from tests.support.queued import block_stream
 
@@ -21,18 +21,24 @@ def handled(handlers):
     return payloads
 
 
-def test_paused_inbox_waits_until_resumed(open_page, handled):
-    page = open_page()
-    sign_in(page, "olga", "/queues/")
+@pytest.mark.parametrize("javascript", [True, False])
+def test_inbox_is_paused_and_resumed_from_any_page_with_the_keyboard(open_page, handled, javascript):
+    page = open_page(java_script_enabled=javascript, viewport=PHONE)
+    sign_in(page, "olga", "/letters/")
+    banner = page.get_by_role("note", name="Pause")
 
-    page.get_by_role("button", name="Pause Inbox").click()
-    expect(page.get_by_role("button", name="Resume Inbox")).to_be_visible()
+    page.get_by_role("banner").get_by_text("Pause", exact=True).press("Enter")
+    expect(page.get_by_role("checkbox", name="Recovery")).to_be_checked()
+    expect(page.get_by_role("button", name="Pause now")).to_be_in_viewport(ratio=1)
+    page.get_by_role("checkbox", name="Inbox").press("Space")
+    page.get_by_role("textbox", name="Reason").press("Enter")
+    expect(banner).to_contain_text("Recovery, Inbox")
     send("shop.Pack", 1)
     drain()
     assert handled == []
 
-    page.get_by_role("button", name="Resume Inbox").click()
-    expect(page.get_by_role("button", name="Pause Inbox")).to_be_visible()
+    banner.get_by_role("button", name="Resume").press("Enter")
+    expect(banner).to_be_hidden()
     drain()
     assert handled == [1]
 

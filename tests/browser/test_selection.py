@@ -77,3 +77,22 @@ def test_poll_does_not_put_another_pause_under_the_pointer(open_page):
     page.mouse.move(0, 0)
     page.clock.fast_forward(5_000)
     expect(row).to_contain_text("shop.Charge")
+
+
+def test_poll_does_not_put_another_banner_under_the_pointer(open_page):
+    pause = create_pause(reason="first")
+    page = open_page()
+    page.clock.install()
+    sign_in(page, "olga", "/runs/")
+    banner = page.get_by_role("note", name="Pause")
+    banner.get_by_role("button").hover()
+
+    pause.delete()
+    create_pause(reason="second")
+    page.clock.fast_forward(15_000)
+    expect(page.locator("#poll-status")).to_contain_text("paused")
+    expect(banner).to_contain_text("first")
+
+    page.mouse.move(0, 0)
+    page.clock.fast_forward(15_000)
+    expect(banner).to_contain_text("second")

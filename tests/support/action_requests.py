@@ -9,6 +9,7 @@ from uuid import uuid4
 
 from deadletters.base.digests import get_digest, get_sort_salt
 from deadletters.connectors.remote.tokens import issue_token
+from deadletters.lifecycle.pauses import get_recovery_pauses
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -120,7 +121,7 @@ def run_pause_request(page, letter):
 def recovery_resume_request(_page, _letter):
     RemoteSource.objects.create(name="billing")
     pausing.pause(user=create_user("vera", "Operators"), sources=["billing"])
-    return "/runs/resume", {"source": "billing"}
+    return "/runs/resume", {"paused_at": get_recovery_pauses().get().paused_at.isoformat()}
 
 
 def stream_request(_page, letter):
@@ -190,7 +191,7 @@ REQUEST_BUILDERS = {
     "run_destination": run_request("run_destination"),
     "run_patch": run_request("run_patch", patch='[{"op": "remove", "path": "/a"}]', step="save"),
     "run_action": run_pause_request,
-    "recovery_pause": lambda _page, _letter: ("/runs/pause", {"reason": "deploying"}),
+    "recovery_pause": lambda _page, _letter: ("/runs/pause", {"targets": "recovery", "reason": "deploying"}),
     "recovery_resume": recovery_resume_request,
     "recovery_interval": lambda _page, _letter: ("/policies/interval", {"every": "5", "period": "minutes"}),
     "policy_add": policy_add_request,

@@ -87,6 +87,7 @@ def pause(
     reason: str = "",
     until: datetime | None = None,
     allow_unknown: bool = False,
+    paused_at: datetime | None = None,
 ) -> SourcePause:
     """Stop drainers from claiming the messages of a source, or of one message type, destination or perspective.
 
@@ -100,6 +101,7 @@ def pause(
         reason: A comment that is stored with the pause and in the audit log.
         until: When the pause expires, or None if it lasts until it is removed.
         allow_unknown: Accept a `value` that is not known, and may therefore be misspelt.
+        paused_at: The start time to store, by default now.
 
     Raises:
         PermissionDenied: The user lacks the triage permission.
@@ -114,7 +116,7 @@ def pause(
     try:
         with transaction.atomic():
             source_pause = SourcePause.objects.create(
-                **scope, until=until, paused_by=actor.name, reason=clean_reason(reason)
+                **scope, until=until, paused_by=actor.name, paused_at=paused_at or Now(), reason=clean_reason(reason)
             )
     except IntegrityError as exc:  # A unique constraint allows one pause for each scope and user.
         raise AlreadyPaused from exc

@@ -128,14 +128,11 @@ def _render_overview(
         cards.append(
             {
                 "source": source,
-                # The sources that a user's permission must cover to pause or resume this whole queue.
-                "affected_sources": pauses.get_affected_sources(source, ""),
                 "depth": depth_section,
                 "lanes": lanes_section,
                 "listed_lanes": listed_lanes,
                 "total": depth_section.value.total(total) if depth_section.value else total,
                 "pauses": source_pauses,
-                "is_paused_by_user": any(row.paused_by == request.user.get_username() for row in source_pauses),
             }
         )
     all_workers = load_section("workers", workers.get_workers)

@@ -1,11 +1,12 @@
-"""Forms that start and control a recovery run, set its JSON Patch, and pause or resume all recovery.
+"""Forms that start and control a recovery run, set its JSON Patch, and pause or resume recovery and the queues.
 
 `StartForm` produces the run's `Plan`, which says how fast the run sends letters and when it stops.
 `deadletters.recovery.plan` documents each option. A *canary* is a letter that the run sends first, as a trial.
 """
 
+from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any
+from typing import Any, Self
 
 from django import forms
 from django.utils.translation import gettext_lazy as _
@@ -20,6 +21,8 @@ from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.queries.notes import RunNotes
 from deadletters.triage.queues.pauses import MAX_REASON_LENGTH
 from deadletters.web.common.forms import NOTES_NOT_LOADED, ActionForm, NoteCheckingForm, VersionedActionForm
+from queues.core.sources import SOURCES
+from queues.models.controls import RECOVERY
 
 TYPE_COUNT_ABOVE = 10_000
 """To start a run with more letters than this, the user has to confirm by typing their number."""
@@ -243,17 +246,29 @@ class PatchForm(VersionedActionForm):
             raise forms.ValidationError(error.messages) from error
 
 
-class PauseRecoveryForm(ActionForm):
-    """Pause the recovery of every source that the user may recover."""
+class JointPauseForm(ActionForm):
+    """Pause recovery and whole queues, with one reason. The service checks the permission for each target."""
 
+    targets = forms.MultipleChoiceField(
+        label=_("What to pause"),
+        choices={target: target for target in (RECOVERY, *SOURCES)},
+        initial=[RECOVERY],
+        widget=forms.CheckboxSelectMultiple(attrs={"autocomplete": "off"}),  # A restored tick could move.
+        help_text=_("Work that has started still finishes, and alerts go on."),
+        required=False,
+    )
     reason = ReasonField(label=_("Reason"), help_text=_("Shown on every page."), max_length=MAX_REASON_LENGTH)
 
+    @classmethod
+    def offering(cls, choices: Mapping[str, str]) -> Self:
+        """Return an unbound form with a check box for each of `choices`, which maps targets to their labels."""
+        form = cls()
+        field: Any = form.fields["targets"]
+        field.choices = choices
+        return form
 
-class ResumeRecoveryForm(forms.Form):
-    """Resume recovery after a pause.
 
-    `seen_at` is the start time of the newest pause that the page showed. With it, an outdated page cannot end a pause
-    that began later.
-    """
+class JointResumeForm(forms.Form):
+    """End the joint pause that began at `paused_at`. An outdated page therefore cannot end a later pause."""
 
-    seen_at = forms.DateTimeField(required=False)
+    paused_at = forms.DateTimeField()

@@ -1,4 +1,4 @@
-"""The views that pause and resume all recovery, rather than a single run.
+"""The views that pause and resume recovery and whole queues, from any page.
 
 Both redirect back to the page on which their button was pressed.
 """
@@ -7,41 +7,38 @@ from django.contrib import messages
 from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect
+from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST
 
 from deadletters.base import permissions
 from deadletters.base.exceptions import error_message
-from deadletters.recovery import pausing
+from deadletters.recovery import joint_pauses, pausing
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import get_referring_page
-from deadletters.web.recovery.forms import PauseRecoveryForm, ResumeRecoveryForm
+from deadletters.web.recovery.forms import JointPauseForm, JointResumeForm
 
 
-@require_permission(permissions.RECOVER)
+@require_permission(permissions.RECOVER, permissions.TRIAGE)
 @require_POST
 def pause(request: HttpRequest) -> HttpResponse:
-    """Pause the recovery of every source that the user may recover."""
-    form = PauseRecoveryForm(request.POST)
+    """Pause the targets that the user has ticked in the header's form."""
+    form = JointPauseForm(request.POST)
     if not form.is_valid():
         return invalid_request(request, error_message(ValidationError(form.errors.as_data())))
-    return _report(request, pausing.pause(user=request.user, reason=form.cleaned_data["reason"]))
+    if not form.cleaned_data["targets"]:
+        return _report(request, pausing.Result(is_changed=False, message=_("Nothing was paused. Tick what to pause.")))
+    return _report(request, joint_pauses.pause(user=request.user, **form.cleaned_data))
 
 
-@require_permission(permissions.RECOVER)
+@require_permission(permissions.RECOVER, permissions.TRIAGE)
 @require_POST
 def resume(request: HttpRequest) -> HttpResponse:
-    """Resume recovery for the sources in the POST field `source`. By default, resume all that the user may recover."""
-    form = ResumeRecoveryForm(request.POST)
+    """End the pause that one banner describes."""
+    form = JointResumeForm(request.POST)
     if not form.is_valid():
         return invalid_request(request, error_message(ValidationError(form.errors.as_data())))
-    try:
-        result = pausing.resume(
-            user=request.user, sources=request.POST.getlist("source"), seen_at=form.cleaned_data["seen_at"]
-        )
-    except ValidationError as error:
-        return invalid_request(request, error_message(error))
-    return _report(request, result)
+    return _report(request, joint_pauses.resume(user=request.user, **form.cleaned_data))
 
 
 def _report(request: HttpRequest, result: pausing.Result) -> HttpResponse:

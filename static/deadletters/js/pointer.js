@@ -2,7 +2,7 @@
 "use strict";
 {
   const main = document.getElementById("main");
-  const ROW = ":is([data-row], tr:has(button), li:has(button), .queue-pause)";
+  const ROW = ":is([data-row], tr:has(button), li:has(button), .queue-pause, .pause-notice)";
   const rowsOf = (element) => (element.matches(ROW) ? [element] : [...element.querySelectorAll(ROW)]);
   const rowKey = (row) => row?.id || row?.querySelector("a")?.getAttribute("href");
   // On a touch screen, :hover stays on the element that was tapped last.

@@ -133,6 +133,7 @@ def test_fragment_urls_lead_to_a_full_page_without_htmx(page, urls):
 NEEDED_PERMISSIONS = {
     **dict.fromkeys(["letter_row_action", "letter_set_status", "letter_assign"], (permissions.TRIAGE,)),
     **dict.fromkeys(["bulk_apply", "message_bulk_apply"], (permissions.TRIAGE,)),
+    **dict.fromkeys(["recovery_pause", "recovery_resume"], (permissions.RECOVER,)),
     "run_destination": (permissions.EDIT_PAYLOAD, permissions.RECOVER),
     "run_patch": (permissions.EDIT_PAYLOAD, permissions.RECOVER),
     "policy_add": (permissions.ADD_POLICY, permissions.RECOVER),

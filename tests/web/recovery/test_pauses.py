@@ -7,7 +7,7 @@ from django.contrib.auth.models import Group, Permission
 from django.urls import reverse
 from django.utils import timezone
 
-from deadletters.lifecycle.pauses import get_paused_sources
+from deadletters.lifecycle.pauses import get_paused_sources, get_recovery_pauses
 from deadletters.models import OperatorAction, RunState, SourceLimit
 from deadletters.models.sources import TaskCount
 from deadletters.recovery import pausing
@@ -62,14 +62,16 @@ def test_held_letter_offers_hold_while_it_waits_for_the_resume(page, operator):
 
 @pytest.mark.parametrize("url", ["/", "/runs/"])
 def test_button_pauses_every_source(page, signed_in, viewer, url):
-    assert not select(signed_in(viewer).get(url), "#pause-recovery")
-    (form,) = select(page.get(url), "#pause-recovery form")
+    assert not select(signed_in(viewer).get(url), "#header-pause")
+    (form,) = select(page.get(url), "#header-pause form")
 
-    response = page.post(form["action"], {"reason": "bad deploy"}, headers={"Referer": url}, follow=True)
+    response = page.post(
+        form["action"], {"targets": "recovery", "reason": "bad deploy"}, headers={"Referer": url}, follow=True
+    )
 
     assert get_paused_sources().is_all
     assert response.request["PATH_INFO"] == url
-    assert not select(response, "#pause-recovery")
+    assert not select(response, "#header-pause [value=recovery]")
     assert get_actions() == ["pause_recovery"]
 
 
@@ -77,7 +79,7 @@ def test_button_pauses_every_source(page, signed_in, viewer, url):
 def test_every_page_says_who_paused_and_why(admin_client, operator, url):
     pausing.pause(user=operator, reason="<b>bad</b> deploy, password=hunter2secret")
 
-    notice = get_text(admin_client.get(url), ".recovery-pause")
+    notice = get_text(admin_client.get(url), ".pause-notice")
 
     assert operator.username in notice
     assert "<b>bad</b> deploy" in notice
@@ -86,23 +88,23 @@ def test_every_page_says_who_paused_and_why(admin_client, operator, url):
 
 def test_notice_lets_only_an_operator_resume(page, signed_in, viewer, operator):
     pausing.pause(user=operator)
-    assert not select(signed_in(viewer).get("/letters/"), ".recovery-pause form")
+    assert not select(signed_in(viewer).get("/letters/"), ".pause-notice form")
 
-    page.post(get_url("recovery_resume"), get_form_data(page.get("/letters/"), ".recovery-pause form"))
+    page.post(get_url("recovery_resume"), get_form_data(page.get("/letters/"), ".pause-notice form"))
 
-    assert not select(page.get("/letters/"), ".recovery-pause")
+    assert not select(page.get("/letters/"), ".pause-notice")
     assert get_actions() == ["pause_recovery", "resume_recovery"]
 
 
 def test_stale_page_does_not_end_a_later_pause(page, operator, admin_user):
     pausing.pause(user=operator)
-    stale_form = get_form_data(page.get("/letters/"), ".recovery-pause form")
+    stale_form = get_form_data(page.get("/letters/"), ".pause-notice form")
     pausing.pause(user=admin_user)
 
     page.post(get_url("recovery_resume"), stale_form)
     assert get_paused_sources().is_all
 
-    page.post(get_url("recovery_resume"), get_form_data(page.get("/letters/"), ".recovery-pause form"))
+    page.post(get_url("recovery_resume"), get_form_data(page.get("/letters/"), ".pause-notice form"))
     assert not get_paused_sources()
 
 
@@ -126,7 +128,7 @@ def test_group_list_does_not_claim_that_paused_letters_are_being_recovered(page,
 
 
 def test_limited_user_pauses_exactly_their_sources(signed_in, member):
-    signed_in(member).post(get_url("recovery_pause"))
+    signed_in(member).post(get_url("recovery_pause"), {"targets": "recovery"})
 
     assert get_paused_sources().names == {INBOX, BROKER}
 
@@ -134,15 +136,14 @@ def test_limited_user_pauses_exactly_their_sources(signed_in, member):
 def test_user_who_is_limited_to_no_source_cannot_pause(signed_in, member):
     SourceLimit.objects.update(sources=[])
 
-    assert signed_in(member).post(get_url("recovery_pause")).status_code == 403
+    assert signed_in(member).post(get_url("recovery_pause"), {"targets": "recovery"}).status_code == 403
 
 
 def test_limited_user_resumes_only_their_sources(signed_in, member, operator):
     client = signed_in(member)
     pausing.pause(user=operator, sources=["inbox", "outbox"])
 
-    assert client.post(get_url("recovery_resume"), {"source": OUTBOX}).status_code == 403
-    client.post(get_url("recovery_resume"), get_form_data(client.get("/runs/"), ".recovery-pause form"))
+    client.post(get_url("recovery_resume"), get_form_data(client.get("/runs/"), ".pause-notice form"))
 
     assert get_paused_sources().names == {OUTBOX}
 
@@ -151,10 +152,11 @@ def test_limited_user_cannot_end_the_pause_of_every_source(signed_in, member, op
     client = signed_in(member)
     pausing.pause(user=operator)
 
-    client.post(get_url("recovery_resume"))
+    response = client.post(get_url("recovery_resume"), {"paused_at": get_recovery_pauses().get().paused_at})
 
+    assert response.status_code == 403
     assert get_paused_sources().is_all
-    assert not select(client.get("/runs/"), ".recovery-pause form")
+    assert not select(client.get("/runs/"), ".pause-notice form")
 
 
 def test_script_does_not_end_the_pause_of_a_team(member):

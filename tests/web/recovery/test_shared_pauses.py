@@ -120,15 +120,12 @@ def test_button_keeps_a_pause_that_is_newer_than_its_page(page):
     assert author != "olga"
 
 
-@pytest.mark.parametrize(
-    ("scope", "url", "selector"),
-    [("recovery", "/runs/", "#pause-recovery form"), ("inbox", "/queues/", "#queue-inbox header form")],
-)
-def test_operator_can_pause_in_the_dashboard_during_the_pause_of_a_script(page, scope, url, selector):
+@pytest.mark.parametrize(("scope", "target"), [("recovery", "recovery"), ("inbox", "wh_inbox")])
+def test_operator_can_pause_in_the_dashboard_during_the_pause_of_a_script(page, scope, target):
     shell.run("pause", scope)
 
-    page.post(select_one(page.get(url), selector)["action"], {"scope": scope})
+    page.post(select_one(page.get("/runs/"), f"header form:has([value={target}])")["action"], {"targets": target})
     shell.run("resume", scope)
 
     assert get_authors() == ["olga"]
-    assert not select(page.get(url), selector)
+    assert not select(page.get("/runs/"), f"header [value={target}]")

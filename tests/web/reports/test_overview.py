@@ -13,13 +13,12 @@ from deadletters.reports import backlog
 from deadletters.reports import overview as queries
 from deadletters.triage.groups import refingerprint, rollup
 from deadletters.web import overview
-from queues.models import ServiceInstance, SourcePause
+from queues.models import ServiceInstance
 from tests.support.factories import NOON, create_build, create_letter, create_run
 from tests.support.grouping import add_letter, create_group, get_row_titles
 from tests.support.html import HTMX, get_form_data, get_links, get_text, select, select_one
 from tests.support.overview import OVERVIEW, count_listed_letters, create_visit, get_section, get_section_value
 from tests.support.queued import create_message, create_pause, from_now
-from tests.support.rows import insert_row
 from tests.support.urls import get_url
 from tests.web.common.test_health import run_scheduled
 
@@ -213,14 +212,10 @@ def test_only_active_runs_are_listed(page):
     ]
 
 
-def test_paused_queue_is_announced_until_it_is_resumed(page):
-    insert_row("wh_inbox")
-    pause = SourcePause.objects.create(source="wh_outbox", kind="source", paused_by="lea")
+def test_paused_queue_is_announced_once(page):
+    create_pause()
 
-    assert get_text(get_section(page, "queues"), "#held-up p") == "Outbox: paused by lea."
-    assert not select(get_section(page, "queues", source="inbox"), "section > *")
-
-    pause.delete()
+    assert "lea" in get_text(page.get(OVERVIEW), "[role=note][aria-label=Pause]")
     assert not select(get_section(page, "queues"), "section > *")
 
 
