@@ -209,6 +209,7 @@ _FIELD_LABELS = {
     "max_recoveries": gettext_lazy("limit"),
     "retries_after_deploy": gettext_lazy("retry after a deploy"),
     "first_delay_seconds": gettext_lazy("first delay (seconds)"),
+    "interval_seconds": gettext_lazy("interval (seconds)"),
     "sources": gettext_lazy("sources"),
     "messages": gettext_lazy("messages"),
     "too_late": gettext_lazy("too late"),

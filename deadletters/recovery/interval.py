@@ -51,10 +51,16 @@ def change_interval(*, seconds: int, user: Any) -> None:
         raise StaleChange
     if not MIN_INTERVAL.total_seconds() <= seconds <= MAX_INTERVAL.total_seconds():
         raise ValidationError({"every": RANGE_MESSAGE})
-    if task.interval.schedule.run_every == timedelta(seconds=seconds):
+    old_seconds = task.interval.schedule.run_every.total_seconds()
+    if old_seconds == seconds:
         return
-    before = {"name": mask_text(task.name), "interval": str(task.interval)}
     # Other tasks may share the `IntervalSchedule` row, so point to another row instead of editing it.
     task.interval = schedule.get_or_create_interval(seconds)
     task.save(update_fields=["interval", "date_changed"])
-    log.record(actor=actor, action="beat_task_changed", before=before, after=before | {"interval": str(task.interval)})
+    name = mask_text(task.name)
+    log.record(
+        actor=actor,
+        action="beat_task_changed",
+        before={"name": name, "interval_seconds": round(old_seconds)},
+        after={"name": name, "interval_seconds": seconds},
+    )

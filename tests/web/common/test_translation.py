@@ -42,7 +42,7 @@ pytestmark = [
 ]
 
 DATA = (
-    *("Handle shop manually", "Recover shop.PlaceOrder"),
+    *("Handle shop manually", "Recover shop.PlaceOrder", "dead letters: recover due letters"),
     *(SECRET, "no such order", "called the bank", "chargeback", "the city", "endless loop", "it was right"),
     *("erasure request", "night shift", "night", "day", "deploying", "refunded"),
     *("shop.PlaceOrder", "by.Hand", "ValueError", "order_id", "orders?"),

@@ -48,7 +48,7 @@ def test_interval_is_changed_on_policies(page):
     assert PeriodicTasks.last_change() != last_change  # Beat reloads its schedule.
     entry = OperatorAction.objects.get()
     assert (entry.actor, entry.action) == ("olga", "beat_task_changed")
-    assert (entry.before["interval"], entry.after["interval"]) == ("every 60 seconds", "every 300 seconds")
+    assert (entry.before["interval_seconds"], entry.after["interval_seconds"]) == (60, 300)
 
 
 def test_task_that_shared_the_interval_keeps_it(admin_client):
