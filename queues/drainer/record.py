@@ -321,6 +321,7 @@ def _build_log_entry(source: str, result: Result) -> dict[str, Any]:
     return {
         "source": source,
         "message_id": str(row.message_id),
+        "message_type": row.message_type,
         "cycle": row.cycle,
         "attempt": result.counters.attempts,
         "outcome": str(result.kind),

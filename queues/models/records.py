@@ -19,6 +19,8 @@ class DeliveryLogEntry(models.Model):
 
     Attributes:
         source: The table that the message was queued in, such as "wh_inbox".
+        message_type: The message's type, or the perspective's name for a perspective event. It is "" in the entries of
+            version 0.6.0 and earlier.
         cycle: How many times the message has entered its queue. It starts at 1, and each recovery adds 1.
         outcome: A value of `queues.core.outcomes.OutcomeKind`.
         worker: The `ServiceInstance.instance_id` of the process that made the attempt.
@@ -29,6 +31,7 @@ class DeliveryLogEntry(models.Model):
     logged_at = models.DateTimeField(db_default=Now())
     source = models.TextField()
     message_id = models.UUIDField()
+    message_type = models.TextField(db_default="")
     cycle = models.IntegerField(db_default=1)
     attempt = models.IntegerField()
     outcome = models.TextField()

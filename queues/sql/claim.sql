@@ -232,7 +232,8 @@ CREATE FUNCTION queues_log_expired_{{work}}(p_queue text, p_messages uuid[], p_l
 LANGUAGE plpgsql STRICT{{planned}} AS $$
 BEGIN
     PERFORM queues_append_delivery_log(jsonb_agg(entry))
-       FROM (SELECT '{{work}}' AS source, w.{{id}} AS message_id, w.cycle, 'worker_lost' AS outcome,
+       FROM (SELECT '{{work}}' AS source, w.{{id}} AS message_id, {{type}} AS message_type, w.cycle,
+                    'worker_lost' AS outcome,
                     -- attempts already includes an attempt whose start was recorded.
                     w.attempts + (w.started_at IS NULL)::integer AS attempt, w.started_at,
                     CASE WHEN w.started_at IS NULL

@@ -81,13 +81,13 @@ CREATE FUNCTION queues_append_delivery_log(p_events jsonb) RETURNS integer LANGU
 DECLARE
     v_rows integer;
 BEGIN
-    INSERT INTO delivery_log (source, message_id, cycle, attempt, outcome, failure_message, failure_detail,
-                              started_at, duration_ms, worker, generation)
-    SELECT e.source, e.message_id, coalesce(e.cycle, 1), e.attempt, e.outcome, e.failure_message,
-           nullif(e.failure_detail, 'null'::jsonb), e.started_at, greatest(e.duration_ms, 0), e.worker,
-           coalesce(e.generation, '')
-      FROM jsonb_to_recordset(p_events) AS e(source text, message_id uuid, cycle integer, attempt integer,
-           outcome text, failure_message text, failure_detail jsonb, started_at timestamptz,
+    INSERT INTO delivery_log (source, message_id, message_type, cycle, attempt, outcome, failure_message,
+                              failure_detail, started_at, duration_ms, worker, generation)
+    SELECT e.source, e.message_id, coalesce(e.message_type, ''), coalesce(e.cycle, 1), e.attempt, e.outcome,
+           e.failure_message, nullif(e.failure_detail, 'null'::jsonb), e.started_at, greatest(e.duration_ms, 0),
+           e.worker, coalesce(e.generation, '')
+      FROM jsonb_to_recordset(p_events) AS e(source text, message_id uuid, message_type text, cycle integer,
+           attempt integer, outcome text, failure_message text, failure_detail jsonb, started_at timestamptz,
            duration_ms integer, worker uuid, generation text);
     GET DIAGNOSTICS v_rows = ROW_COUNT;
     RETURN v_rows;

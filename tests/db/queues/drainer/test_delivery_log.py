@@ -5,7 +5,7 @@ import pytest
 from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter
 from queues import Delay, Terminal
-from queues.core.sources import SHORT_NAMES, STOPPED_UNTIL
+from queues.core.sources import PERSPECTIVES, SHORT_NAMES, STOPPED_UNTIL
 from queues.models import DeliveryLogEntry, Stream
 from queues.models.messages import MODELS
 from tests.support.claims import report_worker
@@ -34,6 +34,19 @@ def test_mode_of_the_source_selects_the_outcomes(work, configure, mode):
     work.drain()
 
     assert sorted(outcome for _, outcome in work.logged()) == sorted(OUTCOMES[mode])
+
+
+def test_entries_keep_the_type_after_the_message_is_gone(work, configure):
+    configure(DELIVERY_LOG="all")
+    work.put()
+    column = "perspective_name" if work.source == PERSPECTIVES else "message_type"
+    expected = MODELS[work.source].objects.values_list(column, flat=True).get()
+    work.claim()
+    work.expire_leases()
+    work.drain()
+
+    entries = DeliveryLogEntry.objects.values_list("outcome", "message_type")
+    assert dict(entries) == {"worker_lost": expected, "success": expected}
 
 
 def test_recovery_is_logged_even_if_the_log_is_off(work, configure):
