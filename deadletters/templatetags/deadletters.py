@@ -55,6 +55,7 @@ from deadletters.triage.letters.actions import BULK_ACTIONS, Action
 from deadletters.triage.letters.descriptions import described, group_title
 from deadletters.triage.queues.queries.usage import list_shown_queues
 from deadletters.web.common.language import use_host_language
+from queues.core.error_lines import without_module
 from queues.core.outcomes import FailureReason
 from queues.masking.text import mask_and_truncate, mask_subject, mask_text
 
@@ -208,13 +209,7 @@ def cause_remark(letter: DeadLetter) -> str:
 
 # Matches "billing.errors." in "billing.errors.CardDeclined: Expired". The lookahead requires a capitalised class name,
 # optionally with a code in square brackets, and then a colon or the end of the line.
-_MODULE_PREFIX = re.compile(r"^(?:[A-Za-z_]\w*\.)+(?=[A-Z]\w*(?: \[[^\]\n]{1,40}\])?(?::|\n|$))")
-
-
-@register.filter
-def without_module(line: str) -> str:
-    """Remove the module path from an error line: "billing.CardDeclined: Expired" becomes "CardDeclined: Expired"."""
-    return _MODULE_PREFIX.sub("", line)
+register.filter(without_module)
 
 
 @register.filter

@@ -8,9 +8,9 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from deadletters.models import Disposition, RecoveryStatus
-from deadletters.templatetags.deadletters import without_module
 from deadletters.triage.letters import search
 from deadletters.triage.letters.queries import counts, listing
+from queues.core.error_lines import without_module
 from tests.support.factories import NOON, create_letter
 from tests.support.html import HTMX, get_links, get_text, select, select_one
 from tests.support.listing import get_row_ids, list_ids
