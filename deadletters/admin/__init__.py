@@ -14,9 +14,9 @@ from django.apps import apps
 from django.contrib import admin
 
 import queues.admin  # noqa: F401 - registers the queue models, even without admin autodiscovery
-from deadletters.admin import alerts, groups, letters, policies, source_limits, subjects
+from deadletters.admin import alerts, delivery_log, groups, letters, policies, source_limits, subjects
 
-__all__ = ["alerts", "groups", "letters", "policies", "register_models", "source_limits", "subjects"]
+__all__ = ["alerts", "delivery_log", "groups", "letters", "policies", "register_models", "source_limits", "subjects"]
 
 
 def register_models(site: admin.AdminSite, *, base: "type[admin.ModelAdmin[Any]] | None" = None) -> None:

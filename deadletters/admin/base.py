@@ -175,6 +175,7 @@ class TriageAdmin(ReadOnlyAdmin):
     """
 
     has_sources = True
+    save_on_top = True  # The editable fields come first, and several screens of read-only fields follow them.
     triage_fields: Sequence[str] = ()
     readonly_fieldsets: Mapping[str, Sequence[Any]] = {}
 

@@ -18,6 +18,15 @@ MAX_RELATED_ROWS = 100
 MAX_NOTE_LENGTH = 500
 
 
+def render_link(text: str, view_name: str, *args: Any, query: dict[str, Any] | None = None) -> str:
+    """Render a link to a view, or a dash if the host project does not serve that view."""
+    try:
+        url = reverse(view_name, args=args, query=query)
+    except NoReverseMatch:
+        return EMPTY
+    return render_to_string("admin/deadletters/link.html", {"url": url, "text": text})
+
+
 def admin_link(model_name: str, pk: UUID | int | None) -> str:
     """Render a primary key as a link to its admin page, without loading the row."""
     if pk is None:

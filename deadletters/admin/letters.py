@@ -3,7 +3,8 @@
 Operators can edit a letter's triage fields, and apply an action such as hold or give up. Everything else is read-only.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from django import forms
@@ -18,12 +19,13 @@ from deadletters.admin.columns import (
     cause_label,
     notes_table,
     reason_label,
+    render_link,
 )
+from deadletters.admin.filters import ReasonFilter, SourceFilter, StatusFilter, TaskFilter
 from deadletters.admin.forms import build_triage_form
-from deadletters.base.filters import SubjectFilter, reason_name
-from deadletters.base.labels import get_label, get_reason_title
+from deadletters.base.filters import SubjectFilter
+from deadletters.base.labels import get_label
 from deadletters.base.permissions import VIEW
-from deadletters.common.failures.reasons import SOURCE_REASONS
 from deadletters.contents.payloads.secrets import get_masked_warnings
 from deadletters.contents.subjects.listing import find_exact
 from deadletters.contents.subjects.queries import count_by_subject
@@ -31,48 +33,20 @@ from deadletters.models import DeadLetter, DeadLetterSubject, RecoveryStatus
 from deadletters.models.letters import EARLIEST_TIME
 from deadletters.triage.letters.actions import TRIAGE_ACTIONS
 from deadletters.triage.letters.forms import LetterTriageForm
+from deadletters.triage.letters.queries.delivery_log import has_log_entries
 from deadletters.triage.letters.queries.released import find_released_messages
-from deadletters.triage.letters.queries.rows import load_error_lines
+from deadletters.triage.letters.queries.rows import with_subjects
 from deadletters.triage.letters.services import ChangeSet, change_letter
-from queues.admin.base import table
+from queues.admin.base import EMPTY, table
+from queues.admin.columns import build_column, format_error, format_name, format_time
 from queues.admin.texts import HELP_TEXTS, LABELS
-from queues.core.outcomes import FailureReason
 from queues.masking.text import mask_subject
 
 LARGE_COLUMNS = ("envelope", "envelope_raw", "metadata", "source_row", "failure_detail", "error_text")
 """Large columns that the admin never loads. The dashboard shows them, masked."""
 
-
-class StatusFilter(admin.ChoicesFieldListFilter):
-    """Django's filter for a field with choices, under the shorter title "status"."""
-
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
-        super().__init__(*args, **kwargs)
-        self.title = "status"
-
-
-class ReasonFilter(admin.SimpleListFilter):
-    """Filters letters by failure reason. The choices are fixed, so the table is not queried for distinct values.
-
-    There are two kinds of choice:
-
-    - The number of a general `FailureReason`.
-    - The name of a more specific reason that a source reports, such as "worker_lost" (see `SOURCE_REASONS`).
-    """
-
-    title = "reason"
-    parameter_name = "failure_reason"
-
-    def lookups(self, request: HttpRequest, model_admin: Any) -> Iterable[tuple[str, str]]:
-        general = [(str(reason.value), get_label(reason_name(reason))) for reason in FailureReason]
-        return general + [(name, get_reason_title(name)) for name in SOURCE_REASONS]
-
-    def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
-        if reason := SOURCE_REASONS.get(self.value() or ""):
-            # The condition on `failure_reason` is redundant, but lets PostgreSQL use an index.
-            return queryset.filter(source_reason=reason, failure_reason=reason.failure_reason)
-        allowed = {str(reason.value) for reason in FailureReason}
-        return queryset.filter(failure_reason=self.value()) if self.value() in allowed else queryset
+NARROW_LENGTH = 24
+"""Maximum characters of a name in the narrow columns of the list."""
 
 
 class LetterAdminForm(build_triage_form(LetterTriageForm)):  # type: ignore[misc]
@@ -87,15 +61,19 @@ class DeadLetterAdmin(TriageAdmin):
     search_fields = ("dead_letter_id", "source_id", "stream_id", "error_fingerprint")
     search_help_text = "Search by a subject, such as “order 1042”, or by an exact ID, stream or error fingerprint."
     ordering = ("-dead_lettered_at", "-dead_letter_id")
-    list_filter = (("recovery_status", StatusFilter), ReasonFilter)
+    list_filter = (("recovery_status", StatusFilter), SourceFilter, ReasonFilter, TaskFilter)
     list_display = (
-        "dead_letter_id", "message_type", "recovery_status", "dead_lettered_at",
-        "error_line", reason_label, "operator_disposition", "owner", "occurrence_count",
-    )  # fmt: skip
+        build_column("error_line", "Error", format_error),
+        "subject",
+        build_column("message_type", "Task", format_name),
+        "recovery_status",
+        build_column("dead_lettered_at", "Failed at", format_time),
+        build_column("owner", "Owner", partial(format_name, limit=NARROW_LENGTH)),
+    )
     triage_fields = ("action", *LetterTriageForm.base_fields)
     readonly_fieldsets = {
         "Failure": (
-            cause_label, reason_label, "error_line", "error_fingerprint", "error_fingerprint_version",
+            "error_line", cause_label, reason_label, "log_entries", "error_fingerprint", "error_fingerprint_version",
             "attempts_when_dlq", "delays_when_dlq", "occurrence_count", "dead_lettered_at", "first_dead_lettered_at",
             "dead_lettered_by", "generation",
         ),
@@ -138,6 +116,7 @@ class DeadLetterAdmin(TriageAdmin):
         "delays_when_dlq": HELP_TEXTS["delays"],
         "error_fingerprint": "A hash of the error, which selects the letter's group.",
         "error_fingerprint_version": "The version of the rules that computed the fingerprint.",
+        "log_entries": "The logged attempts of this letter's message, including those of its recoveries.",
         "next_recovery_at": "When automatic recovery next looks at this letter.",
         "occurrence_count": "How often the task has become a dead letter, including after recoveries.",
         "operator_actor": "Who last changed, annotated or recovered this letter. Runs do not count.",
@@ -166,8 +145,9 @@ class DeadLetterAdmin(TriageAdmin):
         ids_by_field = DeadLetter.objects.filter(condition).order_by().values("pk")
         return Q(pk__in=ids_by_subject.union(ids_by_field))
 
-    def prepare_rows(self, rows: Sequence[DeadLetter]) -> None:
-        load_error_lines(rows)  # Sets each letter's `error_line`, which the pages show as "Error".
+    def prepare_rows(self, rows: Sequence[Any]) -> None:
+        for row in with_subjects(rows):  # Also sets each letter's `error_line`, which the pages show as "Error".
+            vars(row.letter)["first_subject"] = row.subject
 
     def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
         """Return True if the user has the permission for at least one triage action, such as hold or give up."""
@@ -181,6 +161,9 @@ class DeadLetterAdmin(TriageAdmin):
         if not self.has_change_permission(request, obj):
             _heading, triage_section = fieldsets[0]
             triage_section["fields"].remove("action")
+        if not request.user.has_perm("queues.view_deliverylogentry"):
+            for _heading, section in fieldsets:
+                section["fields"] = [field for field in section["fields"] if field != "log_entries"]
         return fieldsets
 
     def get_form(self, request: HttpRequest, obj: Any = None, change: bool = False, **kwargs: Any) -> Any:
@@ -205,6 +188,21 @@ class DeadLetterAdmin(TriageAdmin):
     def call_service(self, obj: DeadLetter, **kwargs: Any) -> ChangeSet:
         action = kwargs["changes"].pop("action", "")
         return change_letter(dead_letter_id=obj.pk, action=action, **kwargs)
+
+    @admin.display(description="subject")
+    def subject(self, letter: Any) -> str | None:
+        subject = letter.first_subject
+        if subject is None:
+            return None
+        parts = (subject.type, mask_subject(subject.type, subject.id))
+        return " ".join(format_name(part, NARROW_LENGTH) for part in parts)
+
+    @admin.display(description="delivery log")
+    def log_entries(self, letter: DeadLetter) -> str:
+        if not has_log_entries(letter):
+            return EMPTY
+        view_name = f"{self.admin_site.name}:queues_deliverylogentry_changelist"
+        return render_link("View entries", view_name, query={"q": letter.pk})
 
     @admin.display(description="retried on builds")
     def retried_builds(self, letter: DeadLetter) -> str:

@@ -5,9 +5,11 @@ from django import template
 from deadletters.conf import conf
 from deadletters.models import DeadLetter, FailureGroup
 from deadletters.triage.letters import sharing
+from deadletters.triage.letters.queries.delivery_log import has_log_entries
 
 register = template.Library()
 register.simple_tag(sharing.get_log_urls)
+register.filter(has_log_entries)
 
 
 @register.simple_tag(takes_context=True)

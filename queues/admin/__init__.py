@@ -1,7 +1,8 @@
 """Read-only pages in the Django admin for the queued messages, the event store and the delivery log.
 
 Start reading at `base.ReadOnlyAdmin`, which keeps queries fast on large tables and masks secrets. `messages` and
-`records` register the models, `changelist` limits counting and sorting, and `texts` has the labels and help texts.
+`records` register the models, `changelist` limits counting and sorting, `columns` and `filters` serve the lists,
+and `texts` has the labels and help texts.
 """
 
 from queues.admin import messages, records

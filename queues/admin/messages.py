@@ -1,17 +1,64 @@
 """Admin pages for queued messages. Message bodies are never shown."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from django.contrib import admin
-from django.db.models import Q
+from django.db.models import Q, QuerySet
 from django.http import HttpRequest
 
 from queues.admin.base import ReadOnlyAdmin, hide_secrets, table
+from queues.admin.columns import build_column, format_error, format_name, format_time
+from queues.admin.filters import MAX_CHOICES, NameFilter
 from queues.admin.records import cursor_table
+from queues.db import fetch_distinct
 from queues.models import InboxMessage, OutboxMessage, PerspectiveCursor, PerspectiveEvent, StoredEvent, Stream
 
 BODY_FIELDS = ("event_data", "metadata", "scope", "envelope_raw", "failure_detail")
+
+TYPE_COLUMN = build_column("message_type", "Type", format_name)
+ERROR_COLUMN = build_column("error", "Error", format_error)
+DUE_COLUMN = build_column("scheduled_for", "Due at", format_time)
+
+IS_QUEUED = Q(processed_at=None, cycle__gt=0)
+"""The condition of the indexes that the filters use. See `queues.models.messages.work_indexes`."""
+
+
+class StatusFilter(admin.SimpleListFilter):
+    title = parameter_name = "status"
+
+    def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, str]]:
+        return [("retrying", "Retrying")]
+
+    def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
+        return queryset.filter(IS_QUEUED, failing_since__isnull=False) if self.value() == "retrying" else queryset
+
+
+class LaneFilter(NameFilter):
+    """Filters a queue by `column`, which names the lane of a message."""
+
+    column: str
+
+    def list_names(self, model: Any) -> Iterable[str]:
+        is_queued = "processed_at IS NULL AND cycle > 0"
+        return fetch_distinct(model._meta.db_table, self.column, where=is_queued, limit=MAX_CHOICES)
+
+    def filter_by_name(self, queryset: QuerySet[Any], name: str) -> QuerySet[Any]:
+        return queryset.filter(IS_QUEUED, **{self.column: name})
+
+
+class TypeFilter(LaneFilter):
+    title = parameter_name = "type"
+    column = "message_type"
+
+
+class DestinationFilter(LaneFilter):
+    title = parameter_name = column = "destination"
+
+
+class PerspectiveFilter(LaneFilter):
+    title = parameter_name = "perspective"
+    column = "perspective_name"
 
 
 class QueueTableAdmin(ReadOnlyAdmin):
@@ -61,17 +108,17 @@ class MessageAdmin(QueueTableAdmin):
 
 @admin.register(InboxMessage)
 class InboxMessageAdmin(MessageAdmin):
+    list_filter = (StatusFilter, TypeFilter)
     list_display = (
-        "message_id", "message_type", "received_at", "scheduled_for", "attempts", "delays", "lease_expiry",
-        "error",
+        TYPE_COLUMN, ERROR_COLUMN, "attempts", build_column("received_at", "Received at", format_time), DUE_COLUMN,
     )  # fmt: skip
 
 
 @admin.register(OutboxMessage)
 class OutboxMessageAdmin(MessageAdmin):
+    list_filter = (StatusFilter, DestinationFilter)
     list_display = (
-        "message_id", "message_type", "destination", "created_at", "scheduled_for", "attempts", "delays",
-        "error",
+        TYPE_COLUMN, build_column("destination", "Destination", format_name), ERROR_COLUMN, "attempts", DUE_COLUMN,
     )  # fmt: skip
 
 
@@ -80,10 +127,14 @@ class PerspectiveEventAdmin(QueueTableAdmin):
     deferred_fields = ("envelope_raw", "failure_detail")
     search_fields = ("event_work_id", "stream_id")
     ordering = ("-event_work_id",)
+    list_filter = (StatusFilter, PerspectiveFilter)
     list_display = (
-        "event_work_id", "perspective_name", "stream_id", "created_at", "scheduled_for", "attempts",
-        "error",
-    )  # fmt: skip
+        build_column("perspective_name", "Perspective", format_name),
+        ERROR_COLUMN,
+        "attempts",
+        build_column("created_at", "Created at", format_time),
+        DUE_COLUMN,
+    )
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         return [*super().get_fields(request, obj), "cursor"]

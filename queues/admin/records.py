@@ -1,13 +1,19 @@
 """Admin pages for the event store and the delivery log."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from django.contrib import admin
-from django.db.models import QuerySet
+from django.contrib.admin.views.main import SEARCH_VAR
+from django.db.models import Max, QuerySet
 from django.http import HttpRequest
 
 from queues.admin.base import MAX_LINE, ReadOnlyAdmin, hide_secrets, table
+from queues.admin.columns import build_column, format_error, format_name, format_time
+from queues.admin.filters import MAX_CHOICES, NameFilter
+from queues.core.outcomes import OutcomeKind
+from queues.core.registry import registry
+from queues.core.sources import SHORT_NAMES
 from queues.masking.text import mask_and_truncate
 from queues.models import (
     DeliveryLogEntry,
@@ -16,6 +22,10 @@ from queues.models import (
 )
 
 MAX_CURSORS = 100
+
+MAX_FILTERED_ENTRIES = 50_000
+"""How many of the log's newest entries a filter reads. An index for each filter would slow down the workers."""
+FILTER_HELP_TEXT = f"Without a search, the filters cover the newest {MAX_FILTERED_ENTRIES:,} entries."
 
 
 def cursor_table(rows: QuerySet[PerspectiveCursor]) -> str:
@@ -46,16 +56,75 @@ class StoredEventAdmin(ReadOnlyAdmin):
         return cursor_table(PerspectiveCursor.objects.filter(stream_id=event.stream_id))
 
 
+def format_result(outcome: str) -> str:
+    return format_name(outcome).replace("_", " ").capitalize()
+
+
+def format_source(source: str) -> str:
+    return format_name(SHORT_NAMES.get(source, source)).capitalize()
+
+
+class LogFilter(NameFilter):
+    """Filters the newest entries of the delivery log by `column`, which has no index."""
+
+    column: str
+
+    def filter_by_name(self, queryset: QuerySet[Any], name: str) -> QuerySet[Any]:
+        return queryset.filter(**{self.column: name})
+
+    def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
+        is_search = bool(request.GET.get(SEARCH_VAR, "").strip())  # A search reads only the entries of one message.
+        if self.value() and not is_search:
+            newest_id = DeliveryLogEntry.objects.aggregate(newest_id=Max("id", default=0))["newest_id"]
+            queryset = queryset.filter(id__gt=newest_id - MAX_FILTERED_ENTRIES)
+        return super().queryset(request, queryset)
+
+
+class ResultFilter(LogFilter):
+    title = parameter_name = "result"
+    column = "outcome"
+
+    def list_names(self, model: Any) -> Iterable[str]:
+        return [outcome.value for outcome in OutcomeKind]
+
+    def get_label(self, name: str) -> str:
+        return format_result(name)
+
+
+class SourceFilter(LogFilter):
+    title = parameter_name = column = "source"
+
+    def list_names(self, model: Any) -> Iterable[str]:
+        return list(SHORT_NAMES)
+
+    def get_label(self, name: str) -> str:
+        return format_source(name)
+
+
+class TypeFilter(LogFilter):
+    title = parameter_name = "type"
+    column = "message_type"
+
+    def list_names(self, model: Any) -> Iterable[str]:
+        """Return the types that have a handler, and the perspectives. Listing those in the log would read all of it."""
+        perspectives = [projection.perspective for projection in registry.projections()]
+        return [*registry.types(), *perspectives][:MAX_CHOICES]
+
+
 @admin.register(DeliveryLogEntry)
 class DeliveryLogAdmin(ReadOnlyAdmin):
     deferred_fields = ("failure_detail",)
     search_fields = ("message_id",)
-    search_help_text = "Search by an exact message ID."
+    search_help_text = f"Search by an exact message ID. {FILTER_HELP_TEXT}"
     ordering = ("-id",)
-    list_display = (
-        "logged_at", "source", "message_id", "attempt", "outcome", "duration_ms", "generation",
-        "failure_message",
-    )  # fmt: skip
+    list_filter = (ResultFilter, SourceFilter, TypeFilter)
+    list_display = (  # The time comes first, because it is the link to the entry, and an older entry has no type.
+        build_column("logged_at", "Logged at", format_time),
+        build_column("message_type", "Type", format_name),
+        build_column("outcome", "Result", format_result),
+        build_column("failure_message", "Error", format_error),
+        "attempt",
+    )
 
     def prepare_rows(self, rows: Sequence[Any]) -> None:
         for source in {row.source for row in rows}:

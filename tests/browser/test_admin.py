@@ -1,13 +1,16 @@
 """The admin in a browser. `open_page` fails these tests on any CSP violation."""
 
+import re
+
 import pytest
 from django.urls import reverse
 from playwright.sync_api import expect
 
 from deadletters.models import DeadLetter, FailureGroup, OperatorAction
+from queues.models import DeliveryLogEntry, InboxMessage, OutboxMessage, PerspectiveEvent
 from tests.support.admin_rows import ADMIN_MODELS, admin_url, create_admin_rows
 from tests.support.browser import find_accessibility_problems
-from tests.support.factories import PASSWORD, create_user
+from tests.support.factories import NOON, PASSWORD, create_letter, create_user
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
@@ -67,7 +70,7 @@ def _assign(page, model, rows):
     page.goto(admin_url(model, "change", rows[model]))
     page.locator("#id_owner").fill("ann")
     page.locator("#id_reason").fill("by hand")
-    page.get_by_role("button", name="Save", exact=True).click()
+    page.get_by_role("button", name="Save", exact=True).first.click()
     expect(page.locator(".messagelist .success")).to_be_visible()
     assert model.objects.only("owner").get().owner == "ann"
 
@@ -92,3 +95,56 @@ def test_superuser_can_edit_policies_and_open_the_schedule(open_page, rows, widt
     page.get_by_role("button", name="Save", exact=True).click()
     expect(page.locator(".messagelist .success")).to_be_visible()
     assert OperatorAction.objects.filter(action="policy_changed").exists()
+
+
+@pytest.fixture
+def desktop(open_page):
+    """A superuser's page, in a window of 1440 by 900 pixels and the time zone of Tokyo."""
+    create_user("root", is_staff=True, is_superuser=True)
+    page = open_page(viewport={"width": 1440, "height": 900}, timezone_id="Asia/Tokyo", locale="en-GB")
+    sign_in(page, "root")
+    return page
+
+
+def test_lists_fit_the_window_with_long_names_and_errors(desktop, rows):
+    name = "shop.fulfilment.tasks." + "ReserveStock" * 12
+    error = "shop.carriers.CarrierBusy: GET https://carrier.example/" + "slots/" * 200
+    create_letter(error=error, message_type=name, subjects=[("order", "1234-" * 30)], owner="fulfilment" * 8)
+    InboxMessage.objects.update(message_type=name, error=error)
+    OutboxMessage.objects.update(message_type=name, destination=name, error=error)
+    PerspectiveEvent.objects.update(perspective_name=name, error=error)
+    DeliveryLogEntry.objects.update(message_type=name, failure_message=error, outcome="worker_lost")
+
+    for model in (DeadLetter, InboxMessage, OutboxMessage, PerspectiveEvent, DeliveryLogEntry):
+        desktop.goto(admin_url(model, "changelist"))
+        table = desktop.get_by_role("table").filter(has=desktop.get_by_role("columnheader", name="Error"))
+        expect(table.get_by_role("columnheader").last).to_be_in_viewport(ratio=0.99)
+        expect(desktop.get_by_role("navigation", name="Filter")).to_be_in_viewport()
+        assert table.get_by_role("row").nth(1).bounding_box()["height"] < 110, model
+
+
+def test_letter_is_edited_in_the_admin_without_scrolling(desktop):
+    letter = create_letter(error="ValueError: " + "x" * 2_000)
+    desktop.goto(letter.get_absolute_url())
+
+    desktop.get_by_role("link", name="Open in the admin").click()
+
+    save = desktop.get_by_role("button", name="Save", exact=True).first
+    expect(save).to_be_in_viewport(ratio=1)
+    expect(desktop.get_by_role("textbox", name="Comment")).to_be_in_viewport(ratio=1)
+    desktop.get_by_role("textbox", name="Owner").fill("ann")
+    save.click()
+    expect(desktop.get_by_role("cell", name="ann", exact=True)).to_be_visible()
+
+
+def test_dashboard_and_admin_each_name_their_time_zone(desktop, settings):
+    settings.TIME_ZONE = "America/Chicago"
+    letter = create_letter(dead_lettered_at=NOON)
+
+    desktop.goto(letter.get_absolute_url())
+    expect(desktop.get_by_role("contentinfo")).to_contain_text("Asia/Tokyo")
+    expect(desktop.get_by_role("region", name="Details")).to_contain_text("21:00")
+    for url in (admin_url(DeadLetter, "changelist"), admin_url(DeadLetter, "change", letter.pk)):
+        desktop.goto(url)
+        expect(desktop.get_by_role("main").get_by_text("America/Chicago")).to_be_in_viewport()
+        expect(desktop.get_by_role("main")).to_contain_text(re.compile(r"06:00|6 a\.m\."))

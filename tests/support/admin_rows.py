@@ -94,6 +94,12 @@ def create_group(letter: DeadLetter) -> FailureGroup:
     return group
 
 
+def create_log_entry(**fields: Any) -> DeliveryLogEntry:
+    """Log a failed attempt of a message in the inbox."""
+    values = {"source": "wh_inbox", "message_id": uuid4(), "attempt": 1, "outcome": "failure", **fields}
+    return DeliveryLogEntry.objects.create(**values)
+
+
 def _create_queue_rows() -> dict[type[Model], Any]:
     """Create a row for every admin page of the `queues` app, and return the primary keys by model."""
     stream = uuid4()
@@ -102,9 +108,7 @@ def _create_queue_rows() -> dict[type[Model], Any]:
     PerspectiveSubscription.objects.create(perspective_name="totals", event_type="shop.Placed")
     event = StoredEvent(event_id=uuid4(), stream_id=stream, event_type="shop.Placed", version=1, event_data={})
     event.save()  # A trigger queues the `PerspectiveEvent` for the subscription above.
-    log = DeliveryLogEntry.objects.create(
-        source="wh_inbox", message_id=uuid4(), attempt=1, outcome="failure", failure_message=ERROR_TEXT
-    )
+    log = create_log_entry(failure_message=ERROR_TEXT)
     keys = {
         InboxMessage: _insert_message("wh_inbox", stream),
         OutboxMessage: _insert_message("wh_outbox", stream),

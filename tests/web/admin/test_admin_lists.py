@@ -11,7 +11,7 @@ from deadletters.models import (
     DeadLetter,
     FailureGroup,
 )
-from queues.admin import changelist
+from queues.admin import changelist, records
 from queues.models import (
     DeliveryLogEntry,
     InboxMessage,
@@ -128,6 +128,33 @@ def test_letter_filter_uses_index(admin_client, large_model, query):
     (page,) = (statement for statement in statements if not is_count(statement))
     assert "Seq Scan" not in explain(page)
     assert "Sort" not in explain(page)
+
+
+@pytest.mark.parametrize(
+    ("large_model", "query"),
+    [
+        (DeadLetter, "?task=rare"),
+        (DeadLetter, "?source=rare"),
+        (InboxMessage, "?type=rare"),
+        (InboxMessage, "?status=retrying"),
+        (OutboxMessage, "?destination=rare"),
+        (PerspectiveEvent, "?perspective=rare"),
+        (DeliveryLogEntry, "?result=late"),
+    ],
+    indirect=["large_model"],
+)
+@pytest.mark.sweep
+def test_filter_and_its_choices_never_scan_the_table(admin_client, large_model, query, monkeypatch):
+    monkeypatch.setattr(records, "MAX_FILTERED_ENTRIES", 50)
+    table = large_model._meta.db_table
+
+    with CaptureQueriesContext(connection) as queries:
+        assert admin_client.get(admin_url(large_model, "changelist") + query).status_code == 200
+
+    plans = [explain(query["sql"]) for query in queries if re.search(rf'FROM "?{table}\b', query["sql"])]
+    assert len(plans) > 2
+    # Scanning an empty partition of the delivery log costs nothing.
+    assert [plan for plan in plans if re.search(rf"Seq Scan on {table}.*cost=0.00..(?!0.00)", plan)] == []
 
 
 @pytest.mark.slow
