@@ -1,6 +1,7 @@
 """Annotating, handing over and recovering in a browser, from the first page to the result."""
 
 import pytest
+from django.utils import timezone
 from playwright.sync_api import expect
 
 from deadletters.models import DeadLetter
@@ -62,11 +63,31 @@ def test_note_that_a_poll_brings_stops_the_recovery_of_a_subject_once(open_page)
 
     page.get_by_role("button", name="Recover", exact=True).click()
     expect(page.get_by_role("alert")).to_contain_text("A note was added")
+    page.mouse.down(click_count=2)  # The late second half of a double click
+    page.mouse.up(click_count=2)
+    page.get_by_label("New note").fill("Not refunded after all")
+    page.get_by_role("button", name="Add note").click()
+    page.locator("#timeline").get_by_text("Not refunded after all").wait_for()
     assert not InboxMessage.objects.exists()
 
     page.get_by_role("button", name="Recover", exact=True).dblclick()
     expect(page.locator("#subject-status")).to_contain_text("Being recovered.")
     assert InboxMessage.objects.get().dead_letter_id == DeadLetter.objects.get().pk
+
+
+def test_poll_does_not_renew_the_button_under_the_pointer(open_page):
+    create_letter(subjects=[("order", "42")])
+    page = open_page()
+    sign_in(page, "olga", "/subject/?type=order&id=42")
+    button = page.get_by_role("button", name="Recover", exact=True)
+    button.hover()
+
+    DeadLetter.objects.update(occurrence_count=2, dead_lettered_at=timezone.now())
+    expect(page.locator("#poll-status")).to_contain_text("paused")
+    button.click()
+
+    expect(page.get_by_role("alert")).to_contain_text("changed")
+    assert not InboxMessage.objects.exists()
 
 
 def test_group_is_handed_over_with_the_keyboard_and_reaches_its_owner(open_page):

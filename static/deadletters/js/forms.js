@@ -33,6 +33,12 @@
     event.target.dataset.sent = "yes";
   });
 
+  // The first click of a double click can be answered before the second. That would then confirm a refusal that the user
+  // has not read, or press another button that has moved under the pointer.
+  document.addEventListener("click", (event) => {
+    if (event.detail > 1 && event.target.closest("button")?.form?.getAttribute("method") === "post") event.preventDefault();
+  }, { capture: true });
+
   // A click does nothing while the button is disabled, so a second press cannot save the note twice.
   document.addEventListener("keydown", (event) => {
     if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey) || event.isComposing) return;

@@ -41,7 +41,7 @@
     "[role=alert]:focus",
     "form.htmx-request",
     // A user who is about to press Recover has no time to read a new note or hold. The old form is refused instead.
-    ":is([name=latest_note] ~ button, [data-row-key=r]):is(:hover, :focus-visible)",
+    ":is([name=latest_note] ~ button, #recover-letter button, [data-row-key=r]):is(:hover, :focus-visible)",
   ].join();
 
   // A poll must not discard input, a selection, an element that the user expanded or the target of a pending action.
