@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from operator import attrgetter
-from typing import Any
+from typing import Any, cast
 from uuid import UUID
 
 from django.db.models import Count, Min
@@ -459,11 +459,11 @@ def get_next_step(rows: Sequence[LetterRow], waiting_count: int, *, now: datetim
 
 
 def get_last_recovery(rows: Sequence[LetterRow]) -> LastRecovery | None:
-    """Return the most recently recovered of the letters in `rows`, or None if none is recovered."""
+    """Return the most recently recovered of the letters in `rows`, unless another of them has failed since."""
     recovered_ids = [row.letter.pk for row in rows if row.letter.recovery_status == RecoveryStatus.RECOVERED]
     letters = DeadLetter.objects.filter(pk__in=recovered_ids, recovered_at__isnull=False).order_by("-recovered_at")
     letter = letters.only("message_type", "recovered_at", "error_fingerprint", "error_fingerprint_version").first()
-    if letter is None:
+    if letter is None or any(row.letter.dead_lettered_at > cast(datetime, letter.recovered_at) for row in rows):
         return None
     group = get_by_fingerprint(letter.error_fingerprint or "", letter.error_fingerprint_version)
     by_status = count_by_group([group.pk])[group.pk].by_status if group else {}

@@ -1,6 +1,6 @@
 """The page of one subject, such as order 42, with its letters, queued messages, history and notes."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any
 from urllib.parse import urlencode
 from uuid import UUID
@@ -30,7 +30,6 @@ from deadletters.triage.letters import services
 from deadletters.triage.letters.queries import counts
 from deadletters.triage.letters.queries.detail import get_notes
 from deadletters.triage.letters.queries.notes import get_related_notes
-from deadletters.triage.letters.queries.rows import LetterRow
 from deadletters.triage.letters.services.notes import explain_subject_refusal
 from deadletters.triage.queues.queries.messages import MessagePage, get_first_messages
 from deadletters.web.common.decorators import require_permission
@@ -103,8 +102,9 @@ def get_page_context(
     recover_counts = _count_permitted(request, permissions.RECOVER, subject_key, by_status)
     open_count = triage_counts.get(RecoveryStatus.PENDING, 0)
     recovering_count = triage_counts.get(RecoveryStatus.RECOVERING, 0)
-    recoverable = counts.sum_statuses(recover_counts).recoverable
-    recovery = _get_recovery_context(request, subject_key, page.rows, recoverable)
+    recoverable_count = counts.sum_statuses(recover_counts).recoverable
+    next_step = subject_detail.get_next_step(page.rows, waiting_count, now=now)
+    recovery = _get_recovery_context(request, subject_key, next_step, recoverable_count)
     query = urlencode({"letter": recovery["chosen_letter"]} | ({"after": after} if after else {}))
 
     return {
@@ -121,12 +121,12 @@ def get_page_context(
         "open_total": by_status.get(RecoveryStatus.PENDING, 0),  # All open letters.
         "open_count": open_count,  # Only the open letters that the user may triage.
         "cancel_count": open_count + recovering_count,  # For actions that also cancel recoveries, such as Hold.
-        "recoverable": recoverable,
+        "recoverable": recoverable_count,
         **recovery,
         "notes": notes,
         "latest_note": max((note.pk for note in notes), default=0),
         "waiting_count": waiting_count,
-        "next_step": subject_detail.get_next_step(page.rows, waiting_count, now=now),
+        "next_step": next_step,
         "last_recovery": None if waiting_count else subject_detail.get_last_recovery(page.rows),
         "summary": summary,
         "same_error_count": subject_detail.count_same_error(summary),
@@ -147,7 +147,7 @@ def get_page_context(
 
 
 def _get_recovery_context(
-    request: HttpRequest, subject_key: UUID, rows: Sequence[LetterRow], recoverable: int
+    request: HttpRequest, subject_key: UUID, next_step: subject_detail.NextStep | None, recoverable_count: int
 ) -> dict[str, Any]:
     """Return the context of the Recover button, given the number of letters that the user may recover.
 
@@ -160,14 +160,14 @@ def _get_recovery_context(
         `chosen_letter`, the value for `letter`.
     """
     letter_id = None
-    if recoverable == 1:
+    if recoverable_count == 1:
         letters = select_subject_letters(subject_key).filter(recovery_status__in=counts.RECOVERABLE_STATUSES)
         letters = letters.filter(get_allowed_sources(request.user, permissions.RECOVER).as_filter())
         letter_id = next(iter(letters.order_by().values_list("pk", flat=True)[:1]), None)
     chosen = request.GET.get("letter", str(letter_id or ""))
     form = None
-    # The history shows the notes of only the letters in `rows`.
-    if letter_id and chosen == str(letter_id) and any(row.letter.pk == letter_id for row in rows):
+    # The status must be about this letter. The history then also shows the letter's notes.
+    if letter_id and chosen == str(letter_id) and next_step and next_step.letter.pk == letter_id:
         letter = get_letter_or_404(letter_id)
         if is_recoverable(letter) and not needs_own_page(letter):
             form = RecoverForm(letter)

@@ -8,6 +8,7 @@ from django_celery_beat.models import PeriodicTask
 
 from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
 from deadletters.models import FailureGroup
+from deadletters.recovery import pausing
 from deadletters.triage.letters import services
 from queues.workers.schedule import create_database_entries
 from tests.support.grouping import get_letter_group
@@ -62,3 +63,11 @@ def test_sent_letter_is_being_recovered(page, operator, letter):
     services.recover(dead_letter_id=letter.pk, user=operator)
 
     assert read_status(page, letter)[0] == "Being recovered."
+
+
+@pytest.mark.parametrize(("source", "is_offered"), [("wh_inbox", False), ("wh_outbox", True)])
+def test_recovery_is_not_offered_while_it_is_paused(page, operator, letter, source, is_offered):
+    create_grouped_letter(source_table="wh_outbox", error="OSError: unrelated")
+    pausing.pause(user=operator, sources=[source])
+
+    assert ("you can recover it" in read_status(page, letter)[1]) is is_offered

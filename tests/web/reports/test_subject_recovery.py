@@ -10,6 +10,7 @@ from queues.models import InboxMessage
 from tests.support.factories import create_letter, create_user
 from tests.support.grouping import get_letter_group
 from tests.support.html import HTMX, get_form_data, get_links, get_text, select, select_one
+from tests.web.recovery.test_header_pause import create_member
 
 pytestmark = pytest.mark.django_db
 
@@ -158,3 +159,18 @@ def test_letter_of_another_subject_is_refused(page, letter):
 
 def test_viewer_is_offered_no_recovery(signed_in, viewer, letter):
     assert not select(signed_in(viewer).get(URL), "#subject-header .primary")
+
+
+def test_old_recovery_is_not_the_outcome_of_a_later_letter_that_was_given_up(page):
+    create_order_letter(status=RecoveryStatus.RECOVERED)
+    create_order_letter(status=RecoveryStatus.PERMANENTLY_FAILED, dead_lettered_at=timezone.now())
+
+    assert "succeeded" not in get_text(page.get(URL), "#subject-status")
+
+
+def test_button_does_not_send_another_letter_than_the_status_names(signed_in, letter):
+    create_order_letter(source_table="wh_outbox", destination="partner")
+
+    response = signed_in(create_member(["recover"], sources=["wh_inbox"])).get(URL)
+
+    assert get_links(response, "#subject-header a.primary") == [letter.get_absolute_url()]

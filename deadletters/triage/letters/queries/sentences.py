@@ -31,9 +31,10 @@ from deadletters.base.labels import display_name
 from deadletters.common.text import escape_controls
 from deadletters.conf import conf
 from deadletters.contents.payloads.page_errors import hide_in_letter_errors
+from deadletters.lifecycle.pauses import get_paused_sources
 from deadletters.lifecycle.policies.decisions import LetterDecision
 from deadletters.lifecycle.schedule import is_recovery_enabled
-from deadletters.models import Decision, DecisionKind, HoldReason
+from deadletters.models import DeadLetter, Decision, DecisionKind, HoldReason
 from deadletters.models.recovery import DeployRetry
 from queues.db import fetch_all, uuid_array
 from queues.masking.text import mask_and_truncate
@@ -121,7 +122,17 @@ def describe_waits(decisions: Sequence[LetterDecision]) -> dict[UUID, str]:
     if any(_promises_deploy_retry(wait) for wait in decisions) and not is_recovery_enabled():
         decisions = [wait._replace(deploy_retry=DeployRetry.OFF) for wait in decisions]
     facts = _load_facts([wait for wait in decisions if wait.decision in _QUOTING])
-    return {wait.letter_id: _describe(wait, facts.get(wait.letter_id, "")) for wait in decisions}
+    sentences = {wait.letter_id: _describe(wait, facts.get(wait.letter_id, "")) for wait in decisions}
+    for letter_id in _list_paused([wait.letter_id for wait in decisions if wait.decision is Decision.MANUAL]):
+        sentences[letter_id] = gettext("No policy recovers this failure, and nobody can while recovery is paused.")
+    return sentences
+
+
+def _list_paused(letter_ids: Sequence[UUID]) -> Sequence[UUID]:
+    """Return those of the letters whose source has its recovery paused."""
+    if not letter_ids or not (paused := get_paused_sources()):
+        return []
+    return list(DeadLetter.objects.filter(paused.as_filter(), pk__in=letter_ids).values_list("pk", flat=True))
 
 
 def _promises_deploy_retry(wait: LetterDecision) -> bool:
