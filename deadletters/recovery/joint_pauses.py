@@ -59,7 +59,8 @@ def _get_required_permission(row: SourcePause) -> tuple[str, list[str] | None]:
 def pause(*, user: Any, targets: Collection[str], reason: str = "") -> Result:
     """Pause the targets. Recovery is paused for every source that the user may recover.
 
-    A target that this user has already paused stays in its earlier pause.
+    A target that this user has already paused stays in its earlier pause. If that pause has an end, it is replaced,
+    because the queue would otherwise resume by itself.
 
     Raises:
         PermissionDenied: The user may not pause one of the targets. Nothing is paused.
@@ -71,6 +72,10 @@ def pause(*, user: Any, targets: Collection[str], reason: str = "") -> Result:
     paused_queues = []
     for queue in SOURCES:
         if queue in targets:
+            own_pauses = get_active().filter(source=queue, paused_by=user.get_username())
+            for timed_pause in own_pauses.exclude(until=None):
+                with suppress(SourcePause.DoesNotExist):
+                    queue_pauses.resume(pause_id=timed_pause.pk, user=user)
             with suppress(AlreadyPaused):
                 queue_pauses.pause(source=queue, kind=PauseKind.SOURCE, user=user, reason=reason, paused_at=paused_at)
                 paused_queues.append(queue)

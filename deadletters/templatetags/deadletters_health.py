@@ -90,8 +90,8 @@ def pause_notice(context: Any, rows: Sequence[SourcePause]) -> dict[str, Any]:
 def pause_button(context: Any, queues: Sequence[str]) -> dict[str, Any]:
     """Render the header's form, which offers recovery and those of the `queues` that the user may pause.
 
-    A target is left out if this user has already paused it. If another user has paused it, this user can still add a
-    pause, because the other can end at any moment.
+    A target is left out if this user has already paused it without an end. If another user has paused it, this user
+    can still add a pause, because the other can end at any moment.
     """
     user = context["request"].user
     choices = {}
@@ -99,7 +99,8 @@ def pause_button(context: Any, queues: Sequence[str]) -> dict[str, Any]:
     if allowed and not is_recovery_paused(context, allowed.names, by=user.get_username()):
         choices[RECOVERY] = _get_recovery_label(allowed.names or [ALL_SOURCES])
     for queue in queues:
-        if joint_pauses.may_pause_queue(user, queue) and not _list_pauses(context, queue, by=user.get_username()):
+        is_paused = any(row.until is None for row in _list_pauses(context, queue, by=user.get_username()))
+        if joint_pauses.may_pause_queue(user, queue) and not is_paused:
             choices[queue] = source_label(queue)
     if not choices:
         return {}

@@ -68,7 +68,7 @@ class IntervalForm(ActionForm):
 
     every = forms.IntegerField(
         label=gettext_lazy("Check every"),
-        error_messages=dict.fromkeys(("required", "invalid"), interval.RANGE_MESSAGE),
+        error_messages={"required": interval.RANGE_MESSAGE},
     )
     period = forms.ChoiceField(
         label=gettext_lazy("Unit"),

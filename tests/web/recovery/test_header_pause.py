@@ -187,3 +187,13 @@ def test_one_queue_can_be_resumed_before_the_rest(page):
     banner = get_text(page.get(PAGE), BANNER).lower()
     assert "inbox" not in banner
     assert "outbox" in banner
+
+
+def test_own_pause_with_an_end_is_replaced_by_one_without(page, operator):
+    until = timezone.now() + timedelta(minutes=5)
+    SourcePause.objects.create(source=INBOX, kind="source", paused_by=operator.username, until=until)
+    assert INBOX in get_offered(page)
+
+    pause(page, [INBOX])
+
+    assert SourcePause.objects.get().until is None
