@@ -7,7 +7,7 @@ results page with up to `MAX_ROWS` results of each kind.
 import re
 from collections.abc import Sequence
 from dataclasses import replace
-from datetime import datetime
+from datetime import UTC, datetime
 from functools import partial
 
 from django.core.exceptions import ValidationError
@@ -70,8 +70,10 @@ def search(request: HttpRequest) -> HttpResponse:
 
 
 def _render_notes(request: HttpRequest, text: str) -> HttpResponse:
-    before = request.GET.get("before")
-    page = search_notes(text, limit=NOTES_PER_PAGE, before=datetime.fromisoformat(before) if before else None)
+    before = None
+    if request.GET.get("before"):  # PostgreSQL rejects some offsets that Python accepts.
+        before = datetime.fromisoformat(request.GET["before"]).astimezone(UTC)
+    page = search_notes(text, limit=NOTES_PER_PAGE, before=before)
     return render(request, "deadletters/search/notes.html", {"site_query": text, "notes": page, "now": timezone.now()})
 
 

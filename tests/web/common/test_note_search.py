@@ -147,3 +147,7 @@ def test_erased_text_is_removed_from_the_copy(page, operator):
     search.update_index()
     assert list_texts(find(page, "card")) == ["Same card as [erased]"]
     assert not list_texts(find(page, "ines-4"))
+
+
+def test_time_with_any_offset_selects_older_notes(page):
+    assert page.get("/search", {"before": "2027-01-01T00:00:00+23:00"}).status_code == 200
