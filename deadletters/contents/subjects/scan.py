@@ -118,10 +118,16 @@ def save_findings(findings: Sequence[Finding], version: str, *, is_arrival: bool
     erasures = erased.find_erasures(findings)
     # `OUTDATED` is never the current version, so it leaves the letter unseen.
     failed_version = OUTDATED if is_arrival else version + FAILED
+
+    def get_version(finding: Finding) -> str:
+        if finding.problem:
+            return failed_version
+        return version + MASKED if finding.masked_subjects else version
+
     letters = {
         str(finding.letter_id): {
             "reset_at": finding.reset_at,
-            "version": failed_version if finding.problem else version + (MASKED if finding.masked_subjects else ""),
+            "version": get_version(finding),
             "kept_types": _list_kept_types(finding, is_arrival=is_arrival),
             "subjects": [
                 {"type": subject.type, "id": subject.id, "is_erased": (finding.letter_id, subject) in erasures}
