@@ -45,6 +45,7 @@ class Finding:
 
     Attributes:
         key: Identifies the problem from one check to the next.
+        owner_id: The rule that opened the page `key`, if that can be another rule on the same channel.
         summary: One line that describes the problem, for the title.
         action: The start of the title, which tells the reader whether to act, such as "Action needed" or "Resolved".
         waits: Why held letters wait for an operator, as a sentence for each masked task name. If it is set, the title
@@ -64,6 +65,7 @@ class Finding:
 
     key: str
     summary: str
+    owner_id: int | None = None
     action: str = ""
     waits: Mapping[str, str] = field(default_factory=dict)
     detail: str = ""
@@ -132,7 +134,7 @@ def build_notification(rule: AlertRule, finding: Finding) -> Notification:
     if sources:
         footer += f"\nSource: {excerpt(mask_text(', '.join(sources)), 100)}"
     # Several installations and rules can share a pager, so the key includes the base URL and the rule.
-    key = sha256(f"{conf().base_url} {rule.pk} {finding.key}".encode()).hexdigest()[:32]
+    key = sha256(f"{conf().base_url} {finding.owner_id or rule.pk} {finding.key}".encode()).hexdigest()[:32]
     return Notification(
         title=excerpt(" ".join(mask_text(title).split()), MAX_TITLE_LENGTH),
         body=f"{text}\n\n{footer}".strip(),

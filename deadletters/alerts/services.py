@@ -17,7 +17,7 @@ from deadletters.alerts.channels import Notification
 from deadletters.alerts.conditions import CONDITIONS, EVENT_WINDOW, add_source, is_queue
 from deadletters.alerts.defaults import create_default_alert_rules
 from deadletters.alerts.findings import EMERGENCY, NO_ACTION, RESOLVED, Finding, build_notification, summarize
-from deadletters.alerts.incidents.check import BEAT, check_incidents
+from deadletters.alerts.incidents.check import BEAT, check_incidents, lock_channel
 from deadletters.base.source_permissions import AllowedSources, describe_sources
 from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
@@ -118,21 +118,24 @@ def _mention_pause(rule: AlertRule, finding: Finding, paused: AllowedSources) ->
 def _check_beat(rule: AlertRule, now: datetime) -> list[Finding]:
     """Return a finding if Celery beat has stopped or restarted since the rule's last check.
 
-    While beat is stopped, the rule has an `Alert` with the key `BEAT`, which prevents a second report. Rules that are
-    limited to a connector's source do not report beat.
+    While beat is stopped, one rule of the channel has an `Alert` with the key `BEAT`, which prevents a second report.
+    Rules that are limited to a connector's source do not report beat.
     """
-    alert = rule.alerts.filter(key=BEAT)
+    alerts = Alert.objects.filter(rule__channel=rule.channel, key=BEAT)
     path = reverse("deadletters:worker_list")
     if rule.source and not is_queue(rule.source):
         return []
     is_stopped = ticks.is_beat_stopped()
-    was_reported_stopped = alert.exists()
-    if is_stopped == was_reported_stopped:
+    if is_stopped == alerts.exists():
         return []
-    # The state has changed. If an alert existed, beat has restarted. Otherwise, beat has stopped.
-    deleted_count, _counts_by_model = alert.delete()
-    if deleted_count:
-        return [Finding(key=BEAT, action=RESOLVED, summary="Celery beat is running again", path=path, is_success=True)]
+    lock_channel(rule)
+    owner_ids = list(alerts.values_list("rule", flat=True))
+    if not is_stopped:
+        alerts.delete()
+        resolution = Finding(key=BEAT, action=RESOLVED, summary="Celery beat is running again", path=path)
+        return [replace(resolution, owner_id=owner_id, is_success=True) for owner_id in owner_ids]
+    if owner_ids:
+        return []
     rule.alerts.create(key=BEAT, last_seen_at=now)
     detail = "Start it again. Until then, the workers retry and recover messages, but your own schedules do not run."
     return [Finding(key=BEAT, action=EMERGENCY, summary="Celery beat has stopped", detail=detail, path=path)]

@@ -106,6 +106,14 @@ class AlertRule(models.Model):
     def outage_time(self) -> timedelta:
         return timedelta(minutes=self.outage_minutes)
 
+    @property
+    def pages_for_every_message(self) -> bool:
+        """True if the rule says that every message of its task matters, even one that is `Terminal`.
+
+        A threshold of 1 alone does not say that, because an upgrade once gave that threshold to every rule.
+        """
+        return self.emergency_threshold == 1 and bool(self.message_type)
+
 
 class Alert(models.Model):
     """A record that a rule has sent a notification, which keeps the rule from repeating that notification.

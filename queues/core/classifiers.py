@@ -13,7 +13,9 @@ Each `by_*` function is one classifier, and returns None for an exception that i
 `DEFAULT_CLASSIFIERS`, at the end, gives the order in which they are tried.
 """
 
+import builtins
 import errno
+import re
 from collections.abc import Mapping
 from traceback import walk_tb
 
@@ -76,6 +78,7 @@ _CLASSES: Mapping[FailureReason | None, str] = {
         kombu.OperationalError amqp.ConnectionError amqp.ChannelError amqp.MessageNacked
         redis.ConnectionError redis.TimeoutError redis.ReadOnlyError redis.ClusterDownError redis.TryAgainError
         valkey.ConnectionError valkey.TimeoutError valkey.ReadOnlyError valkey.ClusterDownError valkey.TryAgainError
+        httpx.ReadError httpx.WriteError
         httpx.TransportError httpcore.NetworkError httpcore.ProtocolError httpcore.ProxyError httpcore.TimeoutException
         requests.ConnectionError requests.Timeout requests.ChunkedEncodingError
         urllib3.TimeoutError urllib3.ProtocolError urllib3.ProxyError urllib3.SSLError urllib3.MaxRetryError
@@ -112,6 +115,12 @@ _CONNECTING = """
 """Functions, as "package.name", that only open a connection. If one of them fails, no request was sent."""
 
 _BY_CLASS = {name: reason for reason, names in _CLASSES.items() for name in names.split()}
+_NETWORK_SUBCLASS = re.compile(
+    r"(?:Connect(?:ion)?(?:Closed|Reset|Refused)?|Connector\w*|Network|Proxy|SSL|RemoteProtocol|ClientOS)Error$"
+    r"|(?:Connect(?:ion)?|Read|Write|Pool|Server|Socket|API)Timeout(?:Error)?$|Disconnected(?:Error)?$"
+    r"|^NameResolutionError$"
+)
+"""Matches the usual names of the subclasses of `_CLASSES`, for a class whose bases are unknown."""
 _DJANGO_CONNECTION = {"django.db.utils.OperationalError", "django.db.utils.InterfaceError"}
 
 
@@ -136,6 +145,18 @@ def is_unavailable(exc: BaseException) -> bool:
     """Return True if the exception's class indicates that a remote service is unreachable or overloaded."""
     classification = by_class(exc)
     return classification is not None and classification.reason in OUTAGE_REASONS
+
+
+def is_network_error_name(class_name: str) -> bool:
+    """Return True if an exception class, known only by its name in a traceback, is a connection error or a timeout."""
+    package, _, rest = class_name.partition(".")
+    if not rest:
+        cls = getattr(builtins, class_name, None)
+        return isinstance(cls, type) and issubclass(cls, ConnectionError | TimeoutError)
+    name = rest.rpartition(".")[2]
+    reason = _BY_CLASS.get(f"{package}.{name}")
+    is_listed = reason in (FailureReason.TRANSPORT_NOT_READY, FailureReason.TRANSPORT_EXCEPTION)
+    return is_listed or class_name in _DJANGO_CONNECTION or bool(_NETWORK_SUBCLASS.search(name))
 
 
 def by_unsent_request(exc: BaseException) -> Classification | None:

@@ -22,7 +22,8 @@ Terms:
   - an *unexpected error*, which is probably a bug;
   - *not drained*, which means that no worker runs the lane's due messages.
 - A failure is *lasting* if its message is a dead letter, or has kept failing for `rules.REPORT_AFTER`.
-- A handler *has its own backoff* if it sets its retry delays with `backoff`. Such a handler expects long outages.
+- A handler *has its own backoff* if it sets its retry delays with `backoff`. Such a handler expects other
+  people's endpoints to fail, so all its HTTP and connection errors count as outages.
 - A *cohort* is the set of an incident's messages that have the same error and state.
 - A *verdict* is the severity that a check decides for an incident: none, retrying, needs attention or *emergency*.
 - A *page* is the open `Alert` about an emergency, not a web page. Several incidents can share one page.

@@ -223,14 +223,15 @@ class LatestIncidents:
         """Return True if `failure` belongs to `incident`, and False if it should start a new incident."""
         if incident.is_finished:
             return False
-        # An emergency of `Terminal` letters takes further letters only while they keep arriving in a burst.
+        lane = self.lanes[failure.source, failure.lane]
         if incident.category == IncidentCategory.TERMINAL and incident.emergency:
             if incident in self.changed:
                 return True  # Another letter of this batch has joined, so the burst is still going on.
-            return rules.continues_terminal_burst(self._count_recent_burst_letters(incident))
-        return rules.continues(
-            incident, failure.first_failed_at, self.lanes[failure.source, failure.lane], self.context
-        )
+            recent_letters = self._count_recent_burst_letters(incident)
+            return rules.continues_terminal_emergency(
+                incident, failure.first_failed_at, lane, self.context, recent_letters=recent_letters
+            )
+        return rules.continues(incident, failure.first_failed_at, lane, self.context)
 
     def _count_recent_burst_letters(self, incident: Incident) -> int:
         """Count the recent letters in all `Terminal` emergencies of the incident's lane, up to `EMERGENCY_SIZE`."""
@@ -300,7 +301,7 @@ def assign_queued_messages(
             failure = Failure(source, lane.name, category, fingerprint="", first_failed_at=summary.since)
             failures.append((failure, error))
         elif error.failing_since:
-            category = categorizer.get_category(error.facts)
+            category = categorizer.get_category(error.facts, lane.name)
             failure = Failure(source, lane.name, category, error.fingerprint.value, error.failing_since)
             failures.append((failure, error))
     if not failures:
@@ -399,7 +400,7 @@ def _assign_batch(context: rules.Context, rows: Sequence[Row], categorizer: Cate
     moved_letters = Counter[Incident]()
     regressed_ids = set()
     for row in rows:
-        category = categorizer.get_category(get_letter_facts(row))
+        category = categorizer.get_category(get_letter_facts(row), row.lane)
         current_incident = known_incidents.get(row.known_incident_id)
         if current_incident and not rules.leaves_incident(current_incident, category):
             incident = current_incident

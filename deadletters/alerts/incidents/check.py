@@ -15,7 +15,7 @@ from operator import attrgetter
 from uuid import uuid4
 
 from django.db import OperationalError, transaction
-from django.db.models import Exists, Max, OuterRef, Q
+from django.db.models import Exists, Max, OuterRef, Q, QuerySet
 
 from deadletters.alerts.conditions import MAX_FINDINGS
 from deadletters.alerts.findings import Finding
@@ -28,17 +28,20 @@ from deadletters.alerts.incidents.reading import BATCH_SIZE, read_incident
 from deadletters.alerts.incidents.rules import Context, Verdict
 from deadletters.base.timeouts import is_timeout
 from deadletters.conf import conf
-from deadletters.models import Alert, AlertRule, GroupFingerprint, Incident, IncidentMessage, IncidentScope
+from deadletters.models import Alert, AlertKind, AlertRule, GroupFingerprint, Incident, IncidentMessage, IncidentScope
 from deadletters.models.alerts import IncidentCategory, Severity
 from deadletters.triage.letters.backlogs import find_newest_work
 from queues.core.sources import SOURCES
+from queues.db import execute
 from queues.logs import get_logger
 from queues.models import ServiceInstance, StreamBlock
 
 log = get_logger(__name__)
 
 BEAT = "beat"
-"""The key of the `Alert` that exists while Celery beat is stopped. An incident rule's other alerts are pages."""
+"""The key of the `Alert` that exists while Celery beat is stopped."""
+PAUSE_PREFIX = "pause-"
+"""Starts the key of the `Alert` about a long pause. Apart from these two, an incident rule's alerts are pages."""
 CHECK_SECONDS = 10
 """The time limit for each of three steps: assigning queued messages, assigning letters, and reading incidents."""
 MIN_OLDER_INCIDENTS = 50
@@ -93,11 +96,18 @@ def check_incidents(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[F
             former_emergencies[incident.page_id].append(incident)
         _save(facts, verdict, event, context)
 
-    triggered_pages = _assign_pages(new_emergencies, context)
-    resolved_pages = _delete_resolved_pages(rule)
+    # An ordinary chat rule reports every change. A pager, or a chat rule for emergencies, reports only pages, and
+    # shares them with the other such rules of its channel.
+    reports_pages = is_pager or rule.scope == IncidentScope.EMERGENCIES
+    sharing_rules = AlertRule.objects.filter(kind=AlertKind.INCIDENT, channel=rule.channel)
+    if not reports_pages:
+        sharing_rules = sharing_rules.filter(pk=rule.pk)
+    elif not is_pager:
+        sharing_rules = sharing_rules.filter(scope=IncidentScope.EMERGENCIES)
+    triggered_pages = _assign_pages(new_emergencies, sharing_rules, context)
+    resolved_pages = _delete_resolved_pages(sharing_rules, context)
 
-    # An ordinary chat rule reports every change. A pager, or a chat rule for emergencies, reports only pages.
-    if not is_pager and rule.scope != IncidentScope.EMERGENCIES:
+    if not reports_pages:
         return texts.describe_changes(changes, context)
     findings = [texts.describe_resolution(page, former_emergencies[page.pk], rule) for page in resolved_pages]
     for page, emergencies in triggered_pages.items():
@@ -117,7 +127,7 @@ def forget_notifications(rule: AlertRule) -> None:
 def _read_facts(context: Context) -> list[IncidentFacts]:
     """Delete obsolete incidents, assign new failures, and return the facts of as many due incidents as time allows."""
     rule, now = context.rule, context.now
-    categorizer = Categorizer()
+    categorizer = Categorizer(rule)
     _delete_obsolete_incidents(context)
     lanes, unread_sources = _read_queues(context)
     _assign_queued_messages(lanes, categorizer, context)
@@ -264,22 +274,23 @@ def _save(facts: IncidentFacts, verdict: Verdict, event: Event | None, context: 
     for start in range(0, len(facts.finished_row_ids), BATCH_SIZE):
         IncidentMessage.objects.filter(pk__in=facts.finished_row_ids[start : start + BATCH_SIZE]).delete()
     if incident.category == IncidentCategory.TERMINAL and not verdict.emergency:
-        _forget_old_terminal_letters(incident, context)
+        _forget_old_terminal_letters(facts, context)
 
 
-def _forget_old_terminal_letters(incident: Incident, context: Context) -> None:
+def _forget_old_terminal_letters(facts: IncidentFacts, context: Context) -> None:
     """Remove from an incident the `Terminal` letters that are too old to count towards an emergency.
 
     A letter that blocks a stream is kept. The letters themselves do not change, so the overview still lists them.
     """
     blocks_stream = Exists(StreamBlock.objects.filter(pk=OuterRef("dead_letter_id")))
-    old = context.rule.incident_messages.filter(
-        ~blocks_stream, incident=incident, first_failed_at__lt=context.now - rules.CLUSTER_WINDOW
-    )
+    cutoff = min(context.now - rules.CLUSTER_WINDOW, rules.get_only_failed_after(facts.lane, context.now))
+    old = context.rule.incident_messages.filter(~blocks_stream, incident=facts.incident, first_failed_at__lt=cutoff)
     IncidentMessage.objects.filter(pk__in=old.values("pk")[:BATCH_SIZE]).delete()
 
 
-def _assign_pages(emergencies: Sequence[Change], context: Context) -> dict[Alert, list[Change]]:
+def _assign_pages(
+    emergencies: Sequence[Change], sharing_rules: QuerySet[AlertRule], context: Context
+) -> dict[Alert, list[Change]]:
     """Add each new emergency to a page, and return the emergencies by page.
 
     An emergency joins an open page if `rules.choose_page` finds one. All other emergencies share one new page.
@@ -287,7 +298,9 @@ def _assign_pages(emergencies: Sequence[Change], context: Context) -> dict[Alert
     if not emergencies:
         return {}
     rule = context.rule
-    paged = list(rule.incidents.filter(page__isnull=False).select_related("page").order_by("-page__last_seen_at"))
+    lock_channel(rule)
+    with_page = Incident.objects.filter(rule__in=sharing_rules.filter(is_enabled=True), page__rule__in=sharing_rules)
+    paged = list(with_page.select_related("page").order_by("-page__last_seen_at"))
     workers_seen_at = ServiceInstance.objects.aggregate(at=Max("last_heartbeat_at"))["at"]
     new_page = None
     by_page = defaultdict(list)
@@ -302,9 +315,19 @@ def _assign_pages(emergencies: Sequence[Change], context: Context) -> dict[Alert
     return by_page
 
 
-def _delete_resolved_pages(rule: AlertRule) -> list[Alert]:
-    """Delete and return the pages that have no emergency left."""
-    pages = list(rule.alerts.filter(incidents=None).exclude(key=BEAT))
-    if pages:
-        Alert.objects.filter(pk__in=[page.pk for page in pages]).delete()
+def _delete_resolved_pages(sharing_rules: QuerySet[AlertRule], context: Context) -> list[Alert]:
+    """Delete and return the pages of `sharing_rules` that have no emergency left in an enabled rule."""
+    has_emergency = Exists(Incident.objects.filter(page=OuterRef("pk"), rule__is_enabled=True))
+    is_page = ~Q(key=BEAT) & ~Q(key__startswith=PAUSE_PREFIX)
+    resolved = Alert.objects.filter(is_page, ~has_emergency, rule__in=sharing_rules)
+    if not resolved.exists():
+        return []
+    lock_channel(context.rule)
+    pages = list(resolved)
+    Alert.objects.filter(pk__in=[page.pk for page in pages]).delete()
     return pages
+
+
+def lock_channel(rule: AlertRule) -> None:
+    """Keep other rules from opening or resolving a page on this rule's channel until the transaction ends."""
+    execute("SELECT pg_advisory_xact_lock(hashtext('deadletters.alert_channel'), hashtext(%s))", [rule.channel])

@@ -6,6 +6,7 @@ its letter would have, so that letters and queued messages are categorized in th
 """
 
 import json
+import re
 from collections.abc import Collection
 from datetime import datetime
 from functools import cache
@@ -16,11 +17,14 @@ from django.db.models import F, OuterRef, Subquery
 from django.db.models.fields.json import KT
 
 from deadletters.common.exceptions import MessageTooLarge, Unpublishable
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.contents.errors.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
 from deadletters.contents.payloads.secrets import load_message_secrets
 from deadletters.lifecycle.rules import RUNS_ONCE
-from deadletters.models.alerts import IncidentCategory
+from deadletters.models.alerts import AlertRule, IncidentCategory
 from deadletters.models.letters import LetterFacts
+from deadletters.triage.queues.queries.messages import get_handler
+from queues.core.classifiers import is_network_error_name
 from queues.core.exceptions import ExchangeRefused, NoRoute, NotReady, TransactionMisuse
 from queues.core.outcomes import OUTAGE_REASONS, Cause, FailureReason
 from queues.core.sources import PERSPECTIVES
@@ -37,6 +41,17 @@ The queues raise these themselves, so the application has not declared the failu
 because the queues store their own exceptions without one.
 """
 
+_TASK_EXCEPTIONS = (
+    SourceReason.TASK_RAISED,
+    SourceReason.FAILED_AFTER_RETRIES,
+    SourceReason.MAX_RETRIES_EXCEEDED,
+    SourceReason.RETRY_EXPIRED,
+    SourceReason.TASK_REJECTED,
+    SourceReason.EXCEPTION_LOGGED,
+)
+"""The reasons of a Celery task whose own code raised the letter's error. No classifier has seen such an error."""
+_HTTP_ERROR_CLASS = re.compile(r"(?:HTTP(?:Status)?Error|ClientResponseError|TooManyRedirects)$")
+
 # Returns a failure's cause, and whether a policy may recover it automatically. `awaits_error` means that the policy is
 # not known until the error has been parsed. Until then, the failure counts as recoverable.
 _POLICY_SQL = """
@@ -47,15 +62,16 @@ SELECT deadletters_get_cause(%(cause)s, %(failure_reason)s, %(source_reason)s) A
 
 
 class Categorizer:
-    """Categorizes a failure as an outage, a `Terminal` failure or an unexpected error.
+    """Categorizes a failure as an outage, a `Terminal` failure or an unexpected error, for one rule.
 
     The category depends on the recovery policies, whose results are cached. So use a new instance for each check.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, rule: AlertRule) -> None:
+        self.rule = rule
         self._evaluate_policy = cache(_evaluate_policy)
 
-    def get_category(self, failure: LetterFacts) -> IncidentCategory:
+    def get_category(self, failure: LetterFacts, lane: str) -> IncidentCategory:
         # Two kinds of failure are stored as terminal without the application declaring them permanent: any exception
         # of a handler that may run only once, and the `_QUEUE_ERRORS`.
         is_unexpected = failure.source_reason == RUNS_ONCE or failure.error_class in _QUEUE_ERRORS
@@ -64,7 +80,17 @@ class Categorizer:
         # A policy that recovers the failure automatically implies that it is expected to clear by itself.
         if failure.failure_reason in OUTAGE_REASONS or self.has_automatic_policy(failure):
             return IncidentCategory.OUTAGE
-        return IncidentCategory.ERROR
+        if failure.source_reason in _TASK_EXCEPTIONS and is_network_error_name(failure.error_class or ""):
+            return IncidentCategory.OUTAGE
+        return IncidentCategory.OUTAGE if self.is_broken_endpoint(failure, lane) else IncidentCategory.ERROR
+
+    def is_broken_endpoint(self, failure: LetterFacts, lane: str) -> bool:
+        """Return True for an HTTP or connection error of a handler with its own backoff, which expects those."""
+        handler = get_handler(failure.source_table, lane)
+        if handler is None or not handler.backoff or self.rule.pages_for_every_message:
+            return False
+        is_http_error = "HTTP " in (failure.error_code or "") or _HTTP_ERROR_CLASS.search(failure.error_class or "")
+        return bool(is_http_error) or failure.failure_reason in OUTAGE_REASONS
 
     def has_automatic_policy(self, failure: LetterFacts) -> bool:
         return bool(self._evaluate_policy(failure).may_recover)

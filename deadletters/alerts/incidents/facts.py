@@ -54,7 +54,8 @@ class Cohort:
         is_letter: True for dead letters, and False for messages that are still queued.
         has_automatic_retries: The messages are queued, or an automatic recovery policy covers them. This stays true
             after the policy has reached its limit.
-        has_own_backoff: The messages are queued, and their handler sets their retry delays with `backoff`.
+        has_own_backoff: Their handler sets its retry delays with `backoff`, and so expects their failure. Always False
+            for a rule that pages for every message.
         needs_attention: Automation will not finish the messages, or they are queued and have an unexpected error.
         blocked_messages: The largest number of messages that wait behind one of these messages in its stream. Counting
             stops at `rules.EMERGENCY_SIZE`.

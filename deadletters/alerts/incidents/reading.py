@@ -95,7 +95,7 @@ def _build_cohorts(incident: Incident, rows: Sequence[Row], categorizer: Categor
             failing_since=row.failing_since,
             is_letter=row.is_letter,
             is_muted=group is not None and group.is_muted,
-            has_own_backoff=row.has_own_backoff,
+            has_own_backoff=row.has_own_backoff and not categorizer.rule.pages_for_every_message,
             blocked_messages=row.blocked_messages,
             blocks_perspective=row.blocks_perspective,
             sample_id=row.sample_ids[0],
@@ -141,12 +141,12 @@ def _get_outcome(row: Row) -> Outcome | None:
 
 
 def _categorize_letters(cohort: Cohort, row: Row, incident: Incident, categorizer: Categorizer) -> Cohort:
-    """Return a cohort of unfinished letters with `category` and `has_automatic_retries` set from their current error.
+    """Return a cohort of unfinished letters with the fields that depend on their current error.
 
     If the letters are about to move to another incident, their state becomes `WAITING`.
     """
     facts = get_letter_facts(row)
-    category = categorizer.get_category(facts)
+    category = categorizer.get_category(facts, incident.lane)
     state = cohort.state
     if state is State.FAILING and leaves_incident(incident, category):
         # A row without an incident is a failure that `assignment` has not processed yet.
@@ -154,7 +154,11 @@ def _categorize_letters(cohort: Cohort, row: Row, incident: Incident, categorize
         if unassigned.filter(dead_letter_id__in=row.sample_ids).exists():
             state = State.WAITING  # The letters will move to another incident once their new error has a group.
     return replace(
-        cohort, state=state, category=category, has_automatic_retries=categorizer.has_automatic_policy(facts)
+        cohort,
+        state=state,
+        category=category,
+        has_automatic_retries=categorizer.has_automatic_policy(facts),
+        has_own_backoff=categorizer.is_broken_endpoint(facts, incident.lane),
     )
 
 
@@ -175,7 +179,7 @@ def _categorize_queued(
     elif row.is_unreachable:
         category = categorize_unreachable(incident.lane)
     else:
-        category = categorizer.get_category(error.facts)
+        category = categorizer.get_category(error.facts, incident.lane)
     return replace(
         cohort,
         category=category,

@@ -4,7 +4,7 @@ An incident becomes an emergency for one of five reasons (`Emergency`):
 
 - `NOT_DRAINED`: no worker runs the lane's due messages.
 - `ERRORS`: `rule.emergency_threshold` messages of the lane have failed with unexpected errors (`_find_clusters`).
-- `TERMINAL_LETTERS`: the lane has had `EMERGENCY_SIZE` `Terminal` letters within an hour (`_find_clusters`).
+- `TERMINAL_LETTERS`: the lane has had too many `Terminal` letters (`_find_terminal_emergencies`).
 - `OUTAGE`: an outage has lasted for `rule.outage_time` (`_is_long_outage` and `_is_whole_lane_down`).
 - `BLOCKED`: a failed message blocks a perspective or a long stream (`_blocks_many`).
 
@@ -22,7 +22,7 @@ that it expects long outages. A cohort is *open* if it is unfinished, and neithe
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
@@ -35,6 +35,8 @@ CLUSTER_WINDOW = timedelta(hours=1)
 """Failures count towards the same emergency if they began within this time of each other."""
 EMERGENCY_SIZE = 100
 """The number of `Terminal` letters, or of messages in a blocked stream, that makes an emergency."""
+CONSECUTIVE_TERMINAL_LETTERS = 10
+"""The number of `Terminal` letters that makes an emergency if no success has followed the first of them."""
 CONSECUTIVE_FAILURES = 5
 """For a handler with its own backoff, this many messages must fail in a row before the whole lane counts as down.
 
@@ -122,7 +124,7 @@ def _find_emergencies(candidates: Sequence[IncidentFacts], context: Context) -> 
     """Return the reason for each new emergency among the incidents of one lane, by incident ID."""
     threshold = context.rule.emergency_threshold
     with_errors = _find_clusters(candidates, IncidentCategory.ERROR, threshold, context.now)
-    with_terminal_letters = _find_clusters(candidates, IncidentCategory.TERMINAL, EMERGENCY_SIZE, context.now)
+    with_terminal_letters = _find_terminal_emergencies(candidates, context)
     with_lane_outage = _find_outage_of_whole_lane(candidates, context)
     emergencies = {}
     for facts in candidates:
@@ -174,16 +176,8 @@ def _find_clusters(
 
     Unexpected errors also form a cluster over a longer time, if the lane has had no success since the first of them.
     """
-    failures = []
-    for facts in candidates:
-        # Skip the letters that existed before their incident: their failure times are close only because they were
-        # retried together. If a single failure is enough, closeness does not matter.
-        if not facts.incident.has_own_failures and size > 1:
-            continue
-        for cohort in facts.cohorts:
-            if cohort.category is category:
-                failures += [(time, facts.incident.pk) for time in _list_lasting_failures(cohort, facts.lane, now)]
-    failures.sort()
+    # If a single failure is enough, it does not matter whether the letter existed before its incident.
+    failures = _list_failures(candidates, category, now, with_earlier_letters=size == 1)
     times = [time for time, _incident_id in failures]
     incident_ids = [incident_id for _time, incident_id in failures]
 
@@ -200,6 +194,48 @@ def _find_clusters(
     return clustered
 
 
+def _list_failures(
+    candidates: Sequence[IncidentFacts], category: IncidentCategory, now: datetime, *, with_earlier_letters: bool
+) -> list[tuple[datetime, UUID]]:
+    """Return the start time and the incident's ID for each lasting failure of `category`, oldest first.
+
+    The failure times of earlier letters are close only because those letters were retried together.
+    """
+    failures = []
+    for facts in candidates:
+        if facts.incident.has_own_failures or with_earlier_letters:
+            for cohort in facts.cohorts:
+                if cohort.category is category:
+                    failures += [(time, facts.incident.pk) for time in _list_lasting_failures(cohort, facts.lane, now)]
+    return sorted(failures)
+
+
+def _find_terminal_emergencies(candidates: Sequence[IncidentFacts], context: Context) -> set[UUID]:
+    """Return the IDs of one lane's incidents whose `Terminal` letters are an emergency.
+
+    That takes a cluster of `EMERGENCY_SIZE` letters, or `CONSECUTIVE_TERMINAL_LETTERS` without a success since the
+    first. Workers report their successes late, so the first must also be `REPORT_AFTER` old.
+    """
+    now, category = context.now, IncidentCategory.TERMINAL
+    if context.rule.pages_for_every_message:
+        return _find_clusters(candidates, category, 1, now)
+    incident_ids = _find_clusters(candidates, category, EMERGENCY_SIZE, now)
+    since = get_only_failed_after(candidates[0].lane, now)
+    failures = _list_failures(candidates, category, now, with_earlier_letters=False)
+    consecutive = [(time, incident_id) for time, incident_id in failures if time > since]
+    if len(consecutive) >= CONSECUTIVE_TERMINAL_LETTERS and consecutive[0][0] <= now - REPORT_AFTER:
+        incident_ids.update(incident_id for _time, incident_id in consecutive)
+    return incident_ids
+
+
+def get_only_failed_after(lane: LaneFacts, now: datetime) -> datetime:
+    """Return the time after which a lane is known to have had no success. It is at most `COUNTS_TRUSTED_FOR` ago."""
+    if not lane.reports_successes:
+        return datetime.max.replace(tzinfo=UTC)
+    earliest = now - COUNTS_TRUSTED_FOR
+    return max(lane.last_success_at or earliest, earliest)
+
+
 def _find_bystanders(
     all_facts: Sequence[IncidentFacts], verdicts: Mapping[UUID, Verdict], context: Context
 ) -> list[IncidentFacts]:
@@ -209,7 +245,9 @@ def _find_bystanders(
     breaks the whole lane. A rollback fixes the lane, but not the malformed message. As an emergency, that message would
     keep the page open.
     """
-    thresholds = {Emergency.ERRORS: context.rule.emergency_threshold, Emergency.TERMINAL_LETTERS: EMERGENCY_SIZE}
+    thresholds = {Emergency.ERRORS: [context.rule.emergency_threshold]}
+    if not context.rule.pages_for_every_message:
+        thresholds[Emergency.TERMINAL_LETTERS] = [CONSECUTIVE_TERMINAL_LETTERS, EMERGENCY_SIZE]
     related_emergencies = defaultdict(list)
     for facts in all_facts:
         incident = facts.incident
@@ -219,13 +257,13 @@ def _find_bystanders(
 
     bystanders = []
     for (emergency, *_), related in related_emergencies.items():
-        threshold = thresholds[emergency]
-        small = [facts for facts in related if facts.size < threshold]
-        has_main_error = any(facts.open_size >= threshold for facts in related)
-        # The small incidents are bystanders if another incident reaches the threshold alone, and they do not reach it
-        # even together. A small incident that blocks many messages stays an emergency.
-        if has_main_error and sum(facts.size for facts in small) < threshold:
-            bystanders += [facts for facts in small if not any(map(_blocks_many, facts.open_cohorts))]
+        for threshold in thresholds[emergency]:
+            small = [facts for facts in related if facts.size < threshold]
+            has_main_error = any(facts.open_size >= threshold for facts in related)
+            # The small incidents are bystanders if another incident reaches the threshold alone, and they do not reach
+            # it even together. A small incident that blocks many messages stays an emergency.
+            if has_main_error and sum(facts.size for facts in small) < threshold:
+                bystanders += [facts for facts in small if not any(map(_blocks_many, facts.open_cohorts))]
     return bystanders
 
 
@@ -253,7 +291,7 @@ def _is_long_outage(failing: Sequence[Cohort], lane: LaneFacts, context: Context
 
     # A letter that no policy recovers stays open even after a brief outage, so its age does not show that the outage
     # continues. Count only the failures after which the lane has had no success.
-    times = [time for cohort in cohorts for time in cohort.failure_times if not lane.has_succeeded_since(time)]
+    times = [time for cohort in cohorts for time in cohort.failure_times if lane.has_only_failed_since(time)]
     if len(times) < rule.emergency_threshold:
         return False
     # The first failure must be `outage_time` old. The last must be recent enough to trust the lack of successes.
@@ -311,9 +349,8 @@ def _is_whole_lane_down(cohorts: Sequence[Cohort], lane: LaneFacts, context: Con
         started_at = min(cohort.failing_since for cohort in cohorts)
     if started_at > cutoff:
         return False  # The outage has not lasted for `outage_time` yet.
-    if rule.emergency_threshold == 1 or not lane.has_succeeded_since(started_at - DAY):
-        # One failure is enough if the rule says so. It is also enough if the lane had no success in the day before the
-        # outage, because such a lane has too little traffic to produce more evidence.
+    if not lane.has_succeeded_since(started_at - DAY):
+        # A lane that had no success in the day before the outage has too little traffic to produce more evidence.
         return True
     return len(times) + blocked_messages >= max(rule.emergency_threshold, CONSECUTIVE_FAILURES)
 
@@ -322,7 +359,9 @@ def _blocks_many(cohort: Cohort) -> bool:
     """Return True if a cohort is an emergency because it blocks a whole perspective or a long stream."""
     if cohort.category is IncidentCategory.OUTAGE and not cohort.needs_attention:
         return False  # Any outage blocks messages. It becomes an emergency only after `rule.outage_time`.
-    return cohort.blocks_perspective or _has_long_queue(cohort)
+    # The stream of one broken endpoint is not the whole lane.
+    is_one_endpoint = cohort.category is IncidentCategory.OUTAGE and cohort.has_own_backoff
+    return cohort.blocks_perspective or (_has_long_queue(cohort) and not is_one_endpoint)
 
 
 def _has_long_queue(cohort: Cohort) -> bool:
@@ -393,21 +432,27 @@ def continues(incident: Incident, failed_at: datetime, lane: LaneFacts, context:
 
     # The incident has paged for a bug, and a new incident would page again. A quiet period alone does not show that the
     # bug was fixed, because a bug may affect only a few messages.
-    has_deployed = lane.last_deploy_at is not None and lane.last_deploy_at > last_failed_at
     if was_quiet:
-        # A new incident also needs a deploy, a success of one of the messages, or a day since `incident` started.
-        return not (has_deployed or incident.has_successes or failed_at > incident.started_at + DAY)
+        # A new incident also needs a success of one of the messages, or a day since `incident` started.
+        return not (incident.has_successes or failed_at > incident.started_at + DAY)
+    has_deployed = lane.last_deploy_at is not None and lane.last_deploy_at > last_failed_at
     # Without a quiet period, a new incident needs both a deploy and a success. The failure must also come more than
     # `REPORT_AFTER` after the incident's last one. A failure within that gap may date from before a rollback.
     return not (has_deployed and incident.has_successes and failed_at > last_failed_at + REPORT_AFTER)
 
 
-def continues_terminal_burst(recent_letters: int) -> bool:
-    """Return True if a burst of `Terminal` letters is still going on, so that the next letter joins its emergency.
+def continues_terminal_emergency(
+    incident: Incident, failed_at: datetime, lane: LaneFacts, context: Context, *, recent_letters: int
+) -> bool:
+    """Return True if a `Terminal` letter joins the emergency `incident`, because its cause is still going on.
 
-    `recent_letters` is the number of the burst's open letters within `CLUSTER_WINDOW`. After the burst, further letters
-    start a new incident. Otherwise, everyday letters with the same error would keep the page open.
+    Afterwards, further letters start a new incident. Otherwise, everyday letters with the same error would keep the
+    page open. `recent_letters` is the number of open letters in the lane's emergencies within `CLUSTER_WINDOW`.
     """
+    if context.rule.pages_for_every_message:
+        return continues(incident, failed_at, lane, context)
+    if incident.last_failed_at and lane.has_only_failed_since(incident.last_failed_at):
+        return True
     # Half the number that starts an emergency, so that a borderline rate does not page again and again.
     return recent_letters >= EMERGENCY_SIZE // 2
 
@@ -438,7 +483,7 @@ def choose_page(
 
     Args:
         facts, verdict: The new emergency.
-        paged: The incidents that have a page.
+        paged: The incidents that have a page on the rule's channel, including those of other rules.
         workers_seen_at: The latest heartbeat of any worker of the built-in queues.
     """
     incident = facts.incident
@@ -447,19 +492,28 @@ def choose_page(
         assert page is not None
         if context.now - page.opened_at <= JOIN_PAGE_WITHIN:
             return page
-        if verdict.emergency == paged_incident.emergency == Emergency.OUTAGE:
-            # One outage often raises several errors, such as timeouts and then HTTP 503. So share the page if the new
-            # incident would have continued the paged one, had their errors been the same.
-            is_same_lane = (incident.source, incident.lane) == (paged_incident.source, paged_incident.lane)
-            if (
-                is_same_lane
-                and paged_incident.has_own_failures
-                and continues(paged_incident, incident.started_at, facts.lane, context)
-            ):
-                return page
         if verdict.emergency == paged_incident.emergency == Emergency.NOT_DRAINED:
-            # While all workers are down, one lane after another becomes overdue. They all share one page.
-            have_workers_returned = workers_seen_at is not None and workers_seen_at > page.opened_at
-            if not have_workers_returned:
+            # Without workers, one lane after another becomes overdue. A lane is a new problem only if workers have run
+            # since the page opened: one of its own messages, or any message if the lane is in another queue.
+            if incident.source == paged_incident.source:
+                has_had_workers = facts.lane.has_succeeded_since(page.opened_at)
+            else:
+                has_had_workers = workers_seen_at is not None and workers_seen_at > page.opened_at
+            if not has_had_workers:
                 return page
+        elif _is_same_problem(facts, verdict, paged_incident, context):
+            return page
     return None
+
+
+def _is_same_problem(facts: IncidentFacts, verdict: Verdict, paged: Incident, context: Context) -> bool:
+    """Return True if a new emergency is part of the outage `paged`, or is what another rule has reported as `paged`."""
+    incident = facts.incident
+    if (incident.source, incident.lane) != (paged.source, paged.lane):
+        return False
+    is_reported_by_other_rule = incident.rule_id != paged.rule_id and incident.fingerprint == paged.fingerprint
+    if not paged.has_own_failures:
+        return is_reported_by_other_rule and not incident.has_own_failures
+    # One outage often raises several errors, such as timeouts and then HTTP 503.
+    is_same_outage = verdict.emergency == paged.emergency == Emergency.OUTAGE
+    return (is_same_outage or is_reported_by_other_rule) and continues(paged, incident.started_at, facts.lane, context)

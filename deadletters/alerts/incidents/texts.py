@@ -11,20 +11,22 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from datetime import timedelta
 
 from django.db import OperationalError
 from django.urls import reverse
 
 from deadletters.alerts import findings
-from deadletters.alerts.conditions import MAX_NAMES, add_source, name_error, name_tasks
+from deadletters.alerts.conditions import MAX_FINDINGS, MAX_NAMES, add_source, name_error, name_tasks
 from deadletters.alerts.findings import Finding, format_counts, format_letters, format_time
 from deadletters.alerts.incidents.changes import Change, Event
 from deadletters.alerts.incidents.errors import load_queued_errors
-from deadletters.alerts.incidents.facts import Cohort, Outcome, State
+from deadletters.alerts.incidents.facts import Cohort, IncidentFacts, Outcome, State
 from deadletters.alerts.incidents.rules import EMERGENCY_SIZE, Context
 from deadletters.base.timeouts import statement_timeout
 from deadletters.models import UNRESOLVED, Alert, AlertRule, Decision, FailureGroup, GroupFingerprint, Incident
 from deadletters.models.alerts import Emergency, IncidentCategory, Severity
+from deadletters.models.recovery import DeployRetry
 from deadletters.triage.groups.queries.counts import count_by_group
 from deadletters.triage.letters.queries.sentences import describe_waits
 from deadletters.triage.queues.queries.messages import get_queued
@@ -41,11 +43,16 @@ MAX_ERROR_LENGTH = 200
 MAX_ERRORS = 10
 """The most errors that one notification lists."""
 
+DEPLOY_BEFORE = timedelta(hours=1)
+"""A notification mentions a deploy that was at most this long before the incident started."""
+DEPLOY_NOTICED_AFTER = timedelta(minutes=2)
+"""A build is registered by a periodic job, so its deploy can appear to be this much later than its first failures."""
+
 _EMERGENCY_SENTENCES = {
-    Emergency.ERRORS: "Messages have failed with an unexpected error, so check the latest deploy.",
+    Emergency.ERRORS: "Messages have failed with an unexpected error.",
     Emergency.OUTAGE: "An outage has left messages unfinished after {minutes:,} min. Check the dependency.",
     Emergency.NOT_DRAINED: "Messages are due, but no worker runs them, so check the workers.",
-    Emergency.TERMINAL_LETTERS: f"At least {EMERGENCY_SIZE} messages have failed permanently within an hour.",
+    Emergency.TERMINAL_LETTERS: "The application has declared these failures permanent.",
     Emergency.BLOCKED: "A failed message blocks the messages behind it. Fix it, or give it up.",
 }
 
@@ -76,7 +83,7 @@ def describe_changes(changes: Sequence[Change], context: Context) -> list[Findin
 def describe_page(page: Alert, emergencies: Sequence[Change], context: Context) -> Finding:
     """Return the finding that opens a page, or adds emergencies to it."""
     groups = _load_groups(change.facts.incident for change in emergencies)
-    return replace(_describe(emergencies, groups, context), key=page.key)
+    return replace(_describe(emergencies, groups, context), key=page.key, owner_id=page.rule_id)
 
 
 def describe_resolution(page: Alert, incidents: Sequence[Incident], rule: AlertRule) -> Finding:
@@ -90,6 +97,7 @@ def describe_resolution(page: Alert, incidents: Sequence[Incident], rule: AlertR
         summary += f": {error_names[0]}"
     return Finding(
         key=page.key,
+        owner_id=page.rule_id,
         action=findings.RESOLVED,
         summary=summary,
         path=add_source(reverse("deadletters:overview"), rule),
@@ -119,7 +127,8 @@ def _describe(changes: Sequence[Change], groups: Groups, context: Context) -> Fi
     path, sample = _choose_link_and_sample(largest, groups, rule)
     lanes = list(dict.fromkeys(mask_text(incident.lane) for incident in incidents))
 
-    lines = [*_explain(changes, cohorts, rule), sample]
+    still_open = _describe_rest_of_pages(incidents, rule) if event is Event.ENDED else []
+    lines = [*still_open, *_explain(changes, cohorts, rule), sample]
     lines += [f"Also affected: {error}" for error in other_errors]
     if counts:
         lines.append(f"{format_letters(counts.total())}: {format_counts(counts)}.")
@@ -135,10 +144,10 @@ def _describe(changes: Sequence[Change], groups: Groups, context: Context) -> Fi
     # `escalates_at` is when an outage will become an emergency: `rule.outage_time` after it began. Leave out messages
     # whose handler sets its own `backoff`, because their age alone does not cause an emergency.
     outage_starts = [cohort.failing_since for cohort in outages if not cohort.has_own_backoff]
-    is_finished = severity is Severity.NONE and not cohorts
+    is_finished = severity is Severity.NONE and not cohorts and not still_open
     return Finding(
         key=f"incident-{incidents[0].pk}",
-        action=_get_action(severity, cohorts, counts),
+        action=findings.ACTION_NEEDED if still_open else _get_action(severity, cohorts, counts),
         summary=f"{_get_label(event, incidents)}: {first_error}",
         detail="\n".join(dict.fromkeys(filter(None, lines))),
         path=path,
@@ -264,7 +273,7 @@ def _explain(changes: Sequence[Change], unfinished: Sequence[Cohort], rule: Aler
     """Yield the sentences that say why the incidents are reported, and what the reader can do."""
     for change in changes:
         if change.verdict.emergency:
-            yield _EMERGENCY_SENTENCES[change.verdict.emergency].format(minutes=rule.outage_minutes)
+            yield from _explain_emergency(change, rule)
         elif change.facts.incident.category == IncidentCategory.TERMINAL and change.event is Event.STARTED:
             yield "The application has declared this failure permanent, so it is reported at most once a day."
         elif any(cohort.needs_attention and not cohort.is_letter for cohort in change.facts.open_cohorts):
@@ -280,7 +289,34 @@ def _explain(changes: Sequence[Change], unfinished: Sequence[Cohort], rule: Aler
         yield f"Messages waiting in a blocked stream: {amount}."
     by_urgency = sorted(unfinished, key=lambda cohort: (not cohort.needs_attention, not cohort.is_open))
     decisions = [cohort.decision for cohort in by_urgency if cohort.decision]
-    yield from describe_waits(decisions[:MAX_NAMES]).values()
+    decisions = decisions[:MAX_NAMES]
+    if not any(_follows_deploy(change.facts) for change in changes):
+        decisions = [decision._replace(deploy_retry=DeployRetry.OFF) for decision in decisions]
+    yield from describe_waits(decisions).values()
+
+
+def _explain_emergency(change: Change, rule: AlertRule) -> Iterator[str]:
+    emergency, facts = change.verdict.emergency, change.facts
+    assert emergency is not None
+    yield _EMERGENCY_SENTENCES[emergency].format(minutes=rule.outage_minutes)
+    if emergency is Emergency.TERMINAL_LETTERS and facts.lane.has_only_failed_since(facts.incident.started_at):
+        yield f"No message of {mask_text(facts.incident.lane)} has succeeded since they began."
+    if _follows_deploy(facts):
+        yield "The incident began shortly after a deploy."
+    elif emergency is Emergency.ERRORS:
+        yield "No policy recovers this error, so its letters need a recovery after the fix."
+
+
+def _follows_deploy(facts: IncidentFacts) -> bool:
+    deployed_at = facts.lane.last_deploy_at
+    return deployed_at is not None and -DEPLOY_NOTICED_AFTER <= facts.incident.started_at - deployed_at <= DEPLOY_BEFORE
+
+
+def _describe_rest_of_pages(incidents: Sequence[Incident], rule: AlertRule) -> list[str]:
+    """Return a line for each error that paged together with `incidents`, and is still an emergency."""
+    page_ids = {incident.page_id for incident in incidents} - {None}
+    rest = list(rule.incidents.filter(page__in=page_ids).order_by("started_at")[:MAX_FINDINGS]) if page_ids else []
+    return [f"Still open: {error}" for error in _name_errors(rest, _load_groups(rest))] if rest else []
 
 
 def _count_letters(changes: Sequence[Change]) -> Counter[str]:

@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 
 from deadletters.alerts.incidents import lanes
-from deadletters.models import TaskCount
+from deadletters.models import AlertRule, TaskCount
 from queues.core.sources import INBOX
 from queues.drainer import drain_inline
 from queues.store.controls import database_now
@@ -132,12 +132,24 @@ def test_single_message_of_an_idle_type_pages_after_an_hour(timeline, traffic):
 
 
 @pytest.mark.slow
-def test_message_pages_once_it_has_used_all_its_attempts(timeline, traffic):
-    traffic.send(WEBHOOK, OUTAGE, max_attempts=3)
+@pytest.mark.parametrize(("task", "pages"), [("", 0), (WEBHOOK, 1)])
+@pytest.mark.parametrize("error", [OUTAGE, GatewayError(404)], ids=["503", "404"])
+def test_letters_of_a_broken_endpoint_page_only_if_every_message_matters(timeline, traffic, error, task, pages):
+    AlertRule.objects.filter(channel="pager").update(emergency_threshold=1, message_type=task)
+    for _ in range(2):
+        traffic.send(WEBHOOK, error, max_attempts=3)
 
     run(traffic, 350, None, step=70)
 
-    assert timeline.get_pages() == [(210, "trigger")]  # The successes of other messages do not resolve this page.
+    assert len([page for page in timeline.list_opened_pages() if "GatewayError" in page.notification.title]) == pages
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("max_attempts", [1, 10], ids=["letters", "queued"])
+def test_http_errors_of_the_whole_type_page_after_an_hour(timeline, traffic, max_attempts):
+    run(traffic, 80, GatewayError(401), step=10, max_attempts=max_attempts)
+
+    assert timeline.get_pages() == [(HOUR, "trigger")]
 
 
 @pytest.mark.slow

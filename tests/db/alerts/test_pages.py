@@ -146,7 +146,7 @@ def test_only_a_later_emergency_opens_another_page(timeline, traffic, fail, minu
         (True, False, 30, 1),
         (False, True, 30, 1),
         (True, False, 2 * HOUR, 2),
-        (False, True, 2 * HOUR, 2),
+        (False, True, 2 * HOUR, 1),
         (False, False, 2 * HOUR, 1),
     ],
 )
@@ -451,8 +451,9 @@ def test_recurring_terminal_error_is_announced_once_a_day_and_never_ends(timelin
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("minutes", "count", "pages"), [(50, 49, 0), (50, 50, 1), (70, 50, 0)])
-def test_terminal_letters_page_at_100_within_an_hour(timeline, fail, minutes, count, pages):
+def test_terminal_letters_page_at_100_within_an_hour(timeline, traffic, fail, minutes, count, pages):
     fail(DECLINED, 50)
+    succeed(traffic)
     timeline.wait(minutes)
 
     fail(DECLINED, count)
@@ -461,12 +462,13 @@ def test_terminal_letters_page_at_100_within_an_hour(timeline, fail, minutes, co
 
 
 @pytest.mark.slow
-def test_page_about_terminal_letters_covers_only_its_burst(timeline, fail):
+def test_page_about_terminal_letters_covers_only_its_burst(timeline, traffic, fail):
     for _ in range(2):
         fail(DECLINED, 100)
         timeline.wait(40)
     burst_ids = list(DeadLetter.objects.values_list("pk", flat=True))
     timeline.wait(30)
+    succeed(traffic)
     fail(DECLINED)
 
     give_up(timeline, pk__in=burst_ids)

@@ -1,0 +1,77 @@
+"""When `Terminal` letters page, with the default rules."""
+
+import pytest
+
+from deadletters.lifecycle.rules import GIVEN_UP
+from deadletters.models import AlertRule, DeadLetter
+from tests.support.factories import create_letter
+from tests.support.traffic import CHARGE, CardDeclined, InvalidAddress, Traffic
+from tests.support.week import HOUR
+
+DECLINED = CardDeclined("Insufficient funds")
+
+
+@pytest.fixture
+def traffic(timeline, settings):
+    """A type that has just had a success."""
+    traffic = Traffic(settings, timeline)
+    traffic.send(CHARGE)
+    timeline.run(1)
+    return traffic
+
+
+def charge(traffic, *errors):
+    for error in errors:
+        traffic.send(CHARGE, error)
+
+
+@pytest.mark.parametrize(("letters", "pages"), [(9, []), (10, [(7, "trigger")])])
+def test_ten_letters_without_a_success_page_after_five_minutes(timeline, traffic, letters, pages):
+    charge(traffic, *[DECLINED] * letters)
+
+    timeline.run(9, step=3)
+
+    assert timeline.get_pages() == pages
+
+
+def test_healthy_batch_with_ten_declined_cards_does_not_page(timeline, traffic):
+    charge(traffic, *[DECLINED, None, None] * 10)
+
+    timeline.run(2 * HOUR, step=40)
+
+    assert timeline.get_pages() == []
+
+
+def test_letters_of_a_slow_type_count_beyond_an_hour_and_page_once(timeline, traffic):
+    timeline.run(8 * HOUR, lambda: charge(traffic, *[DECLINED] * 4), step=HOUR)
+
+    assert timeline.get_pages() == [(2 * HOUR + 1, "trigger")]
+
+
+def test_everyday_letter_before_the_wave_does_not_keep_its_page_open(timeline, traffic):
+    charge(traffic, InvalidAddress("No such mailbox"), *[DECLINED] * 10)
+    timeline.run(12, step=6)
+
+    DeadLetter.objects.filter(error_text__contains="Insufficient").update(recovery_status=GIVEN_UP)
+    timeline.work()
+
+    assert [action for _minute, action in timeline.get_pages()] == ["trigger", "resolve"]
+
+
+def test_source_that_reports_no_successes_does_not_page_for_ten_letters(timeline):
+    for _ in range(10):
+        create_letter(source_table="rabbitmq", cause="terminal")
+
+    timeline.run(12, step=6)
+
+    assert timeline.get_titles()
+    assert timeline.get_pages() == []
+
+
+@pytest.mark.parametrize(("task", "pages"), [("", []), (CHARGE, [(1, "trigger")])])
+def test_threshold_of_one_covers_terminal_letters_only_for_a_task(timeline, traffic, task, pages):
+    AlertRule.objects.filter(channel="pager").update(emergency_threshold=1, message_type=task)
+
+    timeline.run(30, lambda: charge(traffic, DECLINED, None), step=10)
+
+    assert timeline.get_pages() == pages
