@@ -16,6 +16,7 @@ All state is in the database, so each job is safe to repeat or interrupt.
 """
 
 import time
+from collections.abc import Collection
 from functools import partial
 
 from django.core.exceptions import ImproperlyConfigured
@@ -33,6 +34,7 @@ from deadletters.contents.subjects import scan
 from deadletters.lifecycle.policies import apply
 from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
 from deadletters.models import (
+    AlertKind,
     ConnectorState,
     DeadLetter,
     FailureGroup,
@@ -65,6 +67,8 @@ SPOOL_INTERVAL_SECONDS = 45
 
 A live worker imports its own files at once, so the periodic import only finds the files of stopped workers.
 """
+URGENT_ALERTS = tuple(kind for kind in AlertKind.values if kind != AlertKind.SUMMARY)
+"""The daily summary has a job of its own, so that its counting never delays a page."""
 
 PeriodicJob = partial(periodic.PeriodicJob, role=DISPATCHER.role)
 """Creates a job that only runs on the workers which consume the Celery queue for recovery."""
@@ -101,6 +105,7 @@ def list_jobs() -> list[periodic.PeriodicJob]:
         *progress.JOBS,
         PeriodicJob(name="apply retention", function=apply_retention),
         PeriodicJob(name="check alerts", function=check_alerts, seconds=get_check_interval(), is_urgent=True),
+        PeriodicJob(name="send summaries", function=partial(check_alerts, [AlertKind.SUMMARY]), seconds=300),
         PeriodicJob(name="index letters", function=update_index, is_needed=search.is_waiting, only_if_needed=True),
         PeriodicJob(name="clean up letters", function=cleanup, seconds=300),
     ]
@@ -226,13 +231,13 @@ def apply_retention() -> int:
     return sum(count for _status, count in retention.delete_expired(seconds=conf().drain_seconds))
 
 
-def check_alerts() -> None:
-    """Check the alert rules, and queue their notifications in the outbox.
+def check_alerts(kinds: Collection[str] = URGENT_ALERTS) -> None:
+    """Check the alert rules of these kinds, and queue their notifications in the outbox.
 
     Raises:
         AlertRulesFailed: At least one rule could not be checked.
     """
-    _notified, failed_count = check_rules()
+    _notified, failed_count = check_rules(kinds=kinds)
     if failed_count:
         raise AlertRulesFailed(f"{failed_count} alert rule(s) could not be checked. See the worker's log.")
 

@@ -13,7 +13,7 @@ from django.urls import reverse
 
 from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.forms import OptimisticLockForm
-from deadletters.alerts.channels import AlertNotSent
+from deadletters.alerts.channels import AlertNotSent, is_pager
 from deadletters.alerts.conditions import is_queue
 from deadletters.alerts.incidents.check import forget_notifications
 from deadletters.alerts.services import send_test
@@ -64,6 +64,9 @@ class AlertRuleForm(OptimisticLockForm):
         if kind == AlertKind.CONNECTOR_SILENT and is_queue(self.cleaned_data.get("source", "")):
             message = "This source is a queue and has no connector. Use the condition “Workers silent”."
             self.add_error("source", forms.ValidationError(message, code="no_connector"))
+        if kind == AlertKind.SUMMARY and is_pager(self.cleaned_data.get("channel", "")):
+            message = "A summary would wake the on-call operator every day. Choose a channel that is not a pager."
+            self.add_error("channel", forms.ValidationError(message, code="summary_to_pager"))
         for name, kinds in KINDS_BY_FIELD.items():
             if name in self.cleaned_data and not self.cleaned_data[name]:
                 if kind in kinds:

@@ -91,7 +91,7 @@ class Notification:
 
     Attributes:
         title, body: Plain text that has already been masked. It is untrusted, so it is neutralized before sending.
-        link: A URL of the dashboard, which is sent unchanged.
+        link: URLs of the dashboard, one on each line, which are sent unchanged.
         key: Identifies the incident on a pager.
         needs_person: The notification needs an operator's attention, so chat shows it as a failure instead of as
             information. The field keeps its name because it is a key of the notifications stored in the outbox.

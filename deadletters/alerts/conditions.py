@@ -31,6 +31,7 @@ from urllib.parse import urlencode
 from django.db.models import (
     Case,
     Count,
+    DateTimeField,
     Exists,
     F,
     Max,
@@ -39,12 +40,13 @@ from django.db.models import (
     QuerySet,
     Subquery,
     Sum,
+    Value,
     When,
 )
 from django.db.models.functions import Coalesce
 from django.urls import reverse
 
-from deadletters.alerts.findings import Finding
+from deadletters.alerts.findings import Finding, format_letters
 from deadletters.conf import conf
 from deadletters.connectors.celery.reception import get_heard_until
 from deadletters.connectors.celery.workers import WorkerSummary, has_workers, summarize_workers
@@ -71,8 +73,10 @@ from deadletters.models import (
     SourceToken,
 )
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
+from deadletters.models.letters import EARLIEST_TIME
 from deadletters.models.reception import DATABASE
 from deadletters.models.run_reasons import StopReason
+from deadletters.recovery.queries.untried import HAS_FAILED, IS_UNTRIED
 from deadletters.triage.groups.queries import group_types, sources
 from deadletters.triage.groups.queries.group_types import GroupType
 from deadletters.triage.groups.queries.mutes import IsFullyMuted
@@ -225,15 +229,21 @@ def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         # cause a loop.
         .filter(~Exists(items) | Exists(items.exclude(Exists(alert_letters))))
     )
-    # The run stopped because a trial letter (a canary) failed, or because too many of its letters failed.
-    has_failed = Q(stop_reason__in=[StopReason.CANARY_FAILED, StopReason.TOO_MANY_FAILURES])
     # Skip a policy's run (`SCHEDULE`) that failures have stopped. The policy retries its letters later, or an incident
     # reports them.
-    runs = runs.exclude(has_failed, kind=RunKind.SCHEDULE)
+    runs = runs.exclude(HAS_FAILED, kind=RunKind.SCHEDULE)
     # Most deploys are not meant to fix a known error. So a failed retry after a deploy is reported only if a letter has
-    # timed out or failed with a different error.
+    # timed out or failed with a different error, or if it has left a new letter untried. A letter is new if it arrived
+    # after the group's previous such retry, which has already been reported.
     has_new_problem = Exists(items.filter(state__in=[ItemState.FAILED_DIFFERENTLY, ItemState.TIMED_OUT]))
-    runs = runs.exclude(has_failed, ~has_new_problem, kind=RunKind.BUILD_RETRY)
+    runs = runs.alias(reported_at=_select_previous_report(rule))
+    reported_at = OuterRef(OuterRef("reported_at"))
+    # The second time follows from the first, but has an index.
+    new_letters = _get_letters(rule).filter(first_dead_lettered_at__gt=reported_at, dead_lettered_at__gt=reported_at)
+    has_new_untried = Exists(items.filter(IS_UNTRIED, dead_letter_id__in=new_letters.values("pk")))
+    # If the deploy has fixed some letters, it may have fixed the untried ones too, however old they are.
+    may_have_fixed = Exists(items.filter(IS_UNTRIED)) & Exists(items.filter(state=ItemState.RECOVERED))
+    runs = runs.exclude(HAS_FAILED, ~has_new_problem, ~has_new_untried, ~may_have_fixed, kind=RunKind.BUILD_RETRY)
     for run in runs.order_by("-finished_at")[:MAX_FINDINGS]:
         letters = _get_letters(rule).filter(pk__in=run.items.values("dead_letter_id"))
         # A rule with a message type needs a matching letter in the run. `_get_letters` compares only the stored type,
@@ -241,13 +251,31 @@ def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         names = letters.values_list("message_type", flat=True)[:1]
         if rule.message_type and not any(matches_type(rule, name) for name in names):
             continue
+        detail = run.pause_message or run.stop_message
+        if run.kind == RunKind.BUILD_RETRY and (untried := run.items.filter(IS_UNTRIED).count()):
+            detail = f"The retry after a deploy left {format_letters(untried)} untried.\n{detail}"
         yield Finding(
             key=f"{run.pk}:paused" if run.pause_reason else str(run.pk),
             summary="A run has paused" if run.pause_reason else "A run has stopped",
-            detail=run.pause_message or run.stop_message,
+            detail=detail,
             path=run.get_absolute_url(),
             sources=run.sources or (),
         )
+
+
+def _select_previous_report(rule: AlertRule) -> Coalesce:
+    """Return, for a run, the start of its group's previous retry after a deploy that left letters untried."""
+    earlier_retries = RecoveryRun.objects.filter(
+        HAS_FAILED,
+        Exists(RecoveryItem.objects.filter(IS_UNTRIED, run=OuterRef("pk"))),
+        kind=RunKind.BUILD_RETRY,
+        group_id=OuterRef("group_id"),
+        generation_source=OuterRef("generation_source"),
+        created_at__lt=OuterRef("created_at"),
+        finished_at__gte=rule.created_at,
+    )
+    started_at = Subquery(earlier_retries.order_by("-created_at").values("created_at")[:1])
+    return Coalesce(started_at, Value(EARLIEST_TIME), output_field=DateTimeField())
 
 
 def find_silent_workers(rule: AlertRule, now: datetime) -> Iterator[Finding]:

@@ -1,8 +1,9 @@
 """Create the default alert rules, once the setting ALERT_CHANNELS has a channel named `default` or `pager`."""
 
 from django.db import transaction
+from django.db.models.fields.json import KT
 
-from deadletters.alerts.channels import ACTOR
+from deadletters.alerts.channels import ACTOR, is_pager
 from deadletters.audit import log
 from deadletters.conf import conf
 from deadletters.models import AlertKind, AlertRule, IncidentScope
@@ -19,6 +20,7 @@ def create_default_alert_rules() -> None:
     - `pager` gets a rule for emergencies, if it has never had a rule.
     - `default` gets a rule for each kind in `DEFAULT_ALERTS`, if no rule has ever existed. Rules for `pager` are
       ignored here, so that the two channels can be configured in either order.
+    - `default` gets a daily summary, if it has never had one and is not a pager.
 
     Deleted rules count as having existed, so a rule that an operator has deleted is not created again.
     """
@@ -28,21 +30,31 @@ def create_default_alert_rules() -> None:
     with transaction.atomic():
         if not fetch_value("SELECT pg_try_advisory_xact_lock(hashtext('deadletters.default_alert_rules'))"):
             return  # Another process is creating the rules.
-        used_channels = _list_used_channels()
+        used = _list_used_rules()
+        used_channels = {channel for channel, _kind in used}
         if DEFAULT_CHANNEL in channels and used_channels <= {PAGER_CHANNEL}:
             for kind in DEFAULT_ALERTS:
                 _create_rule(name=str(kind.label), kind=kind, channel=DEFAULT_CHANNEL)
+        needs_summary = DEFAULT_CHANNEL in channels and (DEFAULT_CHANNEL, AlertKind.SUMMARY) not in used
+        if needs_summary and not is_pager(DEFAULT_CHANNEL):
+            _create_rule(name=str(AlertKind.SUMMARY.label), kind=AlertKind.SUMMARY, channel=DEFAULT_CHANNEL)
         if PAGER_CHANNEL in channels and PAGER_CHANNEL not in used_channels:
             _create_rule(name="Emergency", scope=IncidentScope.EMERGENCIES, channel=PAGER_CHANNEL)
 
 
-def _list_used_channels() -> set[str]:
-    """Return the channels that have ever had a rule. The audit log remembers the deleted and edited rules."""
-    channels = set(AlertRule.objects.values_list("channel", flat=True))
+def _list_used_rules() -> set[tuple[str, str | None]]:
+    """Return the channel and the kind of every rule that has ever existed.
+
+    The audit log remembers the deleted and edited rules. The kind is None if an edit has changed only the channel.
+    """
+    used = set(AlertRule.objects.values_list("channel", "kind"))
     entries = log.select_entries("alert_rule_added", "alert_rule_changed", "alert_rule_deleted")
-    for old_and_new_channel in entries.values_list("text__before__channel", "text__after__channel").distinct():
-        channels.update(channel for channel in old_and_new_channel if channel)
-    return channels
+    values = entries.values_list(
+        *map(KT, ("before__channel", "before__kind", "after__channel", "after__kind"))
+    ).distinct()
+    for old_channel, old_kind, new_channel, new_kind in values:
+        used |= {(old_channel, old_kind), (new_channel, new_kind)}
+    return {(channel, kind) for channel, kind in used if channel}
 
 
 def _create_rule(**fields: str) -> None:

@@ -28,7 +28,8 @@ HELD = "Held or muted"
 RESOLVED = "Resolved"
 NO_ACTION = "No action needed"
 """For work that is finished. Work that is still being retried gets `RETRYING`."""
-WITHOUT_OPERATOR = (RETRYING, PAUSED, BLOCKED, HELD, RESOLVED, NO_ACTION)
+SUMMARY = "Daily summary"
+WITHOUT_OPERATOR = (RETRYING, PAUSED, BLOCKED, HELD, RESOLVED, NO_ACTION, SUMMARY)
 """The actions that ask nothing of the reader."""
 BY_URGENCY = (EMERGENCY, ACTION_NEEDED, *WITHOUT_OPERATOR)
 """The actions, most urgent first. When findings are merged, the most urgent of their actions is kept."""
@@ -52,7 +53,7 @@ class Finding:
             is "Action needed for <tasks>", and `summary` moves to the body.
         detail: Further lines, for the body.
         sample: An example of the error message.
-        path: The URL path of the dashboard page to link to.
+        path, more_paths: The URL paths of the dashboard pages to link to.
         sources: The `source_table` values of the affected letters.
         lanes: The affected message types, destinations or perspectives, masked.
         topic: A plural noun phrase. `summarize` merges many findings of one topic, as in "12 incidents started".
@@ -71,6 +72,7 @@ class Finding:
     detail: str = ""
     sample: str = ""
     path: str = ""
+    more_paths: Sequence[str] = ()
     sources: Sequence[str] = ()
     lanes: Sequence[str] = ()
     topic: str = "alerts"
@@ -138,7 +140,7 @@ def build_notification(rule: AlertRule, finding: Finding) -> Notification:
     return Notification(
         title=excerpt(" ".join(mask_text(title).split()), MAX_TITLE_LENGTH),
         body=f"{text}\n\n{footer}".strip(),
-        link=f"{conf().base_url.rstrip('/')}{finding.path}" if finding.path else "",
+        link="\n".join(conf().base_url.rstrip("/") + path for path in (finding.path, *finding.more_paths) if path),
         key=f"deadletters-{key}",
         needs_person=bool(finding.waits) or finding.action not in WITHOUT_OPERATOR,
         is_success=finding.is_success,

@@ -4,26 +4,28 @@
 reported, so that the next check does not report it again.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
 
 from django.db import transaction
+from django.db.models import Q
 from django.urls import reverse
 from django.utils import translation
 
-from deadletters.alerts import channels
+from deadletters.alerts import channels, summaries
 from deadletters.alerts.channels import Notification
 from deadletters.alerts.conditions import CONDITIONS, EVENT_WINDOW, add_source, is_queue
 from deadletters.alerts.defaults import create_default_alert_rules
 from deadletters.alerts.findings import EMERGENCY, NO_ACTION, RESOLVED, Finding, build_notification, summarize
 from deadletters.alerts.incidents.check import BEAT, check_incidents, lock_channel
+from deadletters.alerts.pauses import check_pauses
 from deadletters.base.source_permissions import AllowedSources, describe_sources
 from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
 from deadletters.connectors.celery import reception
 from deadletters.lifecycle.pauses import get_paused_sources
-from deadletters.models import Alert, AlertKind, AlertRule
+from deadletters.models import Alert, AlertKind, AlertRule, IncidentScope
 from queues.logs import get_logger
 from queues.maintenance import ticks
 from queues.store.controls import database_now
@@ -52,11 +54,12 @@ def get_check_interval() -> float:
     return min(CHECK_INTERVAL_SECONDS, conf().incident_quiet_seconds)
 
 
-def check_rules(send: Sender = channels.enqueue) -> tuple[int, int]:
+def check_rules(send: Sender = channels.enqueue, *, kinds: Collection[str] = AlertKind.values) -> tuple[int, int]:
     """Check the enabled rules, and send their notifications. Safe to call concurrently.
 
     Args:
         send: Called with a channel's name and a notification, in the transaction that records the alert.
+        kinds: The conditions to check. Summaries come last, because they can be slow.
 
     Returns:
         The number of notifications, and the number of rules whose check raised an error. The next call tries those
@@ -68,9 +71,11 @@ def check_rules(send: Sender = channels.enqueue) -> tuple[int, int]:
     # So run the job here if it is late.
     reception.check_if_late()
     notified = failed = 0
-    for rule_id in AlertRule.objects.filter(is_enabled=True).order_by("pk").values_list("pk", flat=True):
+    rules = AlertRule.objects.filter(is_enabled=True, kind__in=kinds).alias(is_summary=Q(kind=AlertKind.SUMMARY))
+    for rule_id, kind in rules.order_by("is_summary", "pk").values_list("pk", "kind"):
+        seconds = summaries.TIMEOUT_SECONDS if kind == AlertKind.SUMMARY else conf().page_timeout_seconds
         try:
-            with transaction.atomic(), statement_timeout(conf().page_timeout_seconds), translation.override(None):
+            with transaction.atomic(), statement_timeout(seconds), translation.override(None):
                 if rule := AlertRule.objects.select_for_update(skip_locked=True).filter(pk=rule_id).first():
                     notified += _check_rule(rule, send)
         except Exception as error:  # One broken rule must not stop the others.
@@ -85,6 +90,11 @@ def _check_rule(rule: AlertRule, send: Sender) -> int:
     is_pager = channels.is_pager(rule.channel)
     if rule.kind == AlertKind.INCIDENT:
         findings = [*_check_beat(rule, now), *check_incidents(rule, now, is_pager=is_pager)]
+        if not is_pager and rule.scope == IncidentScope.ALL:
+            findings += check_pauses(rule, now)
+    elif rule.kind == AlertKind.SUMMARY:
+        # On a pager, a summary would wake an operator, and never resolve.
+        findings = [] if is_pager else summaries.check_summary(rule, now)
     else:
         findings = _check_condition(rule, now, is_pager=is_pager)
     # A pager gets every finding separately, because a summary has no key by which it could be resolved.

@@ -33,6 +33,7 @@ class AlertKind(models.TextChoices):
     RUN_STOPPED = "run_stopped", _("Recovery run stopped")
     WORKER_SILENT = "worker_silent", _("Workers silent")
     CONNECTOR_SILENT = "connector_silent", _("Source silent")
+    SUMMARY = "summary", _("Daily summary")
 
 
 class IncidentScope(models.TextChoices):
@@ -120,8 +121,8 @@ class Alert(models.Model):
 
     The row is deleted once the rule's condition has been false for a while. The rule can then notify again.
 
-    Rules of the kind `INCIDENT` track most notifications in `Incident` rows instead. They create an `Alert` in only two
-    cases: when they page (call) the on-call operator, and when Celery beat has stopped.
+    Rules of the kind `INCIDENT` track most notifications in `Incident` rows instead. They create an `Alert` only when
+    they page (call) the on-call operator, when Celery beat has stopped, and for a long pause.
 
     Attributes:
         key: Identifies what the notification was about, such as a group.

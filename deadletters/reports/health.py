@@ -51,6 +51,7 @@ class Activity(models.TextChoices):
 ACTIVITIES = {
     "group letters": Activity.GROUPING,
     "check alerts": Activity.ALERTS,
+    "send summaries": Activity.ALERTS,
     "recover due letters": Activity.RECOVERY,
     "apply changes": Activity.RECOVERY,
     "dispatch runs": Activity.RECOVERY,

@@ -13,6 +13,7 @@ from django.db import connection
 from django.db.models import DateTimeField
 
 from deadletters.alerts.channels import Notification
+from deadletters.alerts.findings import SUMMARY
 from deadletters.alerts.services import check_rules
 from deadletters.recovery import builds
 from deadletters.triage.groups.refingerprint import update_groups
@@ -72,12 +73,14 @@ class Timeline:
 
     Attributes:
         minute: The simulated minutes since the start.
-        sent: The `(minute, notification)` pairs of each alert channel.
+        sent: The `(minute, notification)` pairs of each alert channel, without the daily summaries.
+        summaries: The same pairs for the daily summaries of all channels.
     """
 
     def __init__(self) -> None:
         self.minute = 0
         self.sent: dict[str, list[tuple[int, Notification]]] = defaultdict(list)
+        self.summaries: list[tuple[int, Notification]] = []
 
     def work(self) -> None:
         """Drain the queues, group the new letters, and run automatic recovery and the alert rules once."""
@@ -91,8 +94,12 @@ class Timeline:
     def check(self) -> None:
         """Check the alert rules, and record their notifications in `sent`."""
         update_groups()
-        _, failed = check_rules(lambda channel, notification: self.sent[channel].append((self.minute, notification)))
+        _, failed = check_rules(self.receive)
         assert not failed
+
+    def receive(self, channel: str, notification: Notification) -> None:
+        inbox = self.summaries if notification.title.startswith(SUMMARY) else self.sent[channel]
+        inbox.append((self.minute, notification))
 
     def run(self, minutes: int, each_step=lambda: None, *, step: int = 1) -> None:
         """Simulate `minutes` minutes. Each step calls `each_step` and `work`, and then lets `step` minutes pass."""

@@ -34,6 +34,7 @@ from deadletters.base.source_permissions import explain_selection_refusal, get_a
 from deadletters.conf import conf
 from deadletters.models import FailureGroup, RecoveryStatus
 from deadletters.recovery.queries.runs import list_group_runs, list_waiting_runs
+from deadletters.recovery.queries.untried import find_untried
 from deadletters.reports.changes import get_groups_state
 from deadletters.triage.groups import links
 from deadletters.triage.groups.queries import coverage, group_rows, lookup, rates, recent, trends
@@ -313,6 +314,7 @@ def _get_activity_context(
         # Warn if automatic recovery is taking so long that the group needs attention, unless the group is muted.
         "is_overdue": has_automatic_step and not row.is_muted and is_overdue(row.group.pk, source=row.source, now=now),
         "coverage": coverage.get_coverage(letter_ids),
+        "untried": find_untried(row.group.pk, row.source) if waits else None,
         "waiting_runs": list_waiting_runs(row.group.pk, row.source, now),
     }
 

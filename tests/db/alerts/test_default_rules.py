@@ -26,7 +26,7 @@ def migrate(settings):
 
 def test_rules_are_created_once_the_default_channel_exists(migrate):
     assert migrate("chat") == []
-    assert migrate() == migrate() == ["connector_silent", "incident", "run_stopped"]
+    assert migrate() == migrate() == ["connector_silent", "incident", "run_stopped", "summary"]
 
 
 def test_a_channel_that_is_added_later_needs_no_migrate(settings):
@@ -35,7 +35,7 @@ def test_a_channel_that_is_added_later_needs_no_migrate(settings):
     periodic_work.check_alerts()
     periodic_work.check_alerts()
 
-    assert AlertRule.objects.count() == 3
+    assert AlertRule.objects.count() == 4
 
 
 @pytest.mark.parametrize("channels", [["default", "pager"], ["pager", "default"]])
@@ -43,7 +43,7 @@ def test_chat_and_the_pager_get_their_rules_in_either_order(migrate, channels):
     for channel in channels * 2:
         migrate(channel)
 
-    assert AlertRule.objects.filter(channel="default").count() == 3
+    assert AlertRule.objects.filter(channel="default").count() == 4
     assert AlertRule.objects.get(channel="pager").scope == IncidentScope.EMERGENCIES
 
 
@@ -63,14 +63,14 @@ def test_deleted_rules_do_not_return(migrate):
     assert migrate() == []
 
 
-def test_an_installation_that_has_had_its_own_rule_gets_none(migrate, client):
+def test_an_installation_that_has_had_its_own_rule_gets_only_the_summary(migrate, client):
     rule = AlertRule.objects.create(name="Mine", kind="spike", channel="chat")
-    assert migrate() == ["spike"]
+    assert migrate() == ["spike", "summary"]
 
     client.force_login(create_user("root", is_superuser=True, is_staff=True))
     client.post(admin_url(AlertRule, "delete", rule.pk), {"post": "yes"})
 
-    assert migrate() == []
+    assert migrate() == ["summary"]
 
 
 def test_the_variable_adds_the_default_channel_but_replaces_none(monkeypatch):

@@ -2,12 +2,13 @@
 
 import pytest
 
-from deadletters.models import AlertKind, AlertRule
+from deadletters.models import AlertKind, AlertRule, FailureGroup
 from deadletters.recovery import builds, pausing
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues.db import fetch_value
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.deploys import BUG, Shop
+from tests.support.html import get_text
 
 
 @pytest.fixture
@@ -29,7 +30,7 @@ def leave_letters(shop, quantity):
     shop.timeline.sent.clear()
 
 
-@pytest.mark.parametrize(("letters", "deploys"), [(1, 2), (25, 1), pytest.param(1, 20, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(("letters", "deploys"), [(1, 2), (15, 1), pytest.param(1, 20, marks=pytest.mark.slow)])
 def test_deploys_that_fix_nothing_send_no_notification(shop, timeline, letters, deploys):
     leave_letters(shop, letters)
 
@@ -44,6 +45,18 @@ def test_deploys_that_fix_nothing_send_no_notification(shop, timeline, letters, 
 
     assert timeline.get_titles() == []
     assert timeline.get_pages() == []
+
+
+def test_untried_letters_are_announced_once_and_counted_on_their_group(shop, timeline, admin_client):
+    leave_letters(shop, 40)
+
+    for build in ("2.0", "2.1"):
+        shop.deploy(build, BUG, minutes=4)
+
+    (notification,) = [notification for _minute, notification in timeline.sent["default"]]
+    assert f"left {40 - len(shop.list_called('2.0'))} letters untried" in notification.body
+    page = admin_client.get(FailureGroup.objects.get().get_absolute_url())
+    assert f"left {40 - len(shop.list_called('2.1'))} letters untried" in get_text(page, "[data-untried]")
 
 
 def test_retry_that_another_error_stops_is_reported(shop, timeline):

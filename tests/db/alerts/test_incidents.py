@@ -63,6 +63,7 @@ def orders(handlers, settings):
     settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": channels}
     create_default_alert_rules()
     AlertRule.objects.filter(channel="pager").delete()
+    AlertRule.objects.filter(kind="summary").delete()
     create_policy(name="orders", message_type=ORDER, first_delay_seconds=0)
     return OrderHandler()
 

@@ -30,7 +30,7 @@ def test_week_pages_only_for_the_bad_deploy_and_the_long_outage(
     assert_outage_pages_after_an_hour(timeline, traffic)
     assert_chat_hears_of_single_failures(timeline, traffic)
     assert_notifications_name_a_type_and_its_error(timeline, traffic)
-    assert len(timeline.sent["default"]) <= MAX_CHAT_MESSAGES
+    assert len(timeline.sent["default"]) + len(timeline.summaries) <= MAX_CHAT_MESSAGES
 
 
 def print_notifications(timeline):

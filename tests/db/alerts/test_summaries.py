@@ -1,0 +1,197 @@
+"""The daily summary of unfinished work, and the notice about a long pause."""
+
+from datetime import timedelta
+
+import pytest
+from django.utils import timezone
+
+from deadletters import periodic_work
+from deadletters.alerts.services import check_rules
+from deadletters.models import AlertKind, AlertRule, FailureGroup, RecoveryStatus
+from deadletters.triage.groups import rollup
+from deadletters.triage.letters.services import change_letter
+from deadletters.triage.queues import pauses
+from queues import Delay, Terminal, append_event, projects, publish
+from queues.core.sources import INBOX, OUTBOX
+from queues.models import OutboxMessage, PauseKind, SourcePause
+from queues.perspectives import subscribe
+from tests.support.admin_rows import admin_url
+from tests.support.factories import create_letter
+from tests.support.html import get_form_data, get_invalid_fields
+from tests.support.traffic import CHARGE, MAIL, ORDER, GatewayError, Traffic
+from tests.support.week import DAY, HOUR, PARCEL, STOCK
+
+
+@pytest.fixture
+def traffic(timeline, settings):
+    """A shop whose first summary found nothing, and whose next summary is due in two hours."""
+    traffic = Traffic(settings, timeline)
+    timeline.run(22 * HOUR, step=22 * HOUR)
+    return traffic
+
+
+def read_summary(timeline):
+    """Work until the summary is due, and return its lines about types."""
+    timeline.run(3 * HOUR, step=HOUR)
+    ((_minute, summary),) = timeline.summaries
+    return summary.body.partition("\n\n")[0].splitlines()
+
+
+def create_old_letter(days=3, **fields):
+    letter = create_letter(dead_lettered_at=timezone.now() - timedelta(days=days), cause="terminal", **fields)
+    rollup.roll_up()
+    return letter
+
+
+def pause_orders(operator, **fields):
+    pauses.pause(source=INBOX, kind=PauseKind.TYPE, value=ORDER, user=operator, **fields)
+
+
+def test_summary_lists_each_kind_of_stuck_work_with_blocked_and_paused_first(timeline, traffic, operator):
+    traffic.register(STOCK, after_death="hold")
+    traffic.register(PARCEL)
+    change_letter(dead_letter_id=create_old_letter(message_type="shop.Refund").pk, user=operator, action="hold")
+    traffic.send(CHARGE, GatewayError(503))
+    timeline.work()
+    traffic.send(PARCEL, Delay(timedelta(hours=5)))
+    timeline.work()
+    traffic.send(STOCK, Terminal("No such product"), stream="stock")
+    traffic.send(STOCK, stream="stock")
+    pause_orders(operator)
+    traffic.send(ORDER)
+
+    assert read_summary(timeline) == [
+        f"1 blocked, 1 dead-lettered in {STOCK} (inbox), the oldest for 2 hours",
+        f"1 paused in {ORDER} (inbox), the oldest for 2 hours",
+        "1 held in shop.Refund (inbox), the oldest for 3 days",
+        f"1 retrying in {CHARGE} (inbox), the oldest for 2 hours",
+        f"1 delayed in {PARCEL} (inbox), the oldest for 2 hours",
+    ]
+    assert timeline.summaries[0][1].link.split() == ["https://shop.example/groups/", "https://shop.example/queues/"]
+
+
+def test_summary_covers_perspectives_and_the_outbox(timeline, traffic):
+    projects("revenue", "shop.Sold")(lambda _message: 1 / 0)
+    subscribe()
+    for _ in range(3):
+        append_event("order-1", "shop.Sold", {})
+    publish("shop.Shipped", {}, destination="nowhere")
+
+    assert read_summary(timeline) == [
+        "2 blocked, 1 retrying in revenue (perspectives), the oldest for 2 hours",
+        "1 retrying in shop.Shipped (outbox), the oldest for 2 hours",
+    ]
+
+
+def test_finished_young_muted_and_scheduled_work_causes_no_summary(timeline, traffic, operator):
+    create_old_letter(error="OSError: muted")
+    FailureGroup.objects.update(muted_until=timezone.now() + timedelta(days=9))
+    create_old_letter(status=RecoveryStatus.PERMANENTLY_FAILED)
+    pause_orders(operator)
+    traffic.send(ORDER, delay=timedelta(days=3))
+    traffic.send(MAIL, Delay(timedelta(hours=5)), delay=timedelta(minutes=90))
+    timeline.wait(90)
+    traffic.send(CHARGE, Terminal("Declined"))
+
+    timeline.run(HOUR, step=30)
+
+    assert timeline.summaries == []
+
+
+def test_muted_letters_are_only_a_total(timeline, traffic):
+    create_old_letter(message_type="shop.Muted", error="OSError: muted")
+    FailureGroup.objects.update(muted_until=timezone.now() + timedelta(days=9))
+    create_old_letter()
+
+    _listed, muted = read_summary(timeline)
+
+    assert muted == "Muted letters, which are not listed: 1."
+
+
+def test_one_summary_is_sent_each_day(timeline, traffic):
+    create_old_letter()
+
+    timeline.run(3 * DAY, timeline.check, step=2 * HOUR)
+
+    assert [minute for minute, _summary in timeline.summaries] == [DAY, 2 * DAY, 3 * DAY]
+
+
+def test_failed_check_loses_no_summary(timeline, traffic):
+    create_old_letter()
+    timeline.wait(2 * HOUR)
+
+    assert check_rules(lambda *_args: 1 / 0, kinds=[AlertKind.SUMMARY]) == (0, 1)
+
+    assert len(read_summary(timeline)) == 1
+
+
+def test_summary_is_left_to_its_own_job_and_goes_through_the_outbox(timeline, traffic):
+    create_old_letter()
+    timeline.wait(2 * HOUR)
+    jobs = {job.name: job.function for job in periodic_work.list_jobs()}
+    summaries = OutboxMessage.objects.filter(event_data__title__startswith="Daily summary")
+
+    jobs["check alerts"]()
+    assert not summaries.exists()
+
+    jobs["send summaries"]()
+    assert summaries.count() == 1
+
+
+@pytest.mark.parametrize("limit", [{"source": "billing"}, {"message_type": "billing."}])
+def test_summary_follows_the_filters_of_its_rule(timeline, traffic, limit):
+    AlertRule.objects.filter(kind=AlertKind.SUMMARY).update(**limit)
+    create_old_letter(source_table="billing", message_type="billing.charge")
+    create_old_letter()
+    traffic.send(CHARGE, GatewayError(503))
+
+    assert read_summary(timeline) == ["1 dead-lettered in billing.charge (billing), the oldest for 3 days"]
+
+
+def test_summary_of_500_types_fits_a_chat_message_and_counts_them_all(timeline, traffic, sql):
+    sql(
+        "INSERT INTO wh_inbox (message_id, message_type, event_data, failing_since, scheduled_for)"
+        " SELECT gen_random_uuid(), 'shop.reset_password' || n, '1', now(), now() + interval '1 day'"
+        " FROM generate_series(1, 500) n"
+    )
+    timeline.wait(2 * HOUR)
+
+    check_rules(timeline.receive, kinds=[AlertKind.SUMMARY])
+
+    ((_minute, summary),) = timeline.summaries
+    listed = summary.body.count("1 retrying in shop.reset_password")
+    assert f"Further types: {500 - listed}." in summary.body
+    assert len(summary.title + summary.body + summary.link) < 2_000
+
+
+def test_summary_cannot_be_sent_to_a_pager(timeline, admin_client):
+    url = admin_url(AlertRule, "change", AlertRule.objects.get(kind=AlertKind.SUMMARY).pk)
+    data = get_form_data(admin_client.get(url), "#alertrule_form") | {"channel": "pager"}
+
+    assert get_invalid_fields(admin_client.post(url, data)) == {"channel"}
+
+
+def test_chat_hears_once_of_each_pause_that_has_kept_a_message_waiting_for_an_hour(timeline, traffic, operator):
+    for _ in range(2):
+        pause_orders(operator)
+        timeline.run(2 * HOUR, step=HOUR)
+        traffic.send(ORDER)
+        timeline.run(4 * HOUR, step=40)
+        SourcePause.objects.all().delete()
+        timeline.work()
+
+    assert [minute - 22 * HOUR for minute, _notification in timeline.sent["default"]] == [200, 560]
+    assert set(timeline.get_titles()) == {f"Action needed. {ORDER} is still paused"}
+    assert timeline.get_pages() == []
+
+
+def test_pause_with_an_end_or_outside_the_rule_is_not_announced(timeline, traffic, operator):
+    AlertRule.objects.filter(kind=AlertKind.INCIDENT).update(message_type=ORDER)
+    pause_orders(operator, until=timezone.now() + timedelta(days=1))
+    pauses.pause(source=OUTBOX, kind=PauseKind.SOURCE, user=operator)
+    traffic.send(ORDER)
+    publish("shop.Shipped", {}, destination="here")
+
+    timeline.run(3 * HOUR, step=HOUR)
+
+    assert timeline.get_titles() == []
