@@ -75,8 +75,8 @@ from deadletters.models import (
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.letters import EARLIEST_TIME
 from deadletters.models.reception import DATABASE
+from deadletters.models.recovery import HAS_FAILED, IS_UNTRIED
 from deadletters.models.run_reasons import StopReason
-from deadletters.recovery.queries.untried import HAS_FAILED, IS_UNTRIED
 from deadletters.triage.groups.queries import group_types, sources
 from deadletters.triage.groups.queries.group_types import GroupType
 from deadletters.triage.groups.queries.mutes import IsFullyMuted

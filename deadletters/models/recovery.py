@@ -455,6 +455,10 @@ TRIED_POSITION = 2**40
 """Added to the `position` of an item that has failed and waits again, so that it sorts after all untried items."""
 RANDOM_ORDER = MD5(Cast("item_id", models.TextField()))
 """A pseudo-random order for the items of a run. Unlike `random()`, a hash of the ID can be indexed."""
+HAS_FAILED = Q(stop_reason__in=[StopReason.CANARY_FAILED, StopReason.TOO_MANY_FAILURES])
+"""Matches a run that has stopped because a canary failed, or because too many of its letters failed."""
+IS_UNTRIED = Q(state=ItemState.SKIPPED, reason=ItemReason.RUN_STOPPED)
+"""Matches a `RecoveryItem` that was not sent because its run had stopped."""
 NOT_RETURNED_TO_SCHEDULER = Q(sends_left__isnull=False)
 """Matches the items that still belong to a policy's run.
 

@@ -96,18 +96,12 @@ def check_incidents(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[F
             former_emergencies[incident.page_id].append(incident)
         _save(facts, verdict, event, context)
 
-    # An ordinary chat rule reports every change. A pager, or a chat rule for emergencies, reports only pages, and
-    # shares them with the other such rules of its channel.
-    reports_pages = is_pager or rule.scope == IncidentScope.EMERGENCIES
-    sharing_rules = AlertRule.objects.filter(kind=AlertKind.INCIDENT, channel=rule.channel)
-    if not reports_pages:
-        sharing_rules = sharing_rules.filter(pk=rule.pk)
-    elif not is_pager:
-        sharing_rules = sharing_rules.filter(scope=IncidentScope.EMERGENCIES)
+    sharing_rules = _select_sharing_rules(rule, is_pager=is_pager)
     triggered_pages = _assign_pages(new_emergencies, sharing_rules, context)
     resolved_pages = _delete_resolved_pages(sharing_rules, context)
 
-    if not reports_pages:
+    # An ordinary chat rule reports every change. A pager, or a chat rule for emergencies, reports only pages.
+    if not is_pager and rule.scope != IncidentScope.EMERGENCIES:
         return texts.describe_changes(changes, context)
     findings = [texts.describe_resolution(page, former_emergencies[page.pk], rule) for page in resolved_pages]
     for page, emergencies in triggered_pages.items():
@@ -286,6 +280,16 @@ def _forget_old_terminal_letters(facts: IncidentFacts, context: Context) -> None
     cutoff = min(context.now - rules.CLUSTER_WINDOW, rules.get_only_failed_after(facts.lane, context.now))
     old = context.rule.incident_messages.filter(~blocks_stream, incident=facts.incident, first_failed_at__lt=cutoff)
     IncidentMessage.objects.filter(pk__in=old.values("pk")[:BATCH_SIZE]).delete()
+
+
+def _select_sharing_rules(rule: AlertRule, *, is_pager: bool) -> QuerySet[AlertRule]:
+    """Return `rule`, and the rules with which it shares its pages because they report pages to the same channel."""
+    on_channel = AlertRule.objects.filter(kind=AlertKind.INCIDENT, channel=rule.channel)
+    if is_pager:
+        return on_channel
+    if rule.scope == IncidentScope.EMERGENCIES:
+        return on_channel.filter(scope=IncidentScope.EMERGENCIES)
+    return on_channel.filter(pk=rule.pk)
 
 
 def _assign_pages(

@@ -3,15 +3,8 @@
 from typing import NamedTuple
 from uuid import UUID
 
-from django.db.models import Q
-
-from deadletters.models import ItemState, RecoveryRun, RunKind
-from deadletters.models.run_reasons import ItemReason, StopReason
-
-HAS_FAILED = Q(stop_reason__in=[StopReason.CANARY_FAILED, StopReason.TOO_MANY_FAILURES])
-"""Matches a run that has stopped because a canary failed, or because too many of its letters failed."""
-IS_UNTRIED = Q(state=ItemState.SKIPPED, reason=ItemReason.RUN_STOPPED)
-"""Matches a `RecoveryItem` that was not sent because its run had stopped."""
+from deadletters.models import RecoveryRun, RunKind
+from deadletters.models.recovery import HAS_FAILED, IS_UNTRIED
 
 
 class UntriedLetters(NamedTuple):
