@@ -17,7 +17,7 @@ A periodic job calls `update_index` to mask the stale rows, so masking never del
 import re
 import time
 import unicodedata
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from hashlib import blake2b
@@ -154,7 +154,7 @@ def update_index(seconds: float = 60) -> int:
     later call.
     """
     deadline = time.monotonic() + seconds
-    steps = (
+    steps: Sequence[tuple[Any, Callable[[Any, float], int]]] = (
         (FailureGroup, _index_groups),
         (SubjectCount, _index_subjects),
         (Note, _index_notes),

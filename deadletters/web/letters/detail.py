@@ -201,10 +201,10 @@ def is_recoverable(letter: DeadLetter) -> bool:
     return ACTIONS["recover"].applies_to(letter) and not letter.unrecoverable_reason
 
 
-def needs_own_page(letter: DeadLetter) -> bool:
+def needs_own_page(letter: Any) -> bool:
     """Return True if a letter is held, or `letters/_header.html` has a warning to read before its recovery.
 
-    The letter must be loaded with its payload.
+    The letter must come from `queries.get_letter`, which adds attributes to it.
     """
     if letter.recovery_status == RecoveryStatus.HELD or letter.get_warnings():
         return True
