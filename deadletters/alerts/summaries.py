@@ -173,13 +173,17 @@ def _count_work(rule: AlertRule, now: datetime) -> Iterator[Row]:
 
 
 def _list_types(rows: Sequence[Row], now: datetime) -> Iterator[str]:
-    """Yield a line for each type, and one for those that do not fit. Blocked and paused types lead, then the oldest."""
+    """Yield a line for each type, and one for those that do not fit.
+
+    Blocked and paused types lead. Within each part, the type that has been stuck for the shortest time comes first, so
+    that old letters which everyone knows about cannot crowd out a new problem.
+    """
     by_type = defaultdict(list)
     for row in rows:
         by_type[row.source, row.name].append(row)
 
-    def get_rank(type_rows: Sequence[Row]) -> tuple[bool, datetime]:
-        return not any(row.state in _FIRST_STATES for row in type_rows), min(row.since for row in type_rows)
+    def get_rank(type_rows: Sequence[Row]) -> tuple[bool, timedelta]:
+        return not any(row.state in _FIRST_STATES for row in type_rows), now - min(row.since for row in type_rows)
 
     ranked = sorted(by_type.values(), key=get_rank)
     length = 0

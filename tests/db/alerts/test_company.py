@@ -47,7 +47,7 @@ def assert_summaries(timeline):
     summaries = {minute // DAY: notification.body for minute, notification in timeline.summaries}
     assert len(timeline.summaries) == len(summaries) == 5
     for day, body in summaries.items():
-        assert body.startswith(f"47 blocked, 1 dead-lettered in {SYNC}")
+        assert f"47 blocked, 1 dead-lettered in {SYNC}" in "".join(body.splitlines()[:2])
         assert (f"1 paused in {EXPORT}" in body) is (day >= 3)
         assert (f"1 delayed in {GEOCODE}" in body) is (day == 3)
 

@@ -63,9 +63,9 @@ def test_summary_lists_each_kind_of_stuck_work_with_blocked_and_paused_first(tim
     assert read_summary(timeline) == [
         f"1 blocked, 1 dead-lettered in {STOCK} (inbox), the oldest for 2 hours",
         f"1 paused in {ORDER} (inbox), the oldest for 2 hours",
-        "1 held in shop.Refund (inbox), the oldest for 3 days",
-        f"1 retrying in {CHARGE} (inbox), the oldest for 2 hours",
         f"1 delayed in {PARCEL} (inbox), the oldest for 2 hours",
+        f"1 retrying in {CHARGE} (inbox), the oldest for 2 hours",
+        "1 held in shop.Refund (inbox), the oldest for 3 days",
     ]
     assert timeline.summaries[0][1].link.split() == ["https://shop.example/groups/", "https://shop.example/queues/"]
 
