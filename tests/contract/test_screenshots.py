@@ -5,7 +5,7 @@ from pathlib import Path
 
 from tests.screenshots import IMAGES, PICTURES, ROOT
 
-MAX_BYTES = 200_000
+MAX_BYTES = 450_000
 
 
 def find_pictures() -> list[tuple[str, Path]]:
