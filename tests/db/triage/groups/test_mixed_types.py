@@ -95,7 +95,7 @@ def test_source_and_type_must_match_in_one_letter():
     assert list_notified_rules() == ["billing."]
 
 
-def test_list_finds_and_shows_every_type(client, operator):
+def test_list_finds_every_type_and_shows_the_latest(client, operator):
     fail(MAIL)
     fail(BILLING, source_table="wh_outbox")
     client.force_login(operator)
@@ -104,6 +104,6 @@ def test_list_finds_and_shows_every_type(client, operator):
         response = client.get(reverse("deadletters:group_list"), query)
         return [" ".join(element.text.split()) for element in select(response, ".group-types")]
 
-    assert get_types(type=MAIL) == get_types(type=BILLING) == get_types(q=BILLING) == [f"{BILLING}, {MAIL}"]
+    assert get_types(type=MAIL) == get_types(type=BILLING) == get_types(q=BILLING) == [f"{BILLING} +1"]
     assert get_types(source="outbox") == [BILLING]
     assert get_types(source="outbox", type=MAIL) == get_types(type="billing") == []

@@ -185,4 +185,4 @@ def test_timeline_includes_the_attempts_under_both_ids(received, lead):
 
     events = timeline.for_letter(get_letter(letter.pk)).events
 
-    assert len([event for event in events if event.kind == "terminal"]) == 2
+    assert [attempt.outcome for event in events for attempt in event.attempts] == ["terminal", "terminal"]
