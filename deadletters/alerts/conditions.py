@@ -236,10 +236,12 @@ def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     # timed out or failed with a different error, or if it has left a new letter untried. A letter is new if it arrived
     # after the group's previous such retry, which has already been reported.
     has_new_problem = Exists(items.filter(state__in=[ItemState.FAILED_DIFFERENTLY, ItemState.TIMED_OUT]))
-    runs = runs.alias(reported_at=_select_previous_report(rule))
-    reported_at = OuterRef(OuterRef("reported_at"))
-    # The second time follows from the first, but has an index.
-    new_letters = _get_letters(rule).filter(first_dead_lettered_at__gt=reported_at, dead_lettered_at__gt=reported_at)
+    runs = runs.alias(previous_start=_select_previous_start(rule))
+    previous_start = OuterRef(OuterRef("previous_start"))
+    # The condition on `dead_lettered_at` is redundant, but only that column has an index.
+    new_letters = _get_letters(rule).filter(
+        first_dead_lettered_at__gt=previous_start, dead_lettered_at__gt=previous_start
+    )
     has_new_untried = Exists(items.filter(IS_UNTRIED, dead_letter_id__in=new_letters.values("pk")))
     # If the deploy has fixed some letters, it may have fixed the untried ones too, however old they are.
     may_have_fixed = Exists(items.filter(IS_UNTRIED)) & Exists(items.filter(state=ItemState.RECOVERED))
@@ -253,7 +255,7 @@ def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
             continue
         detail = run.pause_message or run.stop_message
         if run.kind == RunKind.BUILD_RETRY and (untried := run.items.filter(IS_UNTRIED).count()):
-            detail = f"The retry after a deploy left {format_letters(untried)} untried.\n{detail}"
+            detail = f"The retry after a deploy left {format_letters(untried)} untried. It {detail}."
         yield Finding(
             key=f"{run.pk}:paused" if run.pause_reason else str(run.pk),
             summary="A run has paused" if run.pause_reason else "A run has stopped",
@@ -263,7 +265,7 @@ def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         )
 
 
-def _select_previous_report(rule: AlertRule) -> Coalesce:
+def _select_previous_start(rule: AlertRule) -> Coalesce:
     """Return, for a run, the start of its group's previous retry after a deploy that left letters untried."""
     earlier_retries = RecoveryRun.objects.filter(
         HAS_FAILED,

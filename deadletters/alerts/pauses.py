@@ -16,12 +16,12 @@ from queues.core.sources import SHORT_NAMES
 from queues.masking.text import mask_text
 from queues.models import Source, SourcePause
 
-REPORT_AFTER = timedelta(hours=1)
+LONG_PAUSE = timedelta(hours=1)
 
 
 def check_pauses(rule: AlertRule, now: datetime) -> list[Finding]:
-    """Return a finding for each such pause of a queue that the rule covers, and has not reported yet."""
-    cutoff = now - REPORT_AFTER
+    """Return a finding for each pause that has kept a message of the rule waiting for `LONG_PAUSE`, once."""
+    cutoff = now - LONG_PAUSE
     pauses = SourcePause.objects.filter(until=None, paused_at__lt=cutoff).order_by("pk")
     if rule.source:
         pauses = pauses.filter(source=rule.source)

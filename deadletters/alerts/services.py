@@ -97,7 +97,7 @@ def _check_rule(rule: AlertRule, send: Sender) -> int:
         findings = [] if is_pager else summaries.check_summary(rule, now)
     else:
         findings = _check_condition(rule, now, is_pager=is_pager)
-    # A pager gets every finding separately, because a summary has no key by which it could be resolved.
+    # A pager gets every finding separately, because a merged finding has no key by which it could be resolved.
     if not is_pager:
         findings = list(summarize(findings, path=add_source(reverse("deadletters:overview"), rule)))
     if not findings:

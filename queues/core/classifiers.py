@@ -121,6 +121,7 @@ _NETWORK_SUBCLASS = re.compile(
     r"|^NameResolutionError$"
 )
 """Matches the usual names of the subclasses of `_CLASSES`, for a class whose bases are unknown."""
+_MYSQL_CONNECTION_CODES = ("1040", "2002", "2003", "2005", "2006", "2013")
 _DJANGO_CONNECTION = {"django.db.utils.OperationalError", "django.db.utils.InterfaceError"}
 
 
@@ -147,8 +148,17 @@ def is_unavailable(exc: BaseException) -> bool:
     return classification is not None and classification.reason in OUTAGE_REASONS
 
 
-def is_network_error_name(class_name: str) -> bool:
-    """Return True if an exception class, known only by its name in a traceback, is a connection error or a timeout."""
+def is_network_error(class_name: str, code: str) -> bool:
+    """Return True if an exception that is known only from its traceback is a connection error or a network timeout.
+
+    Args:
+        class_name: The qualified name of its class.
+        code: The error code in its message, such as "Errno 113", or "".
+    """
+    if class_name in _DJANGO_CONNECTION:  # MySQL also raises these for mistakes in a query, but gives a code.
+        return code in ("", *_MYSQL_CONNECTION_CODES)
+    if class_name == "OSError":
+        return code in {f"Errno {number}" for number in _NETWORK_DOWN}
     package, _, rest = class_name.partition(".")
     if not rest:
         cls = getattr(builtins, class_name, None)
@@ -156,7 +166,7 @@ def is_network_error_name(class_name: str) -> bool:
     name = rest.rpartition(".")[2]
     reason = _BY_CLASS.get(f"{package}.{name}")
     is_listed = reason in (FailureReason.TRANSPORT_NOT_READY, FailureReason.TRANSPORT_EXCEPTION)
-    return is_listed or class_name in _DJANGO_CONNECTION or bool(_NETWORK_SUBCLASS.search(name))
+    return is_listed or bool(_NETWORK_SUBCLASS.search(name))
 
 
 def by_unsent_request(exc: BaseException) -> Classification | None:

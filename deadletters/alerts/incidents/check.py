@@ -277,7 +277,7 @@ def _forget_old_terminal_letters(facts: IncidentFacts, context: Context) -> None
     A letter that blocks a stream is kept. The letters themselves do not change, so the overview still lists them.
     """
     blocks_stream = Exists(StreamBlock.objects.filter(pk=OuterRef("dead_letter_id")))
-    cutoff = min(context.now - rules.CLUSTER_WINDOW, rules.get_only_failed_after(facts.lane, context.now))
+    cutoff = min(context.now - rules.CLUSTER_WINDOW, rules.get_failure_streak_start(facts.lane, context.now))
     old = context.rule.incident_messages.filter(~blocks_stream, incident=facts.incident, first_failed_at__lt=cutoff)
     IncidentMessage.objects.filter(pk__in=old.values("pk")[:BATCH_SIZE]).delete()
 

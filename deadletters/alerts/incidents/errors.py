@@ -24,7 +24,7 @@ from deadletters.lifecycle.rules import RUNS_ONCE
 from deadletters.models.alerts import AlertRule, IncidentCategory
 from deadletters.models.letters import LetterFacts
 from deadletters.triage.queues.queries.messages import get_handler
-from queues.core.classifiers import is_network_error_name
+from queues.core.classifiers import is_network_error
 from queues.core.exceptions import ExchangeRefused, NoRoute, NotReady, TransactionMisuse
 from queues.core.outcomes import OUTAGE_REASONS, Cause, FailureReason
 from queues.core.sources import PERSPECTIVES
@@ -80,7 +80,9 @@ class Categorizer:
         # A policy that recovers the failure automatically implies that it is expected to clear by itself.
         if failure.failure_reason in OUTAGE_REASONS or self.has_automatic_policy(failure):
             return IncidentCategory.OUTAGE
-        if failure.source_reason in _TASK_EXCEPTIONS and is_network_error_name(failure.error_class or ""):
+        if failure.source_reason in _TASK_EXCEPTIONS and is_network_error(
+            failure.error_class or "", failure.error_code or ""
+        ):
             return IncidentCategory.OUTAGE
         return IncidentCategory.OUTAGE if self.is_broken_endpoint(failure, lane) else IncidentCategory.ERROR
 

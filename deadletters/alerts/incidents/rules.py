@@ -22,7 +22,7 @@ that it expects long outages. A cohort is *open* if it is unfinished, and neithe
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
@@ -37,6 +37,8 @@ EMERGENCY_SIZE = 100
 """The number of `Terminal` letters, or of messages in a blocked stream, that makes an emergency."""
 CONSECUTIVE_TERMINAL_LETTERS = 10
 """The number of `Terminal` letters that makes an emergency if no success has followed the first of them."""
+SUCCESS_DELAY = timedelta(minutes=1)
+"""How long it can normally take until a worker has reported a success."""
 CONSECUTIVE_FAILURES = 5
 """For a handler with its own backoff, this many messages must fail in a row before the whole lane counts as down.
 
@@ -199,13 +201,14 @@ def _list_failures(
 ) -> list[tuple[datetime, UUID]]:
     """Return the start time and the incident's ID for each lasting failure of `category`, oldest first.
 
-    The failure times of earlier letters are close only because those letters were retried together.
+    The failure times of earlier letters are close only because those letters were retried together. A letter that has
+    exceeded `max_delays` is left out, because its handler only asked to wait.
     """
     failures = []
     for facts in candidates:
         if facts.incident.has_own_failures or with_earlier_letters:
             for cohort in facts.cohorts:
-                if cohort.category is category:
+                if cohort.category is category and cohort.delay_cap is None:
                     failures += [(time, facts.incident.pk) for time in _list_lasting_failures(cohort, facts.lane, now)]
     return sorted(failures)
 
@@ -214,24 +217,24 @@ def _find_terminal_emergencies(candidates: Sequence[IncidentFacts], context: Con
     """Return the IDs of one lane's incidents whose `Terminal` letters are an emergency.
 
     That takes a cluster of `EMERGENCY_SIZE` letters, or `CONSECUTIVE_TERMINAL_LETTERS` without a success since the
-    first. Workers report their successes late, so the first must also be `REPORT_AFTER` old.
+    first. Workers report their successes late, so each must be `SUCCESS_DELAY` old, and the first `REPORT_AFTER` old.
     """
     now, category = context.now, IncidentCategory.TERMINAL
     if context.rule.pages_for_every_message:
         return _find_clusters(candidates, category, 1, now)
     incident_ids = _find_clusters(candidates, category, EMERGENCY_SIZE, now)
-    since = get_only_failed_after(candidates[0].lane, now)
+    since = get_failure_streak_start(candidates[0].lane, now)
     failures = _list_failures(candidates, category, now, with_earlier_letters=False)
-    consecutive = [(time, incident_id) for time, incident_id in failures if time > since]
+    consecutive = [(time, incident_id) for time, incident_id in failures if since < time <= now - SUCCESS_DELAY]
     if len(consecutive) >= CONSECUTIVE_TERMINAL_LETTERS and consecutive[0][0] <= now - REPORT_AFTER:
         incident_ids.update(incident_id for _time, incident_id in consecutive)
     return incident_ids
 
 
-def get_only_failed_after(lane: LaneFacts, now: datetime) -> datetime:
-    """Return the time after which a lane is known to have had no success. It is at most `COUNTS_TRUSTED_FOR` ago."""
+def get_failure_streak_start(lane: LaneFacts, now: datetime) -> datetime:
+    """Return the time since which a lane is known to have had no success: from `COUNTS_TRUSTED_FOR` ago to `now`."""
     if not lane.reports_successes:
-        return datetime.max.replace(tzinfo=UTC)
+        return now
     earliest = now - COUNTS_TRUSTED_FOR
     return max(lane.last_success_at or earliest, earliest)
 
@@ -507,7 +510,7 @@ def choose_page(
 
 
 def _is_same_problem(facts: IncidentFacts, verdict: Verdict, paged: Incident, context: Context) -> bool:
-    """Return True if a new emergency is part of the outage `paged`, or is what another rule has reported as `paged`."""
+    """Return True if a new emergency continues `paged`, or is what another rule has reported as `paged`."""
     incident = facts.incident
     if (incident.source, incident.lane) != (paged.source, paged.lane):
         return False
@@ -516,4 +519,9 @@ def _is_same_problem(facts: IncidentFacts, verdict: Verdict, paged: Incident, co
         return is_reported_by_other_rule and not incident.has_own_failures
     # One outage often raises several errors, such as timeouts and then HTTP 503.
     is_same_outage = verdict.emergency == paged.emergency == Emergency.OUTAGE
+    # A stray success ends a wave of `Terminal` letters, but does not show that its cause has gone.
+    is_terminal = verdict.emergency == paged.emergency == Emergency.TERMINAL_LETTERS
+    is_same_wave = is_terminal and incident.fingerprint == paged.fingerprint and context.now < paged.started_at + DAY
+    if is_same_wave and not context.rule.pages_for_every_message:
+        return True
     return (is_same_outage or is_reported_by_other_rule) and continues(paged, incident.started_at, facts.lane, context)

@@ -304,7 +304,7 @@ def _explain_emergency(change: Change, rule: AlertRule) -> Iterator[str]:
     if _follows_deploy(facts):
         yield "The incident began shortly after a deploy."
     elif emergency is Emergency.ERRORS:
-        yield "No policy recovers this error, so its letters need a recovery after the fix."
+        yield "Its dead letters will need a recovery after the fix."
 
 
 def _follows_deploy(facts: IncidentFacts) -> bool:

@@ -230,3 +230,14 @@ def test_notification_about_a_message_that_reaches_max_delays_names_the_limit(ti
     (notification,) = list_chat(timeline)
     assert mentions(notification, PARCEL, "max_delays")
     assert timeline.list_opened_pages() == []
+
+
+def test_many_messages_that_reach_max_delays_do_not_page(timeline, traffic):
+    traffic.register(PARCEL, max_delays=1)
+    for _ in range(3):
+        traffic.send(PARCEL, Delay(60))
+
+    run(traffic, 12, step=4)
+
+    assert DeadLetter.objects.filter(message_type=PARCEL).count() == 3
+    assert timeline.list_opened_pages() == []

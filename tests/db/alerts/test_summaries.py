@@ -57,12 +57,13 @@ def test_summary_lists_each_kind_of_stuck_work_with_blocked_and_paused_first(tim
     timeline.work()
     traffic.send(STOCK, Terminal("No such product"), stream="stock")
     traffic.send(STOCK, stream="stock")
+    timeline.work()
     pause_orders(operator)
     traffic.send(ORDER)
 
     assert read_summary(timeline) == [
-        f"1 blocked, 1 dead-lettered in {STOCK} (inbox), the oldest for 2 hours",
         f"1 paused in {ORDER} (inbox), the oldest for 2 hours",
+        f"1 blocked, 1 dead-lettered in {STOCK} (inbox), the oldest for 2 hours",
         f"1 delayed in {PARCEL} (inbox), the oldest for 2 hours",
         f"1 retrying in {CHARGE} (inbox), the oldest for 2 hours",
         "1 held in shop.Refund (inbox), the oldest for 3 days",

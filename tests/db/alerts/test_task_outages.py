@@ -23,6 +23,7 @@ def report_success():
     [
         "ConnectionResetError: [Errno 104] Connection reset by peer",
         "TimeoutError: timed out",
+        "OSError: [Errno 113] No route to host",
         "requests.exceptions.ReadTimeout: Read timed out.",
         "redis.exceptions.ConnectionError: Connection closed by server.",
         "botocore.exceptions.EndpointConnectionError: Could not connect to the endpoint URL",
@@ -53,6 +54,7 @@ def test_outage_without_a_success_pages_after_an_hour(timeline):
         ("billiard.exceptions.SoftTimeLimitExceeded: SoftTimeLimitExceeded()", "soft_time_limit_exceeded"),
         ("TimeoutError: timed out", "time_limit_exceeded"),
         ("celery.exceptions.TimeoutError: The operation timed out.", "task_raised"),
+        ("django.db.utils.OperationalError: (1054, 'Unknown column')", "task_raised"),
         ("tarfile.ReadError: not a gzip file", "task_raised"),
     ],
 )

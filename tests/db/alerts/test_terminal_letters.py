@@ -45,7 +45,29 @@ def test_healthy_batch_with_ten_declined_cards_does_not_page(timeline, traffic):
 def test_letters_of_a_slow_type_count_beyond_an_hour_and_page_once(timeline, traffic):
     timeline.run(8 * HOUR, lambda: charge(traffic, *[DECLINED] * 4), step=HOUR)
 
-    assert timeline.get_pages() == [(2 * HOUR + 1, "trigger")]
+    assert timeline.get_pages() == [(3 * HOUR + 1, "trigger")]
+
+
+def test_stray_success_does_not_open_another_page(timeline, traffic):
+    for _ in range(3):
+        charge(traffic, *[DECLINED] * 10)
+        timeline.run(12, step=6)
+        charge(traffic, None)
+        timeline.run(HOUR, step=HOUR)
+
+    assert len(timeline.list_opened_pages()) == 1
+
+
+def test_batch_is_not_judged_before_its_successes_are_reported(timeline, traffic):
+    charge(traffic, DECLINED)
+    timeline.run(HOUR, step=HOUR)
+    charge(traffic, *[DECLINED] * 9)
+    timeline.work()
+
+    charge(traffic, None)
+    timeline.run(12, step=6)
+
+    assert timeline.get_pages() == []
 
 
 def test_everyday_letter_before_the_wave_does_not_keep_its_page_open(timeline, traffic):
