@@ -14,11 +14,11 @@ is a number of failures, and `generation` is a build.
 from django.contrib.postgres.fields import ArrayField
 from django.db import models
 from django.db.models import Q
-from django.db.models.functions import Now
+from django.db.models.functions import Left, Now
 from django.urls import reverse
 from django.utils.translation import gettext_lazy
 
-from deadletters.models.letters import Disposition, RecoveryStatus
+from deadletters.models.letters import OWNER_PREFIX, Disposition, RecoveryStatus
 from deadletters.models.search import PENDING
 from queues.models import Source
 
@@ -115,6 +115,9 @@ class FailureGroup(models.Model):
             # For the sort orders of the group list.
             models.Index(name="deadletters_groups_last_seen", fields=["-last_seen_at", "-group_id"]),
             models.Index(name="deadletters_groups_most_open", fields=["-open_letters", "-group_id"]),
+            models.Index(
+                Left("owner", OWNER_PREFIX), name="deadletters_groups_owner", condition=Q(owner__isnull=False)
+            ),
             # For applying a group's hold to its new letters.
             models.Index(
                 name="deadletters_groups_held",

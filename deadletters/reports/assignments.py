@@ -20,7 +20,9 @@ def list_groups(owner: str, *, limit: int, now: datetime) -> Sequence[group_rows
 
     A resolved group is left out once all its letters are finished.
     """
-    owned = FailureGroup.objects.filter(owner=owner).order_by("-last_seen_at")
+    owned = (
+        FailureGroup.objects.alias(prefix=Left("owner", OWNER_PREFIX)).filter(prefix=owner).order_by("-last_seen_at")
+    )
     states = dict(owned.values_list("pk", "state")[:MAX_OWNED_GROUPS])
     if not states:
         return []
