@@ -201,14 +201,11 @@ def is_recoverable(letter: DeadLetter) -> bool:
     return ACTIONS["recover"].applies_to(letter) and not letter.unrecoverable_reason
 
 
-def needs_own_page(letter: Any) -> bool:
-    """Return True if a letter is held, or `letters/_header.html` has a warning to read before its recovery.
-
-    The letter must come from `queries.get_letter`, which adds attributes to it.
-    """
+def needs_own_page(letter: DeadLetter) -> bool:
+    """Return True if a letter is held, or `letters/_header.html` has a warning to read before its recovery."""
     if letter.recovery_status == RecoveryStatus.HELD or letter.get_warnings():
         return True
-    if letter.is_expected or letter.unrecoverable_reason or letter.refusal or letter.logged_warning:
+    if letter.unrecoverable_reason or letter.refusal or queries.has_reported_warning(letter):
         return True
     if any(queries.get_notices(letter).values()) or queries.list_other_letters(letter):
         return True

@@ -168,7 +168,7 @@ def _get_recovery_context(
     form = None
     # The status must be about this letter. The history then also shows the letter's notes.
     if letter_id and chosen == str(letter_id) and next_step and next_step.letter.pk == letter_id:
-        letter = get_letter_or_404(letter_id)
+        letter = get_letter_or_404(letter_id, with_payload=False)
         if is_recoverable(letter) and not needs_own_page(letter):
             form = RecoverForm(letter)
     return {"only_letter_id": letter_id, "recover_form": form, "chosen_letter": chosen}

@@ -31,7 +31,7 @@ def recover(request: HttpRequest) -> HttpResponse:
     letters = select_subject_letters(get_subject_key(subject_type, subject_id))
     if letter_id is None or not letters.filter(pk=letter_id).exists():
         raise Http404
-    letter = get_permitted_letter(request, letter_id, ACTIONS["recover"])
+    letter = get_permitted_letter(request, letter_id, ACTIONS["recover"], with_payload=False)
     if ACTIONS["recover"].applies_to(letter) and needs_own_page(letter):
         messages.warning(request, _("Not sent. The letter is now held or has a warning."))
         url = letter.get_absolute_url()

@@ -3,6 +3,7 @@
 import pytest
 from django.utils import timezone
 
+from deadletters.client.messaging.messages import EXPECTED_KEY
 from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus
 from deadletters.triage.groups import rollup
 from deadletters.triage.letters import services
@@ -119,8 +120,12 @@ def test_own_note_counts_as_seen_unless_another_has_arrived(page, letter, has_ot
 
 @pytest.mark.parametrize(
     "change",
-    [{"recovery_status": RecoveryStatus.HELD}, {"warnings": [{"code": "has_copy", "text": "There is a copy."}]}],
-    ids=["hold", "warning"],
+    [
+        {"recovery_status": RecoveryStatus.HELD},
+        {"warnings": [{"code": "has_copy", "text": "There is a copy."}]},
+        {"failure_detail": {"detail": {EXPECTED_KEY: True}}},
+    ],
+    ids=["hold", "warning", "expected error"],
 )
 def test_letter_with_a_hold_or_warning_opens_its_own_page(page, letter, change):
     stale_page = page.get(URL)

@@ -13,7 +13,7 @@ from typing import Any, cast
 from uuid import UUID
 
 from django.contrib.postgres.fields import ArrayField
-from django.db.models import F, Func, OuterRef, Q, Subquery, TextField
+from django.db.models import F, Func, OuterRef, Q, QuerySet, Subquery, TextField
 from django.db.models.fields.json import KT
 from django.db.models.functions import Left
 
@@ -49,6 +49,7 @@ MAX_SUBJECTS = 200
 MAX_RUNS = 20
 MANUAL_LINKS = Func("pk", function="deadletters_get_manual_links", output_field=ArrayField(TextField()))
 """The names of the other tasks in a letter's Celery workflow that no policy recovers automatically."""
+_IS_EXPECTED = Q(failure_detail__contains={"detail": {EXPECTED_KEY: True}})
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -89,11 +90,8 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
         DeadLetter.DoesNotExist: There is no such letter.
     """
     letters = with_contents(DeadLetter.objects.annotate(stream_name=Left(KT("metadata__stream"), MAX_TEXT_LENGTH)))
-    letters = letters.annotate(is_expected=Q(failure_detail__contains={"detail": {EXPECTED_KEY: True}}))
-    letters = letters.annotate(manual_links=MANUAL_LINKS)
-    receipts = RecoveryToken.objects.filter(dead_letter=OuterRef("pk"), confirmed_at__isnull=False)
-    # "+ 0" makes PostgreSQL find the tokens by their letter, instead of scanning the primary key backwards.
-    latest_receipt = receipts.order_by((F("pk") + 0).desc())[:1]
+    letters = letters.annotate(is_expected=_IS_EXPECTED, manual_links=MANUAL_LINKS)
+    latest_receipt = _select_latest_receipt()
     letters = letters.annotate(logged_warning=Subquery(latest_receipt.values("logged_warning")))
     retries = latest_receipt.annotate(has_retried=Q(retry_error__isnull=False)).values("has_retried")
     letters = letters.annotate(has_retried=Subquery(retries))
@@ -107,6 +105,18 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     if letter.refusal:
         letter.refused_token.refusal_text = letter.masked_view.secrets.hide(letter.refusal)
     return cast(DeadLetter, letter)
+
+
+def _select_latest_receipt() -> QuerySet[RecoveryToken]:
+    receipts = RecoveryToken.objects.filter(dead_letter=OuterRef("pk"), confirmed_at__isnull=False)
+    # "+ 0" makes PostgreSQL find the tokens by their letter, instead of scanning the primary key backwards.
+    return receipts.order_by((F("pk") + 0).desc())[:1]
+
+
+def has_reported_warning(letter: DeadLetter) -> bool:
+    """Return True if `get_letter` would set `is_expected` or `logged_warning`. This does not read the payload."""
+    letters = DeadLetter.objects.alias(logged_warning=Subquery(_select_latest_receipt().values("logged_warning")))
+    return letters.filter(_IS_EXPECTED | Q(logged_warning__gt=""), pk=letter.pk).exists()
 
 
 def get_letter_without_payload(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
