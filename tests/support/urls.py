@@ -93,8 +93,9 @@ def version() -> int:
 
 
 def pause() -> SourcePause:
-    existing = SourcePause.objects.first()
-    return existing or SourcePause.objects.create(source="wh_inbox", kind="source", paused_by="lea", reason=SECRET)
+    """Return the pause of one type. That of a whole queue would show its reason in a banner on every page."""
+    fields = {"source": "wh_inbox", "kind": "type", "value": "shop.Paused", "paused_by": "lea", "reason": SECRET}
+    return SourcePause.objects.first() or SourcePause.objects.create(**fields)
 
 
 def message_id() -> Any:

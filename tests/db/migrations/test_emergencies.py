@@ -5,6 +5,7 @@ from datetime import timedelta
 import pytest
 
 from deadletters.alerts.findings import Finding, build_notification
+from deadletters.connectors.celery.task_counts import add_counts
 from deadletters.lifecycle.rules import Event
 from deadletters.lifecycle.transitions import apply_event
 from deadletters.models import AlertRule, DeadLetter
@@ -60,6 +61,7 @@ def test_open_pages_resolve_with_their_own_work_and_nothing_is_repeated(timeline
     shop.deploy("1.0", minutes=7)
     assert list_pager_events(timeline) == [(get_pager_key("stall-wh_inbox"), True)]
 
+    add_counts(INBOX, {"test.Charge": {"succeeded": 1}})
     timeline.run(1, lambda: send("test.Charge", {}))  # A later letter does not keep the old page open.
     apply_event([declined.earliest("dead_lettered_at").pk], Event.GIVE_UP)
     timeline.check()

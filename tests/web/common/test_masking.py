@@ -26,7 +26,8 @@ from deadletters import urls
 from deadletters.api import urls as api_urls
 from deadletters.base import permissions
 from deadletters.base.filters.selection import Letters
-from deadletters.models import AlertKind, AlertRule, DeadLetter, FailureGroup, RecoveryRun
+from deadletters.contents.subjects.queries import get_subject_key
+from deadletters.models import AlertKind, AlertRule, DeadLetter, DeadLetterSubject, FailureGroup, RecoveryRun
 from deadletters.recovery import services
 from deadletters.standalone import settings as standalone_settings
 from deadletters.web import overview
@@ -98,6 +99,11 @@ class Crawler:
 
 def iter_urls(namespace: str, pattern: URLPattern) -> Iterator[str]:
     """Yield the URLs of a route for all the rows that it can show."""
+    if pattern.name == "subject_recover":
+        for link in DeadLetterSubject.objects.filter(type="parcel"):
+            query = {"type": link.type, "id": link.id, "letter": link.dead_letter_id}
+            yield reverse("deadletters:subject_recover", query=query)
+        return
     queued = [model.objects.values_list("pk", flat=True) for model in (InboxMessage, OutboxMessage, PerspectiveEvent)]
     values = {
         "dead_letter_id": DeadLetter.objects.values_list("pk", flat=True),
@@ -191,6 +197,9 @@ def test_planted_secrets_appear_nowhere_without_reveal(handlers, settings, caplo
         run_command("check-alerts")
         drain(OUTBOX)
 
+    for number, letter in enumerate(DeadLetter.objects.distinct("source_table").order_by("source_table")):
+        key = get_subject_key("parcel", str(number))  # The planted subjects are masked, and so have no page.
+        DeadLetterSubject.objects.create(dead_letter=letter, position=99, type="parcel", id=number, subject_key=key)
     crawl_dashboard(crawler)
     crawl_api(crawler)
     crawl_admin(crawler)

@@ -134,5 +134,5 @@ def test_lists_of_groups_decide_no_letter(page):
     start_automatic_runs()
     execute("DROP FUNCTION deadletters_decide")
 
-    assert select(page.get(get_url("overview")), "#automatic [data-row]")
+    assert select(page.get(get_url("overview"), {"list": "automatic"}), "#automatic [data-row]")
     assert select(page.get(get_url("group_list")), ".group-wait")
