@@ -14,16 +14,21 @@ class DeadLettersConfig(AppConfig):
 
     def ready(self) -> None:
         """Connect the dashboard to `migrate`, `loaddata`, Celery's workers and the `queues` app."""
-        from deadletters import bootstrap, checks, fixtures, tasks  # noqa: F401 - registers checks and tasks
-        from deadletters.alerts.channels import AlertTransport
+        from deadletters import bootstrap, checks, fixtures, periodic_work, tasks  # noqa: F401 - registers checks and tasks
         from deadletters.client.connecting import connect_by_default
         from deadletters.connectors.transport import ConnectorTransport
+        from deadletters.contrib.alerts.channels import AlertTransport
         from deadletters.lifecycle import pauses, sql
+        from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
         from deadletters.recovery import disabling, pausing
         from queues.core.dead_letters import ALERT_PREFIX, CONNECTOR_PREFIX
+        from queues.maintenance import periodic
         from queues.setup import definitions, migrating
         from queues.transports.routes import RESERVED_PREFIXES
+        from queues.workers import schedule
 
+        periodic.register(self.label, periodic_work.list_jobs)
+        schedule.register(RECOVERY_SCHEDULE)  # Celery beat sends `tasks.recover_due`.
         definitions.register(self.label, sql.render_definitions)  # `migrate` installs these SQL functions.
         pre_migrate.connect(bootstrap.before_migrate, sender=self)
         post_migrate.connect(bootstrap.after_migrate, sender=self)

@@ -6,21 +6,19 @@ upgrade introduces a permission, `before_migrate` grants it once to the default 
 
 from typing import Any
 
-from django.apps import AppConfig
 from django.apps import apps as global_apps
 from django.apps.registry import Apps
 from django.db import DEFAULT_DB_ALIAS, router, transaction
 
-from deadletters.alerts.defaults import create_default_alert_rules
 from deadletters.base.permissions import GROUPS, VIEW
 from deadletters.contents.subjects.rules import record_settings
+from deadletters.contrib.alerts.defaults import create_default_alert_rules
 from deadletters.lifecycle.policies.defaults import DEFAULT_POLICIES
+from queues.routers import list_app_labels
 from queues.setup.migrating import has_table, is_migrated, reject_old_database
 
-APP_LABELS = ("deadletters", "queues")
 
-
-def before_migrate(app_config: AppConfig, using: str, **_: Any) -> None:
+def before_migrate(using: str, **_: Any) -> None:
     """Grant the permissions that an upgrade introduces to the existing default groups. Receives `pre_migrate`.
 
     A permission counts as new if it has no `Permission` row yet. This must be checked before migrating, because Django
@@ -40,7 +38,7 @@ def before_migrate(app_config: AppConfig, using: str, **_: Any) -> None:
         # The permission VIEW exists only if this is an upgrade. On a first installation, any groups that happen to have
         # the default names belong to the host project, so they get no permissions.
         if VIEW in old_permissions:
-            all_permissions = _create_permissions(app_config, using)
+            all_permissions = _create_permissions(using)
             new_permissions = {name: pk for name, pk in all_permissions.items() if name not in old_permissions}
             for group in groups:
                 group.permissions.add(
@@ -48,7 +46,7 @@ def before_migrate(app_config: AppConfig, using: str, **_: Any) -> None:
                 )
 
 
-def after_migrate(app_config: AppConfig, using: str, apps: Apps = global_apps, **arguments: Any) -> None:
+def after_migrate(using: str, apps: Apps = global_apps, **arguments: Any) -> None:
     """Create the default recovery policies, alert rules and auth groups. Receives `post_migrate`.
 
     The `flush` command sends that signal too. After a flush, the alert rules are left to a periodic job.
@@ -69,34 +67,34 @@ def after_migrate(app_config: AppConfig, using: str, apps: Apps = global_apps, *
     # the dashboard's tables too.
     is_auth_database = using == router.db_for_write(Group)
     if is_auth_database and (has_dashboard_tables or using != DEFAULT_DB_ALIAS) and has_table("auth.Group"):
-        create_auth_groups(app_config, using)
+        create_auth_groups(using)
 
 
-def create_auth_groups(app_config: AppConfig, using: str) -> None:
+def create_auth_groups(using: str) -> None:
     """Create each default auth group (see `GROUPS`) that does not exist, and grant it its permissions."""
     from django.contrib.auth.models import Group
 
     # Django's own `post_migrate` receiver may not have created the permissions yet.
-    permission_ids = _create_permissions(app_config, using)
+    permission_ids = _create_permissions(using)
     for group_name, permission_names in GROUPS.items():
         group, created = Group.objects.using(using).get_or_create(name=group_name)
         if created:
             group.permissions.add(*(permission_ids[name] for name in permission_names if name in permission_ids))
 
 
-def _create_permissions(app_config: AppConfig, using: str) -> dict[str, int]:
-    """Create the missing permissions of `deadletters` and `queues`. Return `{"app_label.codename": ID}` for all."""
+def _create_permissions(using: str) -> dict[str, int]:
+    """Create the missing permissions of our apps. Return `{"app_label.codename": ID}` for all."""
     from django.contrib.auth.management import create_permissions
 
-    for app in (app_config, global_apps.get_app_config("queues")):
-        create_permissions(app, using=using, verbosity=0)
+    for label in list_app_labels():
+        create_permissions(global_apps.get_app_config(label), using=using, verbosity=0)
     return _get_permissions(using)
 
 
 def _get_permissions(using: str) -> dict[str, int]:
     from django.contrib.auth.models import Permission
 
-    permissions = Permission.objects.using(using).filter(content_type__app_label__in=APP_LABELS)
+    permissions = Permission.objects.using(using).filter(content_type__app_label__in=list_app_labels())
     rows = permissions.values_list("content_type__app_label", "codename", "pk")
     return {f"{app_label}.{codename}": pk for app_label, codename, pk in rows}
 
@@ -109,8 +107,8 @@ def delete_auth_groups(**_: Any) -> None:
     from django.contrib.auth.models import Group, Permission
 
     if has_table("auth.Group"):
-        host_permissions = Permission.objects.exclude(content_type__app_label__in=APP_LABELS)
-        groups = Group.objects.filter(name__in=GROUPS, permissions__content_type__app_label__in=APP_LABELS)
+        host_permissions = Permission.objects.exclude(content_type__app_label__in=list_app_labels())
+        groups = Group.objects.filter(name__in=GROUPS, permissions__content_type__app_label__in=list_app_labels())
         groups.exclude(permissions__in=host_permissions).delete()
 
 

@@ -17,7 +17,6 @@ from django.template import TemplateDoesNotExist, engines
 from django.template.backends.django import DjangoTemplates
 from django.urls import NoReverseMatch, URLResolver, get_resolver, reverse
 
-from deadletters.alerts.channels import is_valid_url
 from deadletters.base.display import links
 from deadletters.conf import conf
 from deadletters.connectors.base import ConnectorError
@@ -26,6 +25,7 @@ from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.registry import get_connectors
 from deadletters.contents.payloads.decoders import check_decoders
 from deadletters.contents.subjects.rules import list_configured_rules
+from deadletters.contrib.alerts.channels import is_valid_url
 from deadletters.web.common.http import get_login_url
 from deadletters.web.common.routing import has_middleware, is_reachable, resolve_path
 
@@ -150,7 +150,7 @@ def _check_url_order() -> list[CheckMessage]:
     Only the URLs that take no arguments are tested.
     """
     shadowed_urls = []
-    for module_name in ("deadletters.urls", "deadletters.api.urls"):
+    for module_name in ("deadletters.urls", "deadletters.contrib.api.urls"):
         module = sys.modules.get(module_name)
         if module is None:  # The project does not include these URLs.
             continue
@@ -210,11 +210,11 @@ def _check_login_url() -> list[CheckMessage]:
 
 def _check_admin() -> list[CheckMessage]:
     """Warn if the project has admin sites, but the dashboard's models are not registered on any of them."""
-    # The page for alert rules stands for all the models, because `register_models` adds them together.
+    # The page for legal holds stands for all the models, because `register_models` adds them together.
     url_names = set(_iter_admin_url_names(get_resolver()))
-    if not url_names or "deadletters_alertrule_changelist" in url_names:
+    if not url_names or "deadletters_legalhold_changelist" in url_names:
         return []
-    message = "No admin site in the URLconf has Deadletters' pages, so alert rules and legal holds cannot be edited."
+    message = "No admin site in the URLconf has Deadletters' pages, so subject rules and legal holds cannot be edited."
     hint = (
         "In urls.py, above the line that uses your AdminSite's urls, add "
         "`from deadletters.admin import register_models; register_models(your_site)`."

@@ -135,7 +135,7 @@ def _make_way_for_group(*, instance: Group, raw: bool, using: str, **_: Any) -> 
                 "dump it with `--natural-primary --natural-foreign`."
             )
         group.delete()
-        transaction.on_commit(partial(create_auth_groups, apps.get_app_config("deadletters"), using), using)
+        transaction.on_commit(partial(create_auth_groups, using), using)
 
 
 def _refuse_limit_without_id(*, instance: models.SourceLimit, raw: bool, **_: Any) -> None:

@@ -1,13 +1,7 @@
 """The dashboard's periodic jobs.
 
 `list_jobs` says which jobs exist and how often they run, and the functions below it implement them.
-A job that returns True has more to do, and is due again at once. `queues.maintenance.periodic.PeriodicJob` describes
-the options of a job in full:
-
-- `seconds` is the interval, 60 by default. `entry` replaces the interval with the schedule of a Celery beat entry.
-- `is_needed` returns a query condition. While that condition holds, the job runs without waiting for its interval.
-- `only_if_needed` skips the job while `is_needed` does not hold.
-- `is_urgent` marks a job that alerts depend on. It runs even while slow jobs occupy the database connections.
+`queues.maintenance.periodic.PeriodicJob` describes the options of a job.
 
 Automatic recovery consists of two jobs. `recover_due_letters` adds the due letters to recovery runs, and `advance_runs`
 sends them. `deadletters.recovery` explains both.
@@ -16,14 +10,12 @@ All state is in the database, so each job is safe to repeat or interrupt.
 """
 
 import time
-from collections.abc import Collection
 from functools import partial
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db.models import Exists, OuterRef, Q
 from django.db.models.functions import Now
 
-from deadletters.alerts.services import check_rules, get_check_interval
 from deadletters.base.wakeups import APPLY_CHANGES, DISPATCHER
 from deadletters.connectors import Connector
 from deadletters.connectors.celery import reception, running, task_counts, workers
@@ -34,12 +26,10 @@ from deadletters.contents.subjects import scan
 from deadletters.lifecycle.policies import apply
 from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
 from deadletters.models import (
-    AlertKind,
     ConnectorState,
     DeadLetter,
     FailureGroup,
     GroupDelta,
-    IdempotencyKey,
     MessageSuccess,
     PolicyUpdateJob,
     RecoveryRun,
@@ -67,15 +57,23 @@ SPOOL_INTERVAL_SECONDS = 45
 
 A live worker imports its own files at once, so the periodic import only finds the files of stopped workers.
 """
-URGENT_ALERTS = tuple(kind for kind in AlertKind.values if kind != AlertKind.SUMMARY)
-"""The daily summary has a job of its own, so that its counting never delays a page."""
 
 PeriodicJob = partial(periodic.PeriodicJob, role=DISPATCHER.role)
 """Creates a job that only runs on the workers which consume the Celery queue for recovery."""
 
 
-class AlertRulesFailed(Exception):
-    """Some alert rules could not be checked. The remaining rules were checked as usual."""
+def recover_due_letters() -> bool:
+    """Add the letters that are due for automatic recovery to recovery runs. Return True if more letters are due.
+
+    Pending changes to policies and holds are applied first, because they affect which letters are due.
+    """
+    # A periodic job should return within DRAIN_SECONDS, so each of the two steps gets half of that time.
+    apply.process_updates(seconds=conf().drain_seconds / 2)
+    return scheduler.scan_due_letters(seconds=conf().drain_seconds / 2).has_more
+
+
+RECOVERY_JOB = PeriodicJob(name="recover due letters", function=recover_due_letters, entry=RECOVERY_SCHEDULE)
+"""The automatic recovery. Beat's task `tasks.recover_due` starts it, and so does any other poll that finds it due."""
 
 
 def list_jobs() -> list[periodic.PeriodicJob]:
@@ -98,14 +96,12 @@ def list_jobs() -> list[periodic.PeriodicJob]:
             seconds=300,
             is_needed=lambda: Q(Exists(PolicyUpdateJob.objects.all())),
         ),
-        PeriodicJob(name="recover due letters", function=recover_due_letters, entry=RECOVERY_SCHEDULE),
+        RECOVERY_JOB,
         PeriodicJob(name="check builds", function=builds.check, is_needed=_has_new_workers),
         PeriodicJob(name="dispatch runs", function=advance_runs, is_needed=_has_due_runs, only_if_needed=True),
         PeriodicJob(name="sweep recoveries", function=timeouts.sweep),
         *progress.JOBS,
         PeriodicJob(name="apply retention", function=apply_retention),
-        PeriodicJob(name="check alerts", function=check_alerts, seconds=get_check_interval(), is_urgent=True),
-        PeriodicJob(name="send summaries", function=partial(check_alerts, [AlertKind.SUMMARY]), seconds=300),
         PeriodicJob(name="index letters", function=update_index, is_needed=search.is_waiting, only_if_needed=True),
         PeriodicJob(name="clean up letters", function=cleanup, seconds=300),
     ]
@@ -208,16 +204,6 @@ def apply_changes() -> bool:
     return result.has_more or has_more_updates
 
 
-def recover_due_letters() -> bool:
-    """Add the letters that are due for automatic recovery to recovery runs. Return True if more letters are due.
-
-    Pending changes to policies and holds are applied first, because they affect which letters are due.
-    """
-    # A periodic job should return within DRAIN_SECONDS, so each of the two steps gets half of that time.
-    apply.process_updates(seconds=conf().drain_seconds / 2)
-    return scheduler.scan_due_letters(seconds=conf().drain_seconds / 2).has_more
-
-
 def advance_runs() -> bool:
     """Send the next letters of the active recovery runs, for a few seconds. Return True if work remains."""
     return dispatcher.dispatch_runs(seconds=conf().drain_seconds)
@@ -231,21 +217,9 @@ def apply_retention() -> int:
     return sum(count for _status, count in retention.delete_expired(seconds=conf().drain_seconds))
 
 
-def check_alerts(kinds: Collection[str] = URGENT_ALERTS) -> None:
-    """Check the alert rules of these kinds, and queue their notifications in the outbox.
-
-    Raises:
-        AlertRulesFailed: At least one rule could not be checked.
-    """
-    _notified, failed_count = check_rules(kinds=kinds)
-    if failed_count:
-        raise AlertRulesFailed(f"{failed_count} alert rule(s) could not be checked. See the worker's log.")
-
-
 def cleanup() -> None:
     """Delete expired bookkeeping rows, and change failure groups from "new" to "ongoing" once they are old enough."""
     rollup.cleanup()
-    IdempotencyKey.objects.expired().delete()
     MessageSuccess.objects.expired().delete()
     workers.delete_old_workers()
     task_counts.delete_old_counts()

@@ -25,7 +25,7 @@ from django.db.models import Exists, Q
 from queues import drainer
 from queues.conf import conf
 from queues.drainer.threads import get_threads
-from queues.maintenance import deduplication, main_process, merging, periodic, poller, polling, runner, stranded, ticks
+from queues.maintenance import deduplication, main_process, merging, poller, polling, runner, stranded, ticks
 from queues.maintenance.periodic import PeriodicJob
 from queues.models import CounterDelta
 from queues.perspectives import subscriptions
@@ -206,6 +206,3 @@ def list_jobs() -> list[PeriodicJob]:
             is_needed=lambda: Q(Exists(subscriptions.get_retired_events())),
         ),
     ]
-
-
-periodic.PROVIDERS.append(list_jobs)

@@ -99,13 +99,14 @@ def create_schema() -> None:
     from django.db import connection
     from django.db.migrations.executor import MigrationExecutor
 
+    from queues.routers import list_app_labels
     from queues.setup import definitions
 
     django.setup()
     connection.settings_dict["NAME"] = TEST_DATABASE
     executor = MigrationExecutor(connection)
     executor.migrate(executor.loader.graph.leaf_nodes())
-    definitions.install(connection, definitions.get_app_labels())
+    definitions.install(connection, list_app_labels())
 
 
 def start_servers() -> None:

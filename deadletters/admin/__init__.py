@@ -14,20 +14,21 @@ from django.apps import apps
 from django.contrib import admin
 
 import queues.admin  # noqa: F401 - registers the queue models, even without admin autodiscovery
-from deadletters.admin import alerts, delivery_log, groups, letters, policies, source_limits, subjects
+from deadletters.admin import delivery_log, groups, letters, policies, source_limits, subjects
+from queues.routers import list_app_labels
 
-__all__ = ["alerts", "delivery_log", "groups", "letters", "policies", "register_models", "source_limits", "subjects"]
+__all__ = ["delivery_log", "groups", "letters", "policies", "register_models", "source_limits", "subjects"]
 
 
 def register_models(site: admin.AdminSite, *, base: "type[admin.ModelAdmin[Any]] | None" = None) -> None:
-    """Add the admin pages of `deadletters` and `queues` to an admin site.
+    """Add the admin pages of our installed apps to an admin site.
 
     Args:
         site: A project's own site, or the default site.
         base: The `ModelAdmin` class of an admin theme. If given, it becomes a base class of each model admin, and
             models that the site already has are registered again. By default, those models are left as they are.
     """
-    models = [*apps.get_app_config("deadletters").get_models(), *apps.get_app_config("queues").get_models()]
+    models = [model for label in list_app_labels() for model in apps.get_app_config(label).get_models()]
     for model in models:
         if not admin.site.is_registered(model):  # The admin classes are taken from the default site.
             continue

@@ -32,7 +32,8 @@ from django.http import HttpRequest
 from deadletters.base.requests import get_client_address
 from deadletters.base.source_permissions import SourceDenied, explain_refusal, explain_selection_refusal
 from deadletters.common.text import make_storable
-from deadletters.models import AuditText, DeadLetter, OperatorAction, TokenName
+from deadletters.contrib.api.models import TokenName
+from deadletters.models import AuditText, DeadLetter, OperatorAction
 from deadletters.models.activity import NAME_PREFIX
 from queues.db import fetch_value
 from queues.masking.text import mask_and_truncate, mask_text

@@ -12,7 +12,7 @@ PURGE = "deadletters.purge"
 REPORT = "deadletters.report"
 AUDIT_ACCOUNTS = "deadletters.audit_accounts"
 ADD_SUBJECT_RULE = "deadletters.add_subjectrule"
-ADD_ALERT_RULE = "deadletters.add_alertrule"
+ADD_ALERT_RULE = "deadletters_alerts.add_alertrule"
 ADD_POLICY = "deadletters.add_recoverypolicy"
 CHANGE_POLICY = "deadletters.change_recoverypolicy"
 DELETE_POLICY = "deadletters.delete_recoverypolicy"
@@ -35,7 +35,7 @@ VIEW_QUEUES = (
 _CONFIGURE = tuple(
     f"{app}.{action}_{model}"
     for app, model in (
-        ("deadletters", "alertrule"),
+        ("deadletters_alerts", "alertrule"),
         ("deadletters", "recoverypolicy"),
         ("deadletters", "legalhold"),
         ("deadletters", "subjectrule"),

@@ -6,7 +6,7 @@ from typing import Any
 
 from deadletters.base.digests import get_digest
 from deadletters.connectors.base import Connector, Route
-from deadletters.connectors.frameworks.custom import CustomFormat
+from deadletters.contrib.frameworks.custom import CustomFormat
 
 Destinations = Mapping[str, str | Sequence[Mapping[str, Any]]]
 

@@ -1,4 +1,4 @@
-"""Erase a subject's data from the tables outside its letters, such as groups, notes, alerts and the audit log.
+"""Erase a subject's data from the tables outside its letters, such as groups, notes and the audit log.
 
 Deleting the letters is not enough, because other rows quote them or mention the subject's ID. Most `erase_` methods of
 `Copies` take one batch of a table's rows from `erasure.steps`, and return the number of rows that they changed.
@@ -8,18 +8,16 @@ erasure find and report those rows.
 """
 
 import json
-import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 from urllib.parse import parse_qsl
 from uuid import UUID
 
 from django.contrib.postgres.fields import ArrayField
-from django.db.models import Exists, F, Func, JSONField, OuterRef, Q, QuerySet, TextField, Value
+from django.db.models import Exists, F, Func, OuterRef, Q, QuerySet, TextField, Value
 from django.db.models.functions import Cast
 
 from deadletters.base import wakeups
-from deadletters.common.json_text import dump_json
 from deadletters.contents.subjects.holds import IS_PROTECTED
 from deadletters.contents.subjects.queries import get_subject_key
 from deadletters.erasure.mentions import Mentions, join_columns
@@ -31,7 +29,6 @@ from deadletters.models import (
     DeadLetterSubject,
     FailureGroup,
     GroupAlias,
-    IdempotencyKey,
     LegalHold,
     Note,
     OperatorAction,
@@ -41,27 +38,21 @@ from deadletters.models import (
     SavedView,
 )
 from deadletters.models.activity import ERASED
-from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.run_reasons import StopReason
 from deadletters.recovery import store
-from deadletters.reports.exports.letters import NOTE
 from deadletters.triage.groups import regrouping, rollup
 from queues.core.sources import BROKER, INBOX
 from queues.db import fetch_all
-from queues.models import DeliveryLogEntry, OutboxMessage
+from queues.models import DeliveryLogEntry
 
 GROUP_FIELDS = ("title", "pattern", "location", "message_type", "sample_line", "sample_message", "ticket", "runbook")
 """The text fields of a `FailureGroup` in which the ID is replaced."""
-ERASED_ALERT = {"title": "Check Deadletters", "body": "The text of this notification was erased.", "link": ""}
 ERASED_SCOPE = {"erased": True}
 """Replaces the scope (the selection of letters) of a recovery run that filtered by the subject.
 
 This value is not a valid scope, so it selects nothing. Removing only the subject from the filter would select other
 letters.
 """
-
-_STRUCTURAL_KEY = re.compile(r"(.*_)?(id|ids|at)|by|state|kind|outcome")
-"""Matches the keys whose values are kept in an erased API response, such as "id", "group_id" and "created_at"."""
 
 
 class Copies:
@@ -96,16 +87,18 @@ class Copies:
                 count += rows.model._base_manager.filter(pk=row.pk).update(**changes)
         return count
 
-    def erase_subject(self) -> None:
-        """Delete the subject's notes and its letter counts. Both are kept if the subject still has letters."""
+    def erase_subject(self) -> list[Note]:
+        """Delete the subject's notes and letter counts, unless it still has letters. Return the deleted notes."""
         # Wait for any update of the subject counts, because `deadletters_forget_subjects` does nothing during one.
         fetch_all("SELECT pg_advisory_xact_lock(hashtext('deadletters_roll_up_subjects'))", [])
         key = get_subject_key(self.mentions.type, self.mentions.id)
         fetch_all("SELECT deadletters_forget_subjects(%s)", [[key]])
-        if not DeadLetterSubject.objects.filter(subject_key=key).exists():
-            notes = Note.objects.filter(subject_key=key)
-            self.erase_responses_about([], list(notes))
-            notes.delete()
+        if DeadLetterSubject.objects.filter(subject_key=key).exists():
+            return []
+        notes = Note.objects.filter(subject_key=key)
+        deleted = list(notes)
+        notes.delete()
+        return deleted
 
     def erase_groups(self, groups: QuerySet[FailureGroup]) -> int:
         """Erase the ID from failure groups. A group whose sample letter was purged also gets a new sample.
@@ -277,25 +270,6 @@ class Copies:
             count += entries.update(failure_message=None, failure_detail=None)
         return count
 
-    def erase_queued_alerts(self, messages: QuerySet[OutboxMessage]) -> int:
-        alerts = messages.filter(message_type=ALERT_MESSAGE_TYPE)
-        return _erase_alerts(alerts.filter(pk__in=[alert.pk for alert in self.find(alerts, "event_data")]))
-
-    def erase_alerts_about(self, groups: Sequence[FailureGroup]) -> int:
-        """Erase the text of the queued notifications about these groups, which quote the groups' sample errors."""
-        alerts = OutboxMessage.objects.filter(message_type=ALERT_MESSAGE_TYPE)
-        return _erase_alerts(filter_by_group(alerts, "event_data", groups))
-
-    def erase_responses(self, responses: QuerySet[IdempotencyKey]) -> int:
-        """Erase the API responses that are stored for idempotency keys and mention the ID."""
-        return _erase_responses(list(self.find(responses, "content")))
-
-    def erase_responses_about(self, groups: Sequence[FailureGroup], notes: Sequence[Note]) -> int:
-        """Erase the stored API responses that quote one of these groups or notes."""
-        responses = IdempotencyKey.objects.all()
-        about_notes = responses.filter(content__in=[dump_json(NOTE.serialize(note)) for note in notes])
-        return _erase_responses([*filter_by_group(responses, "content", groups), *about_notes])
-
 
 def get_subject_types(subject_id: str) -> Func:
     """Return an SQL expression for the subject types under which a row's `failure_detail` lists `subject_id`.
@@ -329,8 +303,7 @@ def filter_by_group(rows: QuerySet[Any], field: str, groups: Sequence[FailureGro
     """
     # A title matters only if it was copied from the error message of the group's sample letter.
     titles = [group.title for group in groups if group.title and group.sample_message.startswith(group.title)]
-    # Search with and without the title's full stop, which only notifications from before 0.3.0 include.
-    titles += [title.removesuffix(".") for title in titles]
+    titles = [title.removesuffix(".") for title in titles]  # A notification leaves out the full stop.
     quotes = [
         *(str(group.pk) for group in groups),
         # A notification has the title between ": " and " in ". Escape that text for JSON, without the outer quotes.
@@ -348,35 +321,3 @@ def _is_group_held(field: str) -> Exists:
     """Return the condition that the group in `field`, or a group that was merged into it, is under a legal hold."""
     merged_ids = GroupAlias.objects.filter(group=OuterRef(OuterRef(field))).values("alias")
     return Exists(LegalHold.objects.filter(Q(group_id=OuterRef(field)) | Q(group_id__in=merged_ids), lifted_at=None))
-
-
-def _erase_alerts(alerts: QuerySet[OutboxMessage]) -> int:
-    """Replace the text of queued notifications with `ERASED_ALERT`, and return their number.
-
-    The notifications are still sent, because the problems that they report still exist. Only the title, body and link
-    change. Other fields, such as the key that identifies the alert to a pager, are kept.
-    """
-    # `event_data || ERASED_ALERT` merges the two jsonb objects.
-    event_data = Func("event_data", Value(ERASED_ALERT, JSONField()), template="%(expressions)s", arg_joiner=" || ")
-    return alerts.update(event_data=event_data, envelope_raw=None, envelope_bytes=len(json.dumps(ERASED_ALERT)))
-
-
-def _erase_responses(responses: Sequence[IdempotencyKey]) -> int:
-    """Replace the strings in stored API responses with "[erased]", and return the number of responses.
-
-    The rows are not deleted, because a repeated request with the same idempotency key would then be performed again.
-    Each response keeps its status, its structure, and its ids, times and states (see `_STRUCTURAL_KEY`).
-    """
-
-    def erase(value: Any, key: str = "") -> Any:
-        if isinstance(value, dict):
-            return {name: erase(item, name) for name, item in value.items()}
-        if isinstance(value, list):
-            return [erase(item, key) for item in value]
-        if value and isinstance(value, str) and not _STRUCTURAL_KEY.fullmatch(key):
-            return ERASED
-        return value
-
-    for response in responses:
-        response.content = json.dumps(erase(json.loads(response.content)))
-    return IdempotencyKey.objects.bulk_update(responses, ["content"])

@@ -1,7 +1,7 @@
 """The steps of an erasure, in the order in which they run.
 
 The first step deletes the subject's letters. The following steps remove its data from other tables, with the methods in
-`erasure.copies`. The last steps count the mentions of the ID that remain in the tables of `SEARCHED_APPS`.
+`erasure.copies`. The last steps count the mentions of the ID that remain in our apps' tables.
 
 Each step reads one table in batches, in primary key order, and is safe to repeat.
 """
@@ -16,12 +16,12 @@ from uuid import UUID
 from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, router
 from django.db.models import Exists, Model, OuterRef, QuerySet
-from django.db.models.functions import Left
+from django.dispatch import Signal
 
 from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
 from deadletters.contents.subjects.queries import get_subject_key
-from deadletters.erasure.copies import Copies, filter_by_group, list_messages
+from deadletters.erasure.copies import Copies, list_messages
 from deadletters.erasure.mentions import Mentions, join_columns, list_text_fields
 from deadletters.models import (
     AuditText,
@@ -31,7 +31,6 @@ from deadletters.models import (
     Erasure,
     FailureGroup,
     GroupAlias,
-    IdempotencyKey,
     LegalHold,
     Note,
     RecoveryItem,
@@ -40,10 +39,9 @@ from deadletters.models import (
     SubjectCount,
     SubjectDelta,
 )
-from deadletters.models.alerts import ALERT_MESSAGE_TYPE
-from deadletters.models.letters import TYPE_PREFIX
 from deadletters.triage.letters.services.purge import purge_letters
-from queues.models import DeliveryLogEntry, OutboxMessage
+from queues.models import DeliveryLogEntry
+from queues.routers import list_app_labels
 
 PURGE_BATCH_SIZE = 500
 SCAN_BATCH_SIZE = 2_000
@@ -55,11 +53,9 @@ LETTER_TABLES = (
     "deadletters_subjects", "deadletters_recovery_tokens",
 )  # fmt: skip
 """The tables whose rows belong to one letter, through a `dead_letter_id` column."""
-SEARCHED_APPS = ("deadletters", "queues", "admin", "django_celery_beat")
+OTHER_SEARCHED_APPS = ("admin", "django_celery_beat")
 FREE_TEXT = {
     "admin.LogEntry": ["object_repr"],
-    "deadletters.AlertRule": ["name"],
-    "deadletters.Incident": ["error_title", "lane"],
     "deadletters.RecoveryItem": ["reason_params"],
     "deadletters.RecoveryPolicy": ["name"],
     "deadletters.SourceWorker": ["warnings"],
@@ -69,6 +65,14 @@ FREE_TEXT = {
     "queues.SourcePause": ["reason"],
 }
 """The fields, by model, in which the ID is simply replaced with "[erased]". No filter or rule depends on them."""
+
+collect_steps = Signal()
+"""Asks the optional apps for their steps. A receiver gets the `Steps` as `steps`, and returns a list of `Step`."""
+originals_deleted = Signal()
+"""Sent in the erasure's transaction, so that the optional apps can erase their quotations of what it has deleted.
+
+A receiver gets `steps`, the `groups` whose sample letter was deleted, and the deleted `notes`.
+"""
 
 
 @dataclass(frozen=True)
@@ -139,9 +143,8 @@ class Steps:
         yield Step("saved_views", SavedView.objects.all(), copies.erase_saved_views)
         yield Step("lifted_holds", LegalHold.objects.all(), copies.erase_lifted_holds)
         yield Step("delivery_log", DeliveryLogEntry.objects.all(), copies.erase_delivery_log)
-        yield Step("queued_alerts", OutboxMessage.objects.all(), copies.erase_queued_alerts)
-        yield Step("failed_alerts", DeadLetter.objects.all(), self.purge_alerts)
-        yield Step("api_responses", IdempotencyKey.objects.all(), copies.erase_responses)
+        for _receiver, optional_steps in collect_steps.send(Steps, steps=self):
+            yield from optional_steps
         yield Step("audit_texts", AuditText.objects.all(), copies.erase_audit_texts)
         yield Step("connectors", ConnectorState.objects.all(), copies.erase_connector_states)
         for model in (model for model in models if model._meta.label in FREE_TEXT):
@@ -157,11 +160,6 @@ class Steps:
         """Delete the letters that `links` point to, and return the number of deleted letters."""
         letter_ids = list(links.values_list("dead_letter", flat=True))
         return len(self.purge(DeadLetter.objects.filter(pk__in=letter_ids)))
-
-    def purge_alerts(self, letters: QuerySet[DeadLetter]) -> int:
-        """Delete the dead-lettered alert notifications that mention the ID, and return their number."""
-        alerts = self.copies.find(letters.filter(message_type=ALERT_MESSAGE_TYPE), "envelope")
-        return len(self.purge(DeadLetter.objects.filter(pk__in=[alert.pk for alert in alerts])))
 
     def purge(self, letters: QuerySet[DeadLetter]) -> set[UUID]:
         """Delete letters and the data that was copied from them. Return the ids of the deleted letters.
@@ -199,15 +197,7 @@ class Steps:
         self.add_erased("runs", self.copies.erase_unused_patches(purged))
         self.add_erased("groups", len(groups))
         self.add_erased("delivery_log", self.copies.erase_attempts(purged_messages))
-        self.add_erased("queued_alerts", self.copies.erase_alerts_about(groups))
-        self.add_erased("api_responses", self.copies.erase_responses_about(groups, deleted_notes))
-
-        # An alert about a group quotes the group's sample letter. If the alert could not be sent, it is now a dead
-        # letter itself, and must be deleted too.
-        if groups:
-            letters = DeadLetter.objects.alias(prefix=Left("message_type", TYPE_PREFIX))  # The indexed expression.
-            failed_alerts = filter_by_group(letters.filter(prefix=ALERT_MESSAGE_TYPE), "envelope", groups)
-            self.add_erased("failed_alerts", len(self.purge(failed_alerts)))
+        originals_deleted.send(Steps, steps=self, groups=groups, notes=deleted_notes)
         return purged
 
     def erase_subject(self, _erasure: QuerySet[Erasure]) -> int:
@@ -215,7 +205,7 @@ class Steps:
 
         This step reads no table. Its `rows` contain only the erasure's own row, so that it runs exactly once.
         """
-        self.copies.erase_subject()
+        originals_deleted.send(Steps, steps=self, groups=[], notes=self.copies.erase_subject())
         return 0
 
     def erase_text(self, fields: Sequence[str], rows: QuerySet[Any]) -> int:
@@ -224,7 +214,7 @@ class Steps:
         Return 0, so that the step gets no count of its own. The changed rows are counted under "other_texts" instead.
         """
         if rows.model._meta.app_label == "admin":  # The history of a host project's own models is not ours to change.
-            rows = rows.filter(content_type__app_label__in=("deadletters", "queues"))
+            rows = rows.filter(content_type__app_label__in=list_app_labels())
         self.add_erased("other_texts", self.copies.erase_text(rows, *fields))
         return 0
 
@@ -261,11 +251,12 @@ class Steps:
 
 
 def list_searched_models() -> list[type[Model]]:
-    """Return the models of `SEARCHED_APPS` that have a field which could contain a subject's ID."""
+    """Return the models of our apps and of `OTHER_SEARCHED_APPS` with a field that could contain a subject's ID."""
+    app_labels = [*list_app_labels(), *OTHER_SEARCHED_APPS]
     return [
         model
         for model in apps.get_models()
-        if model._meta.app_label in SEARCHED_APPS
+        if model._meta.app_label in app_labels
         and not model._meta.proxy
         and router.db_for_write(model) == DEFAULT_DB_ALIAS
         and list_text_fields(model)

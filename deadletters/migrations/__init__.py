@@ -1,1 +1,0 @@
-"""Changes to the tables. Code that converts the data of an earlier version belongs here, and nowhere else."""

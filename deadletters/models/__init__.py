@@ -14,12 +14,10 @@ Terms:
 - A *delta* is a pending change to a counter. A periodic job, the *roll-up*, adds the deltas to their counters.
 - To *mask* a text is to hide the secrets in it. A value that is documented as "not masked" may contain secrets.
 
-`deadletters.recovery` defines the terms of recovery runs, and `deadletters.alerts.incidents` those of incidents.
+`deadletters.recovery` defines the terms of recovery runs.
 """
 
 from deadletters.models.activity import AuditText, LegalHold, Note, OperatorAction, SavedView
-from deadletters.models.alerts import Alert, AlertKind, AlertRule, Incident, IncidentMessage, IncidentScope
-from deadletters.models.api import IdempotencyKey, TokenName
 from deadletters.models.connectors import ConnectorState, MessageSuccess, TaskDelivery
 from deadletters.models.decisions import Decision, DecisionKind
 from deadletters.models.erasure import Erasure
@@ -67,9 +65,6 @@ from deadletters.models.subjects import DeadLetterSubject, SubjectCount, Subject
 
 __all__ = [
     "UNRESOLVED",
-    "Alert",
-    "AlertKind",
-    "AlertRule",
     "AuditText",
     "ConnectorState",
     "DeadLetter",
@@ -91,10 +86,6 @@ __all__ = [
     "GroupState",
     "HoldReason",
     "HourlyTotal",
-    "IdempotencyKey",
-    "Incident",
-    "IncidentMessage",
-    "IncidentScope",
     "IndexVersion",
     "ItemState",
     "LegalHold",
@@ -128,5 +119,4 @@ __all__ = [
     "SubjectSettings",
     "TaskCount",
     "TaskDelivery",
-    "TokenName",
 ]

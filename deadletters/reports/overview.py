@@ -13,8 +13,8 @@ from typing import Any
 
 from django.db.models import Count, Max, Q, QuerySet
 
-from deadletters.alerts.failures import ChannelFailure, list_failing_channels
 from deadletters.base.filters import CursorPage
+from deadletters.contrib.alerts.failures import ChannelFailure, list_failing_channels
 from deadletters.models import (
     DeadLetter,
     FailureGroup,

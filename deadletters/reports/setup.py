@@ -8,12 +8,13 @@ from datetime import datetime, timedelta
 
 from django.apps import apps
 
-from deadletters.alerts.channels import DELIVERED
 from deadletters.audit.log import has_recorded
 from deadletters.conf import conf
 from deadletters.connectors.celery.workers import has_workers
 from deadletters.connectors.registry import get_connectors, load_all_connectors
-from deadletters.models import AlertRule, ConnectorState, DeadLetter, FailureGroup, SourceWorker
+from deadletters.contrib.alerts.channels import DELIVERED
+from deadletters.contrib.alerts.models import AlertRule
+from deadletters.models import ConnectorState, DeadLetter, FailureGroup, SourceWorker
 from queues.conf import DEFAULT_CELERY_QUEUES
 from queues.conf import conf as queues_conf
 from queues.models import ServiceInstance

@@ -1,7 +1,7 @@
 """A small serializer library for the JSON objects of the API, the exports and the command line.
 
-A `Shape` lists the fields of an object. `Shape.serialize` builds the object, and `deadletters.api.schema` generates the
-API schema from the same fields. For example:
+A `Shape` lists the fields of an object. `Shape.serialize` builds the object, and the REST API generates its schema
+from the same fields. For example:
 
     NOTE = Shape("Note", at=Time("written_at"), text=Masked())
     NOTE.serialize(note)  # {"at": "2026-01-31T12:00:00+00:00", "text": "..."}

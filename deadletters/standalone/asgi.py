@@ -8,8 +8,8 @@ from deadletters.standalone.wsgi import application as wsgi_application  # isort
 
 from django.conf import settings
 
-from deadletters.api.workers import RECORD_OVERHEAD_BYTES
 from deadletters.conf import conf
+from deadletters.contrib.api.workers import RECORD_OVERHEAD_BYTES
 from deadletters.standalone.gateway import Message, Pool, Receive, Send, is_from_program
 from queues.conf import conf as queues_conf
 

@@ -92,7 +92,7 @@ def migrate() -> None:
     Raises:
         StartupError: A check failed, the database is unusable, or a lock was not granted in time.
     """
-    from deadletters.alerts.channels import is_valid_url
+    from deadletters.contrib.alerts.channels import is_valid_url
 
     # A system check would reject an invalid URL too, but its message does not name the environment variable.
     alert_url = env.text("DEADLETTERS_ALERT_URL")

@@ -56,6 +56,8 @@ INSTALLED_APPS = [
     *get_apps(),
     "queues",
     "deadletters",
+    "deadletters.contrib.alerts",
+    "deadletters.contrib.api",
     *(["deadletters.standalone.demo"] if DEMO else []),
     "allauth",
     "allauth.account",

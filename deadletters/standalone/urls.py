@@ -21,7 +21,7 @@ urlpatterns = [
     path("admin/", admin.site.urls),
     path("accounts/", include("deadletters.standalone.accounts.urls")),
     path("styleguide", styleguide, name="styleguide"),
-    path("api/v1/", include("deadletters.api.urls")),
+    path("api/v1/", include("deadletters.contrib.api.urls")),
     path("", include("deadletters.urls")),
 ]
 

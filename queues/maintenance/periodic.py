@@ -13,6 +13,7 @@ from django.db.models.functions import Now
 
 from queues.conf import conf
 from queues.models import DueWork
+from queues.routers import list_app_labels
 from queues.workers import schedule
 
 MAX_INTERRUPTIONS = 2
@@ -56,8 +57,12 @@ class PeriodicJob:
     is_urgent: bool = False
 
 
-PROVIDERS: list[Callable[[], Iterable[PeriodicJob]]] = []
-"""Functions that list the periodic jobs of an app. Apps extend this list while Django starts."""
+_job_lists: dict[str, Callable[[], Iterable[PeriodicJob]]] = {}
+
+
+def register(app_label: str, list_jobs: Callable[[], Iterable[PeriodicJob]]) -> None:
+    """Have workers run an app's periodic jobs, which `list_jobs` returns. Call this in `AppConfig.ready()`."""
+    _job_lists[app_label] = list_jobs
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -122,8 +127,8 @@ class PeriodicJobState:
 
 
 def get_periodic_jobs() -> list[PeriodicJob]:
-    """Return the periodic jobs of all apps."""
-    return [job for provider in PROVIDERS for job in provider()]
+    """Return the periodic jobs of all apps, in the order of `list_app_labels`."""
+    return [job for label in list_app_labels() if label in _job_lists for job in _job_lists[label]()]
 
 
 def create_rows() -> None:

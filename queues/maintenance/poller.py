@@ -40,15 +40,15 @@ def get_sources(celery_queues: Collection[str]) -> list[str]:
     return [source for source, wakeup in wakeups.DRAIN_WAKEUPS.items() if wakeup.queue in celery_queues]
 
 
-def poll_or_merge(task: Task) -> None:
-    """Poll, and wait for the periodic jobs that the poll starts.
+def poll_or_merge(task: Task, *, first: periodic.PeriodicJob | None = None) -> None:
+    """Poll, and wait for the periodic jobs that the poll starts. If the job `first` is due, it starts first.
 
     If this worker process has only just polled, request a later poll instead (see `merging`).
     """
     if not _is_outside_worker(task) and merging.should_merge_poll():
         merging.poll_later()
     else:
-        _poll_and_wait(task)
+        _poll_and_wait(task, first)
 
 
 def poll_if_due(task: Task) -> None:
@@ -94,20 +94,22 @@ def _is_poll_due() -> bool:
     return merging.since_poll.seconds >= conf().poll_interval_seconds
 
 
-def _poll_and_wait(task: Task) -> None:
+def _poll_and_wait(task: Task, first: periodic.PeriodicJob | None = None) -> None:
     celery_queues = get_celery_queues(task)
-    _poll(celery_queues)
+    _poll(celery_queues, first=first)
     _wait_for_periodic_jobs(celery_queues)
 
 
-def _poll(celery_queues: Collection[str], *, draining: Collection[str] = ()) -> None:
+def _poll(
+    celery_queues: Collection[str], *, draining: Collection[str] = (), first: periodic.PeriodicJob | None = None
+) -> None:
     """Wake the sources that have due messages, except those in `draining`, and start the due periodic jobs."""
     with log_failure():
         with connect_for_short_queries():
-            with log_failure():  # The periodic jobs must still run, so that an alert can report the stalled queues.
+            with log_failure():  # The periodic jobs must still run, because one of them may report the stalled queues.
                 polling.wake_due_sources(set(SOURCES).difference(draining))
             due_jobs = periodic.find_due(celery_queues, beside_handlers=bool(draining))
-        runner.start_runs(due_jobs)
+        runner.start_runs(sorted(due_jobs, key=lambda state: state.job is not first))
     merging.since_poll.restart()
 
 

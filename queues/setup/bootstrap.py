@@ -6,7 +6,7 @@ from queues import hooks
 from queues.conf import conf
 from queues.maintenance import periodic
 from queues.perspectives import subscriptions
-from queues.setup import definitions
+from queues.routers import list_app_labels
 from queues.setup.migrating import has_table, is_migrated, update_definitions
 from queues.store import partitions
 from queues.workers import schedule
@@ -23,7 +23,7 @@ def after_migrate(using: str, **_: Any) -> None:
         return
     partitions.create_upcoming(conf().delivery_log_months_ahead)  # The monthly partitions of the delivery log
     schedule.create_database_entries(
-        exclude_apps=[label for label in definitions.get_app_labels() if not is_migrated(label, using)]
+        exclude_apps=[label for label in list_app_labels() if not is_migrated(label, using)]
     )
     if has_table("queues.DueWork"):
         periodic.create_rows()

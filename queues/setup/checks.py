@@ -31,8 +31,7 @@ from queues.masking.text import mask_text
 from queues.models import Perspective, Stage
 from queues.perspectives.missing import SubscriptionKind, find_missing_in_build
 from queues.perspectives.subscriptions import find_reused_names
-from queues.routers import APP_LABELS
-from queues.setup.definitions import get_app_labels
+from queues.routers import list_app_labels
 from queues.setup.migrating import describe_drift, is_migrated, reject_old_database
 from queues.store import partitions
 from queues.transports.kombu import KombuTransport
@@ -190,11 +189,11 @@ def check_broker_limits(**_: Any) -> list[CheckMessage]:
 
 
 def _is_misrouted(model: type[Model]) -> bool:
-    """Return True if a database router keeps a model of `queues` or `deadletters` off the default database."""
+    """Return True if a database router keeps a model of our apps off the default database."""
     # django-tenants also runs checks inside a tenant's schema, where its router rightly refuses to migrate shared apps.
     public_schema = getattr(settings, "PUBLIC_SCHEMA_NAME", "public")
     is_in_tenant = getattr(connection, "schema_name", public_schema) != public_schema
-    if model._meta.app_label not in APP_LABELS:
+    if model._meta.app_label not in list_app_labels():
         return False
     uses_default = router.db_for_read(model) == router.db_for_write(model) == DEFAULT_DB_ALIAS
     if not uses_default:
@@ -228,7 +227,7 @@ def check_schema(*, databases: Sequence[str] | None = None, **_: Any) -> list[Ch
         return [checks.Error(str(exc), hint="See docs/how-to/upgrade.md.", id="queues.E007")]
     applied = MigrationRecorder(connection).applied_migrations()
     apps_with_migrations = {app_label for app_label, _name in applied}
-    if not apps_with_migrations.issuperset(get_app_labels()):
+    if not apps_with_migrations.issuperset(list_app_labels()):
         return []  # An app is about to be migrated for the first time, or is being removed.
     hint = "`migrate` fixes this. It needs the newest installed version, and the role that owns the tables."
     if drift := describe_drift():

@@ -28,6 +28,7 @@ from django.db.backends.utils import CursorWrapper
 from psycopg import errors
 
 from queues.db import as_dict, read_rows
+from queues.routers import list_app_labels
 
 # Matches `CREATE FUNCTION f(a text) RETURNS text LANGUAGE sql AS $$ SELECT a $$;`. The `header` is everything between
 # the name and ` AS $$`. A view or trigger has no `body`, so its `header` is the whole rest of the statement.
@@ -143,17 +144,12 @@ def register(app_label: str, render: Callable[[], str]) -> None:
     """Have `migrate` install an app's definitions.
 
     Args:
-        app_label: The app. Its definitions may use those of `queues`.
+        app_label: The app. Its definitions may use those of the core apps.
         render: Returns CREATE FUNCTION, CREATE VIEW and CREATE TRIGGER statements in dependency order. Each starts in
             the first column. Function bodies are quoted with `$$`, and functions cannot be overloaded.
     """
     _renderers[app_label] = render
     _load_all.cache_clear()
-
-
-def get_app_labels() -> list[str]:
-    """Return the apps that have definitions, starting with `queues`."""
-    return sorted(_renderers, key=lambda label: label != "queues")
 
 
 def find_drift(connection: BaseDatabaseWrapper, app_labels: Sequence[str]) -> list[str]:
@@ -197,7 +193,7 @@ def find_host_dependents(connection: BaseDatabaseWrapper, tables: Iterable[str])
     The objects can be views, foreign keys, functions, row security policies and triggers.
     """
     with _open_schema(connection) as (cursor, schema):
-        owned = [installed.name for installed in _list_owned(cursor, schema, get_app_labels())]
+        owned = [installed.name for installed in _list_owned(cursor, schema, list_app_labels())]
         cursor.execute(_DEPENDENTS_SQL, {"schema": schema, "names": [*tables, *owned]})
         return {description for (description,) in cursor.fetchall()}
 
@@ -318,7 +314,8 @@ def _load(schema: str, app_labels: Sequence[str]) -> list[Definition]:
 @cache
 def _load_all(schema: str) -> list[Definition]:
     """Render and parse the definitions of all registered apps, for installation in `schema`."""
-    definitions = [definition for label in get_app_labels() for definition in parse(label, _renderers[label]())]
+    labels = [label for label in list_app_labels() if label in _renderers]
+    definitions = [definition for label in labels for definition in parse(label, _renderers[label]())]
     tables = {model._meta.db_table for label in _renderers for model in apps.get_app_config(label).get_models()}
     names = tables | {definition.name for definition in definitions}
     return [_bind_to_schema(definition, schema, names) for definition in definitions]

@@ -1,4 +1,4 @@
-"""Extend Django's `migrate` command for the `queues` and `deadletters` apps.
+"""Extend Django's `migrate` command for our apps.
 
 `before_migrate` receives the migration plan before it runs, and changes the planned migrations in memory, so that they:
 
@@ -31,7 +31,7 @@ from django.db.migrations.state import ProjectState
 from django.dispatch import Signal
 from psycopg import errors
 
-from queues.routers import APP_LABELS
+from queues.routers import CORE_APPS, list_app_labels
 from queues.setup import definitions
 from queues.workers import schedule
 
@@ -59,7 +59,7 @@ def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], **_: Any)
     if connection.vendor != "postgresql":
         return
     applied = _list_applied(using)
-    labels = [label for label in definitions.get_app_labels() if router.allow_migrate(using, label)]
+    labels = [label for label in list_app_labels() if router.allow_migrate(using, label)]
     has_disabled_migrations = any(_is_disabled(label) for label in labels)
     is_first_install = not any(app_label in labels for app_label, _name in applied)
     # A project can disable migrations, as `pytest --no-migrations` does. Our tables still have to come from them.
@@ -155,7 +155,7 @@ def reject_old_database(using: str = DEFAULT_DB_ALIAS) -> None:
 
 def reject_newer_database() -> None:
     """Raise `CommandError` if the default database has migrations of our apps that this version lacks."""
-    labels = definitions.get_app_labels()
+    labels = list_app_labels()
     unknown = {
         (app_label, name)
         for app_label, name in _list_applied(DEFAULT_DB_ALIAS)
@@ -252,7 +252,7 @@ class GuardedOperations(SeparateDatabaseAndState):
         Django drops tables and columns with CASCADE, which would silently drop the views and foreign keys that the host
         project has built on them.
         """
-        tables = _list_tables(state, definitions.get_app_labels())
+        tables = _list_tables(state, list_app_labels())
         with _with_lock_timeout_and_advice(connection, self.action):
             dependents = definitions.find_host_dependents(connection, tables)
             yield
@@ -326,7 +326,7 @@ def update_definitions(using: str) -> None:
 def describe_drift() -> str | None:
     """Return how the default database differs from the one that `migrate` would create, or None if it does not."""
     connection = connections[DEFAULT_DB_ALIAS]
-    labels = definitions.get_app_labels()
+    labels = list_app_labels()
     applied = {(app_label, name) for app_label, name in _list_applied(DEFAULT_DB_ALIAS) if app_label in labels}
     known = {key for label in labels for key in _list_migrations(label)}
     if unknown := applied - known:
@@ -381,11 +381,12 @@ def _get_migrated_apps(using: str, applied: Collection[tuple[str, str]]) -> list
     a newer version has migrated it. The apps that depend on it are then left out too.
     """
     migrated = []
-    for label in definitions.get_app_labels():
+    for label in list_app_labels():
         applied_for_app = {(app_label, name) for app_label, name in applied if app_label == label}
-        if not router.allow_migrate(using, label) or _list_migrations(label) != applied_for_app:
+        if router.allow_migrate(using, label) and _list_migrations(label) == applied_for_app:
+            migrated.append(label)
+        elif label in CORE_APPS:
             break  # The later apps depend on this one.
-        migrated.append(label)
     return migrated
 
 
@@ -403,7 +404,7 @@ def _load_squashed_migrations() -> dict[tuple[str, str], set[tuple[str, str]]]:
     return {
         (app_label, name): set(_import_migration(app_label, name).Migration.replaces)
         for app in apps.get_app_configs()
-        if app.name.partition(".")[0] in APP_LABELS
+        if app.name.partition(".")[0] in CORE_APPS
         for app_label, name in _list_migrations(app.label)
         if name.startswith("0001_squashed")
     }

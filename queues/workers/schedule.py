@@ -57,8 +57,12 @@ class Entry:
         return self.seconds or conf().poll_interval_seconds
 
 
-ENTRIES: list[Entry] = []
-"""The entries besides the tick. Other apps extend this list while Django starts, as `deadletters.tasks` does."""
+_entries: dict[str, Entry] = {}
+
+
+def register(entry: Entry) -> None:
+    """Have Celery beat send an entry's task. Call this in `AppConfig.ready()`."""
+    _entries[entry.name] = entry
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -169,13 +173,13 @@ def get_tick() -> Entry:
 
     The tick goes to the `recovery` Celery queue if another entry uses that queue, and otherwise to the `inbox` queue.
     """
-    role = "recovery" if any(entry.role == "recovery" for entry in ENTRIES) else "inbox"
+    role = "recovery" if any(entry.role == "recovery" for entry in _entries.values()) else "inbox"
     return Entry(name="queues: tick", task=TICK_TASK, role=role)
 
 
 def get_entries() -> list[Entry]:
-    """Return all beat entries: the tick, which polls for due work, and those that other apps have added to ENTRIES."""
-    return [get_tick(), *ENTRIES]
+    """Return all beat entries: the tick, which polls for due work, and those that other apps have registered."""
+    return [get_tick(), *_entries.values()]
 
 
 def add_to_beat(sender: Service, **_: Any) -> None:

@@ -69,7 +69,7 @@ def insert_failing_messages(count: int) -> list[UUID]:
 
 @cache
 def seed_database(letters: int) -> None:
-    from deadletters.models import AlertRule
+    from deadletters.contrib.alerts.models import AlertRule
     from deadletters.triage.groups.refingerprint import has_ungrouped_letters, update_groups
     from tests.support.seeding import loading, seed_letters
 
@@ -94,8 +94,8 @@ def seed_database(letters: int) -> None:
 
 def time_check() -> float:
     """Return the seconds that the next check takes."""
-    from deadletters.alerts.services import check_rules
-    from deadletters.models import Incident
+    from deadletters.contrib.alerts.models import Incident
+    from deadletters.contrib.alerts.services import check_rules
 
     def check() -> None:
         _, failed = check_rules(lambda channel, notification: print(f"    {channel}: {notification.title}"))

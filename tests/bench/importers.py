@@ -38,13 +38,13 @@ SELECT dead_letter_id, 1, '', 'imported', 17, error_text, 1 FROM letters
 
 def import_rabbitmq(url: str, queue: str, count: int) -> None:
     from deadletters.connectors.importing.importer import run_import
-    from deadletters.connectors.rabbitmq.connector import RabbitMQConnector
+    from deadletters.contrib.rabbitmq.connector import RabbitMQConnector
 
     run_import(RabbitMQConnector("rabbitmq", url=url, queues=[queue]))
 
 
 def consume_rabbitmq(url: str, queue: str, count: int) -> None:
-    from deadletters.connectors.rabbitmq.connector import BATCH_SIZE
+    from deadletters.contrib.rabbitmq.connector import BATCH_SIZE
 
     with Connection(url) as broker:
         channel, batch = broker.channel(), []
@@ -63,7 +63,7 @@ def consume_rabbitmq(url: str, queue: str, count: int) -> None:
 
 def import_kafka(servers: str, topic: str, count: int) -> None:
     from deadletters.connectors.importing.importer import run_import
-    from deadletters.connectors.kafka import KafkaConnector
+    from deadletters.contrib.kafka import KafkaConnector
 
     consumer = {"group": "billing", "topic": "orders", "replay_topic": "orders-billing-replay"}
     run_import(KafkaConnector("kafka", servers=servers, topics={topic: [consumer]}))
@@ -72,7 +72,7 @@ def import_kafka(servers: str, topic: str, count: int) -> None:
 def consume_kafka(servers: str, topic: str, count: int) -> None:
     from confluent_kafka import Consumer, TopicPartition
 
-    from deadletters.connectors.kafka.connector import BATCH_SIZE
+    from deadletters.contrib.kafka.connector import BATCH_SIZE
     from deadletters.models import ConnectorState
 
     state = ConnectorState.objects.create(name="bare", cursor={})

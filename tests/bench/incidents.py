@@ -10,7 +10,8 @@ from django.core.management import call_command
 from django.db import transaction
 from django.db.models import Sum
 
-from deadletters.models import AlertKind, AlertRule, DeadLetter, RecoveryRun, RecoveryStatus
+from deadletters.contrib.alerts.models import AlertKind, AlertRule
+from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus
 from deadletters.reports.health import Health
 from queues import NewMessage, send, send_many
 from queues.conf import conf

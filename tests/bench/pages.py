@@ -22,8 +22,8 @@ from django.test import Client
 from django.urls import reverse
 from django.utils import timezone
 
-from deadletters.api.tokens import create_token
 from deadletters.base.filters.pagination import Cursor
+from deadletters.contrib.api.tokens import create_token
 from deadletters.models import (
     DeadLetter,
     DeadLetterSubject,

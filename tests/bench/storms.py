@@ -8,7 +8,8 @@ from statistics import mean
 
 import confluent_kafka
 
-from deadletters.models import AlertKind, AlertRule, ConnectorState, DeadLetter, GroupFingerprint, Incident
+from deadletters.contrib.alerts.models import AlertKind, AlertRule, Incident
+from deadletters.models import ConnectorState, DeadLetter, GroupFingerprint
 from deadletters.triage.letters import search
 from tests.bench.brokers import PARTITIONS, run_kafka
 from tests.bench.harness import Bench, Sample
@@ -120,7 +121,7 @@ def import_storm_cpu(bench: Bench) -> None:
 def describe_connector(source: str, servers: str) -> dict[str, object]:
     consumer = {"group": "billing", "topic": source, "replay_topic": f"{source}-replay"}
     options = {"servers": servers, "topics": {f"{source}-dlt": [consumer]}}
-    return {"BACKEND": "deadletters.connectors.kafka.KafkaConnector", "OPTIONS": options}
+    return {"BACKEND": "deadletters.contrib.kafka.KafkaConnector", "OPTIONS": options}
 
 
 def build_storm_headers(number: int) -> dict[str, bytes | str]:

@@ -32,7 +32,7 @@ class OrderListener {
     %s
 }
 """
-API_URLS = 'urlpatterns = [path("dead-letters/api/v1/", include("deadletters.api.urls")), *urlpatterns]'
+API_URLS = 'urlpatterns = [path("dead-letters/api/v1/", include("deadletters.contrib.api.urls")), *urlpatterns]'
 # Otherwise each receipt takes a new database connection, and waits 40 ms for a delayed ACK of the development server.
 QUICK_REQUESTS = """
 from django.core.servers.basehttp import WSGIRequestHandler

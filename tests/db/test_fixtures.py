@@ -8,10 +8,10 @@ from django.contrib.contenttypes.models import ContentType
 from django.core.management import CommandError, call_command
 from django.db.models import F, Sum
 
-from deadletters.alerts.defaults import create_default_alert_rules
 from deadletters.audit.log import Actor, record
+from deadletters.contrib.alerts.defaults import create_default_alert_rules
+from deadletters.contrib.alerts.models import AlertRule
 from deadletters.models import (
-    AlertRule,
     AuditText,
     DeadLetter,
     Note,

@@ -134,7 +134,7 @@ def add_unrouted_letters():
 
 
 def refresh_destinations():
-    config = {"BACKEND": "deadletters.connectors.sqs.SQSConnector", "OPTIONS": {"queues": ["errors"]}}
+    config = {"BACKEND": "deadletters.contrib.sqs.SQSConnector", "OPTIONS": {"queues": ["errors"]}}
     with override_settings(DEADLETTERS={"CONNECTORS": {"sqs": config}}):
         destinations.refresh(DeadLetter.objects.all(), TAKEN)
 

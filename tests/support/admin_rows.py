@@ -9,8 +9,8 @@ from django.db import connection
 from django.db.models import Model
 from django.urls import reverse
 
+from deadletters.contrib.alerts.models import AlertRule
 from deadletters.models import (
-    AlertRule,
     DeadLetter,
     DeadLetterPayload,
     FailureGroup,

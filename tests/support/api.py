@@ -11,7 +11,7 @@ from typing import Any
 
 from django.test import Client
 
-from deadletters.api.tokens import create_token
+from deadletters.contrib.api.tokens import create_token
 from deadletters.management.subcommands.base import SystemUser
 from tests.support.factories import create_user
 

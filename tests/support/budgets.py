@@ -19,12 +19,12 @@ AMPLE_SECONDS = 600
 """A budget that no test uses up, because the test would time out first."""
 
 _BUDGETS = (
-    "deadletters.alerts.incidents.check.CHECK_SECONDS",
+    "deadletters.contrib.alerts.incidents.check.CHECK_SECONDS",
     "deadletters.client.sending.reporter.SEND_SECONDS",
     "deadletters.client.sending.unsent.READ_SECONDS",
     "deadletters.connectors.celery.reception.WRITE_TIMEOUT_SECONDS",
     "deadletters.connectors.celery.running.LOST_TASKS_SECONDS",
-    "deadletters.connectors.rabbitmq.connector.CONSUMER_CHECK_SECONDS",
+    "deadletters.contrib.rabbitmq.connector.CONSUMER_CHECK_SECONDS",
     "deadletters.connectors.remote.admission.STALLED_SECONDS",
     "deadletters.connectors.remote.batches.LOCK_SECONDS",
     "deadletters.connectors.remote.batches.TIMEOUT_SECONDS",

@@ -12,9 +12,9 @@ from django.apps import apps
 from django.db import connection
 from django.db.models import DateTimeField
 
-from deadletters.alerts.channels import Notification
-from deadletters.alerts.findings import SUMMARY
-from deadletters.alerts.services import check_rules
+from deadletters.contrib.alerts.channels import Notification
+from deadletters.contrib.alerts.findings import SUMMARY
+from deadletters.contrib.alerts.services import check_rules
 from deadletters.recovery import builds
 from deadletters.triage.groups.refingerprint import update_groups
 from queues.core.sources import SOURCES

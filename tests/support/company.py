@@ -11,7 +11,7 @@ from itertools import count
 from typing import Any
 
 from deadletters.connectors.celery.task_counts import add_counts
-from deadletters.models import AlertRule, IncidentScope
+from deadletters.contrib.alerts.models import AlertRule, IncidentScope
 from deadletters.triage.queues import pauses
 from queues import Delay, Terminal
 from queues.core.sources import INBOX

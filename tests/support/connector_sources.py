@@ -82,7 +82,7 @@ class RabbitMQSource:
         self.channel.exchange_declare(self.queue, "fanout")
         self.channel.queue_bind(self.queue, self.queue)
         options = {"url": url, "queues": [self.dead_letter_queue]}
-        self.config = {"BACKEND": "deadletters.connectors.rabbitmq.RabbitMQConnector", "OPTIONS": options}
+        self.config = {"BACKEND": "deadletters.contrib.rabbitmq.RabbitMQConnector", "OPTIONS": options}
         self.invalid_options = [
             {"queues": ["missing"]},
             {"url": url.replace(":guest@", ":hunter2@")},
@@ -166,7 +166,7 @@ class SQSSource:
         self.dead_letter_url = response["QueueUrl"]
         self.url = self.create_source_queue(self.queue)
         options = {"queues": [self.dead_letter_queue], "visibility_timeout": 2, "client": client_options}
-        self.config = {"BACKEND": "deadletters.connectors.sqs.SQSConnector", "OPTIONS": options}
+        self.config = {"BACKEND": "deadletters.contrib.sqs.SQSConnector", "OPTIONS": options}
         self.invalid_options = [
             {"queues": ["missing"]},
             {"client": {**client_options, "endpoint_url": "http://127.0.0.1:1"}},

@@ -13,10 +13,11 @@ from django.db import connection
 from django.test import Client
 from django.utils import timezone
 
-from deadletters.alerts.conditions import find_silent_connectors
 from deadletters.base.filters.selection import Letters
 from deadletters.connectors.celery.workers import delete_old_workers
-from deadletters.models import AlertRule, FailureGroup, SourceWorker
+from deadletters.contrib.alerts.conditions import find_silent_connectors
+from deadletters.contrib.alerts.models import AlertRule
+from deadletters.models import FailureGroup, SourceWorker
 from deadletters.recovery import builds
 from deadletters.recovery.preview import build_preview
 from deadletters.recovery.services import prepare

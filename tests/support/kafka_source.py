@@ -53,7 +53,7 @@ def run_mock_cluster() -> Iterator[str]:
     """Start a mock Kafka cluster and yield its address. Its topics have four partitions, and cannot be deleted."""
     owner = Producer({"test.mock.num.brokers": 1, "log_level": 0})  # The cluster ends with this client.
     (broker,) = owner.list_topics(timeout=TIMEOUT).brokers.values()
-    with patch("deadletters.connectors.kafka.reader.AdminClient", MockAdminClient):
+    with patch("deadletters.contrib.kafka.reader.AdminClient", MockAdminClient):
         yield f"{broker.host}:{broker.port}"
 
 
@@ -95,7 +95,7 @@ class KafkaSource:
             self.create_topic(name)
         self.consumer = {"group": "billing", "topic": self.topic, "replay_topic": self.queue}
         options = {"servers": servers, "topics": {self.dead_letter_topic: [self.consumer]}}
-        self.config = {"BACKEND": "deadletters.connectors.kafka.KafkaConnector", "OPTIONS": options}
+        self.config = {"BACKEND": "deadletters.contrib.kafka.KafkaConnector", "OPTIONS": options}
         self.invalid_options: list[dict[str, Any]] = [{"client": {"sasl.pasword": "hunter2"}}]
         if broker:
             wrong_password = broker.secure_options | {"sasl.password": "hunter2"}

@@ -14,8 +14,8 @@ import pytest
 from aiosmtpd.controller import Controller
 from requests.adapters import HTTPAdapter
 
-from deadletters.alerts.channels import Notification
-from deadletters.alerts.services import check_rules
+from deadletters.contrib.alerts.channels import Notification
+from deadletters.contrib.alerts.services import check_rules
 from deadletters.triage.groups.refingerprint import update_groups
 from tests.support.draining import drain
 from tests.support.launcher import get_free_port

@@ -62,7 +62,7 @@ class Topology:
         self.channel.auto_decode = False
         self._queues: list[str] = []
         options = {"url": url, "queues": [self.dlq]}
-        self.config = {"BACKEND": "deadletters.connectors.rabbitmq.RabbitMQConnector", "OPTIONS": options}
+        self.config = {"BACKEND": "deadletters.contrib.rabbitmq.RabbitMQConnector", "OPTIONS": options}
 
     def name(self, suffix: str) -> str:
         return f"{self.prefix}.{suffix}"

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from uuid import UUID
 
-from deadletters.alerts.channels import Notification
+from deadletters.contrib.alerts.channels import Notification
 from deadletters.lifecycle.policies.apply import process_updates
 from deadletters.recovery import timeouts
 from queues import Message, Terminal, handles, send

@@ -9,10 +9,11 @@ from datetime import timedelta
 import pytest
 from django.db.models import DateTimeField, F
 
-from deadletters.alerts.conditions import find_silent_connectors
 from deadletters.connectors.celery.running import find_lost_tasks
 from deadletters.connectors.remote.tokens import issue_token
-from deadletters.models import AlertKind, AlertRule, Reception, RemoteSource, SourceWorker, TaskDelivery
+from deadletters.contrib.alerts.conditions import find_silent_connectors
+from deadletters.contrib.alerts.models import AlertKind, AlertRule
+from deadletters.models import Reception, RemoteSource, SourceWorker, TaskDelivery
 from deadletters.standalone.embedded.services import temporary_data_dir
 from queues.store.controls import database_now
 from tests.bench.fleet.deployment import Fleet, run_process

@@ -75,10 +75,10 @@ from psycopg.sql import Literal
 
 from deadletters.common.calls import MAX_HIDDEN_LENGTH
 from deadletters.common.failures.reasons import EXPIRY_REASONS, LOST_WORKER_REASONS
+from deadletters.contrib.alerts.models import ALERT_MESSAGE_TYPE, DEFAULT_OUTAGE_MINUTES
 from deadletters.lifecycle import rules
 from deadletters.models import DeadLetter, Decision, Disposition, HoldReason, RecoveryStatus
 from deadletters.models.activity import ERASED
-from deadletters.models.alerts import ALERT_MESSAGE_TYPE, DEFAULT_OUTAGE_MINUTES
 from deadletters.models.letters import QUEUE_POSITION_SQL, WAIT_KEY_SQL, LetterFacts
 from deadletters.models.sources import WORKER_TIMEOUT
 from deadletters.models.subjects import RULE_POSITION

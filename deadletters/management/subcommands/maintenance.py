@@ -6,10 +6,10 @@ They do their work in the command's own process, so they need no Celery worker.
 from concurrent.futures import wait
 from typing import Any
 
-from deadletters.alerts import channels, services
 from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.connectors.registry import get_connectors
+from deadletters.contrib.alerts import channels, services
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, add_subcommand
 from deadletters.management.subcommands.import_letters import import_and_report
 from deadletters.management.subcommands.options import add_comment_option

@@ -28,7 +28,7 @@ def register(subparsers: Any) -> None:
 
 
 def handle_create(context: Context) -> int:
-    from deadletters.api.tokens import create_token
+    from deadletters.contrib.api.tokens import create_token
 
     options = context.options
     owner = get_active_user(options.username)
@@ -39,7 +39,7 @@ def handle_create(context: Context) -> int:
 
 
 def handle_list(context: Context) -> int:
-    from deadletters.api.tokens import list_tokens
+    from deadletters.contrib.api.tokens import list_tokens
 
     for token in list_tokens(user=context.user):
         line = f"{token['id']}  {token['user']}  expires {token['expires_at'] or 'never'}  {token['name']}"
@@ -48,7 +48,7 @@ def handle_list(context: Context) -> int:
 
 
 def handle_revoke(context: Context) -> int:
-    from deadletters.api.tokens import revoke_token
+    from deadletters.contrib.api.tokens import revoke_token
 
     token = revoke_token(user=context.user, token_id=context.options.id, reason=context.options.comment)
     context.write_result(token, f"Revoked token {token['id']} of {token['user']}.")

@@ -9,9 +9,9 @@ from django.db.models import Q, QuerySet, Sum
 from django.utils import timezone
 
 from deadletters.base.source_permissions import combine_sources
+from deadletters.contrib.alerts.models import Alert
 from deadletters.models import (
     UNRESOLVED,
-    Alert,
     DeadLetter,
     Disposition,
     FailureGroup,

@@ -6,9 +6,10 @@ from django.conf import settings
 from django.contrib.auth.models import User
 from django.test import Client
 
-from deadletters.api.tokens import create_token
 from deadletters.connectors.remote.tokens import issue_token
-from deadletters.models import AlertKind, AlertRule, RemoteSource
+from deadletters.contrib.alerts.models import AlertKind, AlertRule
+from deadletters.contrib.api.tokens import create_token
+from deadletters.models import RemoteSource
 
 
 def provision(*sources: str) -> None:

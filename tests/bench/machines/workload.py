@@ -19,7 +19,8 @@ from deadletters.base.filters.selection import Matching
 from deadletters.client.sending.api import API
 from deadletters.client.sending.reporter import DashboardError
 from deadletters.connectors.remote.tokens import issue_token
-from deadletters.models import AlertKind, AlertRule, DeadLetter, ItemState, RecoveryRun, RemoteSource, RunState
+from deadletters.contrib.alerts.models import AlertKind, AlertRule
+from deadletters.models import DeadLetter, ItemState, RecoveryRun, RemoteSource, RunState
 from deadletters.recovery.plan import Plan
 from queues import NewMessage, publish, send, send_many
 from queues.core.sources import INBOX

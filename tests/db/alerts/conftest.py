@@ -2,7 +2,7 @@
 
 import pytest
 
-from deadletters.alerts.defaults import create_default_alert_rules
+from deadletters.contrib.alerts.defaults import create_default_alert_rules
 from tests.support.clock import Timeline
 from tests.support.notifications import PAGERDUTY
 from tests.support.projecting import delete_subscriptions

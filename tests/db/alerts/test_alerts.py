@@ -12,25 +12,21 @@ from django.db.models import F
 from django.urls import reverse
 from django.utils import timezone
 
-from deadletters import periodic_work
-from deadletters.alerts.services import REARM_AFTER, check_rules
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector
 from deadletters.connectors.remote.services import remove_source
+from deadletters.contrib.alerts import periodic_work
+from deadletters.contrib.alerts.models import ALERT_MESSAGE_TYPE, Alert, AlertKind, AlertRule, IncidentScope
+from deadletters.contrib.alerts.services import REARM_AFTER, check_rules
 from deadletters.models import (
-    Alert,
-    AlertKind,
-    AlertRule,
     ConnectorState,
     DeadLetter,
     FailureGroup,
-    IncidentScope,
     OperatorAction,
     RemoteSource,
     RunState,
     SourceWorker,
 )
-from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.triage.groups import rollup
 from deadletters.triage.groups.merging import merge_groups
 from deadletters.triage.groups.services import change_group
@@ -452,6 +448,6 @@ def test_admin_accepts_only_a_source_that_the_condition_can_match(admin_client, 
     RemoteSource.objects.create(name="billing")
     data = {"name": "Team", "kind": kind, "channel": "hook", "source": source, "minutes": 5}
 
-    admin_client.post(reverse("admin:deadletters_alertrule_add"), data)
+    admin_client.post(reverse("admin:deadletters_alerts_alertrule_add"), data)
 
     assert AlertRule.objects.filter(source=source).exists() == is_saved

@@ -4,8 +4,9 @@ from datetime import timedelta
 
 import pytest
 
-from deadletters.alerts.incidents import lanes
-from deadletters.models import AlertRule, TaskCount
+from deadletters.contrib.alerts.incidents import lanes
+from deadletters.contrib.alerts.models import AlertRule
+from deadletters.models import TaskCount
 from queues.core.sources import INBOX
 from queues.drainer import drain_inline
 from queues.store.controls import database_now

@@ -4,7 +4,7 @@ import pytest
 from django.apps import apps
 
 from deadletters import bootstrap, periodic_work
-from deadletters.models import AlertRule, IncidentScope
+from deadletters.contrib.alerts.models import AlertRule, IncidentScope
 from deadletters.standalone.environment import get_alert_channels, get_base_url
 from tests.support.admin_rows import admin_url
 from tests.support.factories import create_user

@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 from django.db.models.functions import Now
 
-from deadletters.alerts import channels
+from deadletters.contrib.alerts import channels
 from deadletters.models import DeadLetter
 from deadletters.triage.letters.services import recover
 from deadletters.triage.queues import pauses

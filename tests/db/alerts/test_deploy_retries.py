@@ -2,7 +2,8 @@
 
 import pytest
 
-from deadletters.models import AlertKind, AlertRule, FailureGroup
+from deadletters.contrib.alerts.models import AlertKind, AlertRule
+from deadletters.models import FailureGroup
 from deadletters.recovery import builds, pausing
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues.db import fetch_value

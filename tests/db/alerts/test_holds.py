@@ -6,10 +6,11 @@ import pytest
 from django.urls import reverse
 from django.utils import timezone
 
+from deadletters.contrib.alerts.models import AlertKind, AlertRule
 from deadletters.lifecycle.policies.decisions import decide
 from deadletters.lifecycle.rules import HOLD_DECISIONS, Event
 from deadletters.lifecycle.transitions import apply_event
-from deadletters.models import AlertKind, AlertRule, DeadLetter, Decision, Disposition, FailureGroup
+from deadletters.models import DeadLetter, Decision, Disposition, FailureGroup
 from deadletters.reports.backlog import get_backlog
 from deadletters.triage.groups import rollup
 from deadletters.triage.letters.queries.sentences import describe_waits

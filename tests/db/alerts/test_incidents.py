@@ -7,24 +7,27 @@ import pytest
 from django.db.models import DateTimeField, F
 from django.utils import timezone
 
-from deadletters.alerts import conditions
-from deadletters.alerts.defaults import create_default_alert_rules
-from deadletters.alerts.incidents import assignment, changes, reading
-from deadletters.alerts.incidents import check as incident_check
-from deadletters.lifecycle.rules import Event
-from deadletters.lifecycle.transitions import apply_event
-from deadletters.models import (
+from deadletters.contrib.alerts import conditions
+from deadletters.contrib.alerts.defaults import create_default_alert_rules
+from deadletters.contrib.alerts.incidents import assignment, changes, reading
+from deadletters.contrib.alerts.incidents import check as incident_check
+from deadletters.contrib.alerts.models import (
+    ALERT_MESSAGE_TYPE,
     Alert,
     AlertKind,
     AlertRule,
+    Incident,
+    IncidentMessage,
+    IncidentScope,
+)
+from deadletters.lifecycle.rules import Event
+from deadletters.lifecycle.transitions import apply_event
+from deadletters.models import (
     DeadLetter,
     Decision,
     Disposition,
     FailureGroup,
     FingerprintSource,
-    Incident,
-    IncidentMessage,
-    IncidentScope,
     RecoveryItem,
     RecoveryPolicy,
     RecoveryRun,
@@ -33,7 +36,6 @@ from deadletters.models import (
     RunState,
     TaskCount,
 )
-from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.triage.groups.merging import merge_groups, unmerge_group
 from deadletters.triage.groups.refingerprint import update_groups
 from deadletters.triage.letters.services import recover

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from markdown_it import MarkdownIt
 
-from deadletters.alerts import channels
-from deadletters.alerts.findings import Finding, build_notification
-from deadletters.models import AlertRule
+from deadletters.contrib.alerts import channels
+from deadletters.contrib.alerts.findings import Finding, build_notification
+from deadletters.contrib.alerts.models import AlertRule
 from tests.support.notifications import intercept_services, receive_mail
 
 pytestmark = pytest.mark.django_db  # The first delivery is audited.

@@ -5,9 +5,10 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
+from deadletters.contrib.alerts.models import AlertRule
 from deadletters.lifecycle.rules import Event
 from deadletters.lifecycle.transitions import apply_event
-from deadletters.models import AlertRule, DeadLetter, Decision, FailureGroup
+from deadletters.models import DeadLetter, Decision, FailureGroup
 from deadletters.reports.backlog import get_backlog
 from queues import send
 from queues.db import fetch_all

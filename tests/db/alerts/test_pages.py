@@ -4,12 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from deadletters.alerts.channels import AlertNotSent
-from deadletters.alerts.services import check_rules
 from deadletters.common.exceptions import MessageTooLarge
+from deadletters.contrib.alerts.channels import AlertNotSent
+from deadletters.contrib.alerts.models import IncidentMessage
+from deadletters.contrib.alerts.services import check_rules
 from deadletters.lifecycle.rules import Event
 from deadletters.lifecycle.transitions import apply_event
-from deadletters.models import DeadLetter, Decision, Disposition, IncidentMessage, TaskCount
+from deadletters.models import DeadLetter, Decision, Disposition, TaskCount
 from deadletters.reports.backlog import get_backlog
 from deadletters.triage.groups.refingerprint import update_groups
 from queues import Terminal, append_event, projects, publish

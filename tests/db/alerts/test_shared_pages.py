@@ -3,8 +3,9 @@
 import pytest
 from django.db.models.functions import Now
 
+from deadletters.contrib.alerts.models import AlertRule, IncidentScope
 from deadletters.lifecycle.rules import GIVEN_UP
-from deadletters.models import AlertRule, DeadLetter, IncidentScope
+from deadletters.models import DeadLetter
 from queues.maintenance import ticks
 from queues.models import DueWork
 from queues.workers import heartbeat

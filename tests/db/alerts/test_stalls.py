@@ -9,8 +9,9 @@ from uuid import uuid4
 import pytest
 from django.db.models import Sum
 
-from deadletters.alerts.incidents import lanes
-from deadletters.models import AlertRule, DeadLetter, Disposition, FailureGroup, Incident, IncidentScope, TaskCount
+from deadletters.contrib.alerts.incidents import lanes
+from deadletters.contrib.alerts.models import AlertRule, Incident, IncidentScope
+from deadletters.models import DeadLetter, Disposition, FailureGroup, TaskCount
 from deadletters.triage.groups.refingerprint import update_groups
 from deadletters.triage.groups.services import change_group
 from queues import Delay, Terminal, append_event, handles, projects, publish, send

@@ -5,9 +5,10 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from deadletters import periodic_work
-from deadletters.alerts.services import check_rules
-from deadletters.models import AlertKind, AlertRule, FailureGroup, RecoveryStatus
+from deadletters.contrib.alerts import periodic_work
+from deadletters.contrib.alerts.models import AlertKind, AlertRule
+from deadletters.contrib.alerts.services import check_rules
+from deadletters.models import FailureGroup, RecoveryStatus
 from deadletters.triage.groups import rollup
 from deadletters.triage.letters.services import change_letter
 from deadletters.triage.queues import pauses

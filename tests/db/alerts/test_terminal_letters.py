@@ -2,8 +2,9 @@
 
 import pytest
 
+from deadletters.contrib.alerts.models import AlertRule
 from deadletters.lifecycle.rules import GIVEN_UP
-from deadletters.models import AlertRule, DeadLetter
+from deadletters.models import DeadLetter
 from tests.support.factories import create_letter
 from tests.support.traffic import CHARGE, CardDeclined, InvalidAddress, Traffic
 from tests.support.week import HOUR

@@ -9,14 +9,15 @@ from django.db.models import F
 from django.urls import reverse
 from django.utils import timezone
 
-from deadletters.alerts.conditions import find_stopped_runs
 from deadletters.base.filters.selection import Letters
 from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.receipts import confirm_recovery
+from deadletters.contrib.alerts.conditions import find_stopped_runs
+from deadletters.contrib.alerts.models import AlertRule
 from deadletters.lifecycle.rules import HELD, RECOVERED, REDELIVERED
 from deadletters.lifecycle.transitions import cancel_recoveries
 from deadletters.management.subcommands import wait
-from deadletters.models import AlertRule, DeadLetter, OperatorAction, RecoveryItem, RecoveryPolicy, RecoveryRun
+from deadletters.models import DeadLetter, OperatorAction, RecoveryItem, RecoveryPolicy, RecoveryRun
 from deadletters.recovery import services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan

@@ -7,14 +7,15 @@ from django.db import connection
 from django.utils import timezone
 
 from deadletters import periodic_work
-from deadletters.alerts.incidents import check
 from deadletters.base.filters import LetterFilter
 from deadletters.common import stack_traces
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.connectors.importing import rows
 from deadletters.connectors.importing.storage import store_messages
-from deadletters.models import DeadLetter, FailureGroup, Incident
+from deadletters.contrib.alerts.incidents import check
+from deadletters.contrib.alerts.models import Incident
+from deadletters.models import DeadLetter, FailureGroup
 from deadletters.triage.groups import refingerprint, rollup
 from deadletters.triage.letters import descriptions, search
 from deadletters.triage.letters.queries import listing

@@ -13,17 +13,17 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters import periodic_work
-from deadletters.alerts.services import check_rules
 from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.selection import Letters, Matching
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.contents.payloads.patches import Patch
 from deadletters.contents.subjects.queries import get_subject_key
+from deadletters.contrib.alerts.models import AlertRule
+from deadletters.contrib.alerts.services import check_rules
 from deadletters.erasure import steps
 from deadletters.erasure.services import erase_subject, preview_erasure
 from deadletters.lifecycle.creation import ManualMove, move_manually
 from deadletters.models import (
-    AlertRule,
     ConnectorState,
     DeadLetter,
     Erasure,

@@ -7,8 +7,8 @@ from uuid import uuid4
 
 import pytest
 
+from deadletters.contrib.alerts.models import AlertRule
 from deadletters.models import (
-    AlertRule,
     Disposition,
     FailureGroup,
     GroupFingerprint,

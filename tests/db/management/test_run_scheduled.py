@@ -8,7 +8,8 @@ from django.utils import timezone
 
 from deadletters.base import permissions
 from deadletters.connectors import ConnectorError
-from deadletters.models import Alert, AlertKind, AlertRule, DeadLetter, FailureGroup, RecoveryStatus
+from deadletters.contrib.alerts.models import Alert, AlertKind, AlertRule
+from deadletters.models import DeadLetter, FailureGroup, RecoveryStatus
 from queues import handles
 from queues.core.sources import SOURCES
 from queues.maintenance import periodic

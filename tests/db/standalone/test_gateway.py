@@ -9,8 +9,8 @@ from urllib.parse import quote
 import pytest
 from django.db import connection
 
-from deadletters.api.tokens import create_token
 from deadletters.base.requests import SENDER, WAS_REFUSED
+from deadletters.contrib.api.tokens import create_token
 from deadletters.standalone import fair_queue, gateway
 from tests.support.protocol import RemoteWorker
 from tests.support.workers import eventually

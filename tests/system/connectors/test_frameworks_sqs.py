@@ -9,7 +9,7 @@ import pytest
 from deadletters.connectors import TOKEN_HEADER, Redelivery
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector
-from deadletters.connectors.sqs import envelopes
+from deadletters.contrib.sqs import envelopes
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.triage.letters.services import edit
 from queues import Terminal

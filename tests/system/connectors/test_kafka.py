@@ -10,10 +10,10 @@ import pytest
 from confluent_kafka import Consumer
 from django.core.exceptions import ImproperlyConfigured
 
-from deadletters.connectors.kafka import reader
 from deadletters.connectors.receipts import confirm_recovery
 from deadletters.connectors.registry import get_connector
 from deadletters.contents.payloads.letters import mask_letter, with_contents
+from deadletters.contrib.kafka import reader
 from deadletters.erasure.services import erase_subject
 from deadletters.models import ConnectorState, DeadLetter, HoldReason, OperatorAction, RecoveryStatus, RecoveryToken
 from deadletters.triage.letters import services
@@ -480,7 +480,7 @@ def test_dry_run_is_refused_if_reading_can_change_the_source(celery):
     ],
 )
 def test_unsafe_or_invalid_topics_are_refused(settings, topics):
-    config = {"BACKEND": "deadletters.connectors.kafka.KafkaConnector", "OPTIONS": {"servers": "a", "topics": topics}}
+    config = {"BACKEND": "deadletters.contrib.kafka.KafkaConnector", "OPTIONS": {"servers": "a", "topics": topics}}
     settings.DEADLETTERS = {**settings.DEADLETTERS, "CONNECTORS": {"source": config}}
 
     with pytest.raises(ImproperlyConfigured, match="topic"):

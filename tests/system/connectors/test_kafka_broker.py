@@ -17,8 +17,8 @@ from django.db.models.functions import Now
 
 from deadletters.connectors import ConnectorError
 from deadletters.connectors.importing.importer import run_import
-from deadletters.connectors.kafka import reader
 from deadletters.connectors.registry import get_connector
+from deadletters.contrib.kafka import reader
 from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus
 from queues import publish
 from queues.core.exceptions import NotReady, Unpublishable
@@ -235,7 +235,7 @@ def test_only_committed_records_are_imported(kafka):
 def test_killed_broker_costs_no_letter_no_recovery_and_no_outbox_message(
     kafka, kafka_broker, route, lea, monkeypatch, settings
 ):
-    monkeypatch.setattr("deadletters.connectors.kafka.connector.BATCH_SIZE", 1)
+    monkeypatch.setattr("deadletters.contrib.kafka.connector.BATCH_SIZE", 1)
     monkeypatch.setattr(reader, "SILENCE_SECONDS", 3)
     small_fetches = {"queued.min.messages": 1, "fetch.max.bytes": 1_000, "message.max.bytes": 1_000}
     get_connector("source").client = small_fetches

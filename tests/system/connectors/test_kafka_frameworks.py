@@ -52,7 +52,7 @@ class Application:
             broker.create_topic(name, partitions=2)
         consumer = {"group": self.group, "topic": self.topic, "replay_topic": self.replay_topic}
         self.config = {
-            "BACKEND": "deadletters.connectors.kafka.KafkaConnector",
+            "BACKEND": "deadletters.contrib.kafka.KafkaConnector",
             "OPTIONS": {"servers": broker.servers, "topics": {name: [consumer] for name in self.dead_letter_topics}},
         }
 

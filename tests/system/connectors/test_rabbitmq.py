@@ -17,9 +17,9 @@ from deadletters.base.filters.selection import Letters
 from deadletters.client.messaging.messages import ROUTING_HEADER, get_own_token
 from deadletters.connectors import TOKEN_HEADER, ConnectorError, destinations
 from deadletters.connectors.importing.importer import run_import, store_batch
-from deadletters.connectors.rabbitmq import connector as rabbitmq
-from deadletters.connectors.rabbitmq import wire
 from deadletters.connectors.registry import get_connector
+from deadletters.contrib.rabbitmq import connector as rabbitmq
+from deadletters.contrib.rabbitmq import wire
 from deadletters.models import ConnectorState, DeadLetter, RecoveryRun, RecoveryStatus
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan

@@ -10,7 +10,7 @@ from django.db.models.functions import Now
 
 from deadletters.connectors import TOKEN_HEADER
 from deadletters.connectors.registry import get_connector
-from deadletters.connectors.sqs.connector import NO_ROOM_WARNINGS
+from deadletters.contrib.sqs.connector import NO_ROOM_WARNINGS
 from deadletters.models import ConnectorState, RecoveryStatus
 from queues.models import OutboxMessage
 from tests.support.connectors import import_from_source, recover_all, recover_and_drain

@@ -44,7 +44,9 @@ def test_launcher_does_not_load_the_web_server_or_the_orm():
 
 def test_debug_log_does_not_quote_the_alert_url():
     secret = secrets.token_hex()
-    send = "from deadletters.alerts import channels as c; c.send('default', c.Notification(title='Hi', body='Hi'))"
+    send = (
+        "from deadletters.contrib.alerts import channels as c; c.send('default', c.Notification(title='Hi', body='Hi'))"
+    )
     url = f"json://127.0.0.1:1/{secret}?+X-Key={secret}"
 
     result = run_python(f"{START_WORKER}; {send}", DEADLETTERS_ALERT_URL=url, DEADLETTERS_LOG_LEVEL="debug")

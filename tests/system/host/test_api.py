@@ -25,7 +25,7 @@ def test_api_ignores_the_settings_of_the_host(host):
         SPECTACULAR_SETTINGS = {"TITLE": "Shop"}
         """,
     )
-    host.append("mysite/urls.py", 'urlpatterns.append(path("ops/api/", include("deadletters.api.urls")))')
+    host.append("mysite/urls.py", 'urlpatterns.append(path("ops/api/", include("deadletters.contrib.api.urls")))')
 
     result = host.evaluate(
         """

@@ -25,7 +25,7 @@ from queues.core.exceptions import InvalidSetting
 
 urlpatterns = []
 DASHBOARD = path("ops/", include("deadletters.urls"))
-API = path("api/", include("deadletters.api.urls"))
+API = path("api/", include("deadletters.contrib.api.urls"))
 LOGIN = path("accounts/login/", HttpResponse, name="login")
 CATCH_ALL = re_path(r".*", HttpResponse)
 LOCALE_MIDDLEWARE = "django.middleware.locale.LocaleMiddleware"
@@ -209,7 +209,7 @@ def test_hint_adds_the_alert_rules_to_the_admin_site(host, site):
         from django.contrib.auth.models import User
         client = sign_in()
         User.objects.update(is_staff=True)
-        result = client.get("/office/deadletters/alertrule/add/").status_code
+        result = client.get("/office/deadletters_alerts/alertrule/add/").status_code
     """)
     assert status == 200
 

@@ -145,7 +145,7 @@ def test_celery_task_of_the_baseline_is_recovered_by_a_worker(upgraded_host):
 
 @with_each_dump
 def test_remote_letter_of_the_baseline_is_claimed_and_confirmed(upgraded_host):
-    upgraded_host.append("mysite/urls.py", 'urlpatterns += [path("api/", include("deadletters.api.urls"))]')
+    upgraded_host.append("mysite/urls.py", 'urlpatterns += [path("api/", include("deadletters.contrib.api.urls"))]')
     read_status = recover_letter(upgraded_host, "billing")
 
     upgraded_host.evaluate("""
@@ -161,7 +161,7 @@ def test_remote_letter_of_the_baseline_is_claimed_and_confirmed(upgraded_host):
 
 def test_rabbitmq_letter_of_the_baseline_is_redelivered(upgraded_host, rabbitmq_url):
     options = {"url": rabbitmq_url, "queues": ["upgrade.dlq"]}
-    connector = {"BACKEND": "deadletters.connectors.rabbitmq.RabbitMQConnector", "OPTIONS": options}
+    connector = {"BACKEND": "deadletters.contrib.rabbitmq.RabbitMQConnector", "OPTIONS": options}
     upgraded_host.append("mysite/settings.py", f"DEADLETTERS['CONNECTORS']['rabbitmq'] = {connector!r}")
     with Connection(rabbitmq_url) as broker:
         queue = Queue("upgrade.work", channel=broker.default_channel)

@@ -4,8 +4,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from deadletters.api.responses import RETRY_AFTER_SECONDS
 from deadletters.client.sending.backoff import Backoff
+from deadletters.contrib.api.responses import RETRY_AFTER_SECONDS
 
 
 @pytest.fixture(autouse=True)

@@ -8,7 +8,7 @@ from deadletters.standalone.config_file import read_config_file
 
 CONFIG = """
 [connectors.orders]
-backend = "deadletters.connectors.rabbitmq.RabbitMQConnector"
+backend = "deadletters.contrib.rabbitmq.RabbitMQConnector"
 receipts = true
 options = { url = "amqp://shop:${TEST_PASSWORD}@broker//", queues = ["orders.dlq"] }
 

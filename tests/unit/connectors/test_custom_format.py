@@ -5,7 +5,7 @@ import sys
 import pytest
 
 from deadletters.connectors import OriginalMessage
-from deadletters.connectors.frameworks.custom import MAX_GROWTH_BYTES, CustomFormat
+from deadletters.contrib.frameworks.custom import MAX_GROWTH_BYTES, CustomFormat
 
 FRAMES = '  File "shop/billing.py", line 3, in charge\n    raise ValueError("no card")'
 TRACE = f"Traceback (most recent call last):\n{FRAMES}\nValueError: no card\n"

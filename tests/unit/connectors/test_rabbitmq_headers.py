@@ -5,9 +5,9 @@ from datetime import UTC, datetime
 import pytest
 
 from deadletters.common.redelivery import remove_failure_headers
-from deadletters.connectors.frameworks import get_message_type
-from deadletters.connectors.rabbitmq import headers as rabbitmq_headers
 from deadletters.contents.errors.fingerprints import compute_fingerprint
+from deadletters.contrib.frameworks import get_message_type
+from deadletters.contrib.rabbitmq import headers as rabbitmq_headers
 
 TIME = datetime(2030, 1, 2, 3, 4, 5, tzinfo=UTC)
 X_DEATH = [

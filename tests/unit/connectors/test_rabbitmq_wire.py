@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from deadletters.common import typed_json
-from deadletters.connectors.rabbitmq.wire import MAX_DEPTH, UNREADABLE_HEADER, decode_properties, encode_properties
+from deadletters.contrib.rabbitmq.wire import MAX_DEPTH, UNREADABLE_HEADER, decode_properties, encode_properties
 from tests.support.rabbitmq import FIELDS, encode_table
 
 

@@ -4,7 +4,8 @@ import pytest
 from django.urls import reverse
 
 from deadletters.base.labels import get_label
-from deadletters.models import AlertRule, DeadLetter, FailureGroup, LegalHold, RecoveryPolicy, SourceLimit, SubjectRule
+from deadletters.contrib.alerts.models import AlertRule
+from deadletters.models import DeadLetter, FailureGroup, LegalHold, RecoveryPolicy, SourceLimit, SubjectRule
 from queues.models import InboxMessage, PerspectiveEvent, SourcePause, StoredEvent
 from tests.support.admin_rows import ADMIN_MODELS, FINGERPRINT, SECRET, admin_url, create_admin_rows
 from tests.support.factories import create_user

@@ -11,7 +11,7 @@ from django.urls import reverse
 from django.utils import timezone
 from knox.models import AuthToken
 
-from deadletters.api.urls import urlpatterns
+from deadletters.contrib.api.urls import urlpatterns
 from deadletters.models import OperatorAction
 from tests.support import shell
 from tests.support.access_table import API_RULES, WORKER_API_RULES

@@ -9,8 +9,9 @@ import pytest
 from django.db import connection
 from django.utils import timezone
 
-from deadletters import periodic_work
-from deadletters.models import IdempotencyKey, ItemState, OperatorAction, RecoveryRun, RecoveryStatus, RunState
+from deadletters.contrib.api import periodic_work
+from deadletters.contrib.api.models import IdempotencyKey
+from deadletters.models import ItemState, OperatorAction, RecoveryRun, RecoveryStatus, RunState
 from tests.support.api import ROOT, APIClient, get_invalid_fields
 from tests.support.factories import create_letter, create_run
 from tests.support.runs import drain_inbox
@@ -203,7 +204,7 @@ def test_cleanup_deletes_only_expired_keys(api):
     IdempotencyKey.objects.update(created_at=timezone.now() - timedelta(hours=25))
     api.post("runs/", OPEN_LETTERS, idempotency_key="new")
 
-    periodic_work.cleanup()
+    periodic_work.delete_expired_keys()
 
     assert IdempotencyKey.objects.get().created_at > timezone.now() - timedelta(hours=1)
 

@@ -9,12 +9,13 @@ from django.db.models import F
 from django.test import Client
 from django.urls import reverse
 
-from deadletters.alerts.services import check_rules
 from deadletters.base.requests import WAS_REFUSED
 from deadletters.client.sending import api, backoff, reporter
 from deadletters.connectors.celery import heartbeats, reachability, reception, running
 from deadletters.connectors.remote import batches, claims
-from deadletters.models import Alert, AlertKind, AlertRule, DeadLetter, Reception, RecoveryStatus, SourceWorker
+from deadletters.contrib.alerts.models import Alert, AlertKind, AlertRule
+from deadletters.contrib.alerts.services import check_rules
+from deadletters.models import DeadLetter, Reception, RecoveryStatus, SourceWorker
 from deadletters.reports.metrics import DatabaseCollector
 from deadletters.triage.letters import services
 from queues.models import OutboxMessage, ServiceInstance
@@ -95,7 +96,7 @@ def time_out(*_args, **_kwargs):
 def refuse(fail=be_busy):
     worker = RemoteWorker()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("deadletters.api.workers.check_body", fail)
+        patch.setattr("deadletters.contrib.api.workers.check_body", fail)
         assert worker.post("heartbeats", {"worker_id": worker.id}).status_code in (429, 503)
 
 

@@ -11,11 +11,12 @@ from django.db import DatabaseError, connection, transaction
 
 import deadletters
 from deadletters.audit.log import Actor, record
+from deadletters.contrib.alerts.models import AlertRule
 from deadletters.erasure.copies import Copies
 from deadletters.erasure.mentions import Mentions
 from deadletters.erasure.services import erase_subject
 from deadletters.management.subcommands.base import SystemUser
-from deadletters.models import AlertRule, AuditText, LegalHold, OperatorAction, RecoveryPolicy
+from deadletters.models import AuditText, LegalHold, OperatorAction, RecoveryPolicy
 from queues.core.messages import stream_uuid
 from queues.db import fetch_all
 from tests.support.action_requests import REQUEST_BUILDERS, prepare_request

@@ -8,7 +8,6 @@ from django.db import transaction
 from django.urls import reverse
 from rest_framework.serializers import Serializer
 
-from deadletters.api.urls import endpoints
 from deadletters.base.filters import (
     AffectedFilter,
     AuditFilter,
@@ -19,6 +18,7 @@ from deadletters.base.filters import (
     SubjectFilter,
 )
 from deadletters.base.filters.runs import RunPageFilter
+from deadletters.contrib.api.urls import endpoints
 from deadletters.models import DeadLetter, FailureGroup
 from deadletters.web.groups.forms import ACTION_FORMS
 from deadletters.web.queues.forms import PauseForm

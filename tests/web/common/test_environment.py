@@ -4,8 +4,8 @@ import pytest
 from django.contrib.auth.models import User
 from django.urls import reverse
 
-from deadletters.alerts import channels
 from deadletters.conf import Conf
+from deadletters.contrib.alerts import channels
 from deadletters.models import DeadLetter, RecoveryPolicy
 from queues.core.exceptions import InvalidSetting
 from queues.models import InboxMessage

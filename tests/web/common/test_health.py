@@ -63,7 +63,7 @@ def test_every_page_reports_a_new_installation_until_its_first_run(signed_in):
     names = [name for name, rule in ACCESS_RULES.items() if rule.kind == "page" and "get" in rule.methods]
     urls = [*map(get_url, names), "/missing", "/admin/deadletters/", "/admin/deadletters/deadletter/"]
 
-    for url in [*urls, "/admin/deadletters/alertrule/add/"]:
+    for url in [*urls, "/admin/deadletters_alerts/alertrule/add/"]:
         assert select(client.get(url, follow=True), "#overdue [data-cause=no_worker]"), url
     assert select(client.get(get_url("health_notice"), headers=HTMX), "#health #overdue")
 

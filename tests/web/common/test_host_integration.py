@@ -79,7 +79,7 @@ def test_migrate_only_creates_missing_groups():
     Group.objects.get(name="Deadletters Viewers").permissions.clear()
     Group.objects.get(name="Deadletters Leads").delete()
 
-    create_auth_groups(apps.get_app_config("deadletters"), using="default")
+    create_auth_groups(using="default")
     assert not Group.objects.get(name="Deadletters Viewers").permissions.exists()
     assert Group.objects.get(name="Deadletters Leads").permissions.count() == len(GROUPS["Deadletters Leads"])
 

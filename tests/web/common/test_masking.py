@@ -23,11 +23,12 @@ from django.test import Client
 from django.urls import URLPattern, resolve, reverse
 
 from deadletters import urls
-from deadletters.api import urls as api_urls
 from deadletters.base import permissions
 from deadletters.base.filters.selection import Letters
 from deadletters.contents.subjects.queries import get_subject_key
-from deadletters.models import AlertKind, AlertRule, DeadLetter, DeadLetterSubject, FailureGroup, RecoveryRun
+from deadletters.contrib.alerts.models import AlertKind, AlertRule
+from deadletters.contrib.api import urls as api_urls
+from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, RecoveryRun
 from deadletters.recovery import services
 from deadletters.standalone import settings as standalone_settings
 from deadletters.web import overview

@@ -6,10 +6,11 @@ from urllib.parse import urlencode
 import pytest
 from django.core.management import call_command
 
-from deadletters.alerts.findings import NO_ACTION, Finding, build_notification
 from deadletters.audit.descriptions import mask_values
 from deadletters.audit.queries import MAX_JSON_LENGTH
-from deadletters.models import AlertRule, DeadLetter, FailureGroup, LegalHold, RecoveryPolicy, SavedView
+from deadletters.contrib.alerts.findings import NO_ACTION, Finding, build_notification
+from deadletters.contrib.alerts.models import AlertRule
+from deadletters.models import DeadLetter, FailureGroup, LegalHold, RecoveryPolicy, SavedView
 from tests.support.admin_rows import admin_url, create_admin_rows
 from tests.support.api import APIClient
 from tests.support.factories import create_letter, create_run, create_user

@@ -12,11 +12,11 @@ from django.apps import apps
 from django.contrib import admin
 from django.urls import reverse
 
-from deadletters.api.tokens import create_token
-from deadletters.api.urls import endpoints
 from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.selection import Matching
 from deadletters.contents.payloads.page_errors import hide_in_letter_error
+from deadletters.contrib.api.tokens import create_token
+from deadletters.contrib.api.urls import endpoints
 from deadletters.models import DeadLetter, FailureGroup, LetterSearchEntry, RecoveryRun
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs

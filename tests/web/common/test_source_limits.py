@@ -13,14 +13,14 @@ from django.db import connection, transaction
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from deadletters.alerts.conditions import find_spikes
 from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.selection import Letters, Matching
 from deadletters.base.permissions import EDIT_PAYLOAD, PURGE, RECOVER, TRIAGE, VIEW
 from deadletters.base.source_permissions import SourceDenied, get_allowed_sources
 from deadletters.contents.payloads.patches import Patch
+from deadletters.contrib.alerts.conditions import find_spikes
+from deadletters.contrib.alerts.models import AlertRule
 from deadletters.models import (
-    AlertRule,
     DeadLetter,
     Disposition,
     FailureGroup,

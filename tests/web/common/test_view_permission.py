@@ -7,8 +7,8 @@ from django.contrib.auth.models import Permission
 from django.db import transaction
 from django.urls import reverse
 
-from deadletters.api.urls import endpoints
 from deadletters.base.permissions import AUDIT_ACCOUNTS, PURGE, RECOVER, REPORT, TRIAGE
+from deadletters.contrib.api.urls import endpoints
 from deadletters.models import DeadLetter, SourceLimit
 from tests.support.access_table import ACCESS_RULES, WORKER_API_RULES
 from tests.support.action_requests import REQUEST_BUILDERS, prepare_request

@@ -8,9 +8,9 @@ from django.contrib.auth.models import Permission
 from django.db import transaction
 from django.test import Client
 
-from deadletters.api.tokens import create_token
 from deadletters.audit.descriptions import describe
 from deadletters.base import permissions
+from deadletters.contrib.api.tokens import create_token
 from deadletters.management.subcommands.base import SystemUser
 from deadletters.management.subcommands.triage import FLAGS
 from deadletters.models import DeadLetter, Disposition, FailureGroup, OperatorAction, RecoveryStatus

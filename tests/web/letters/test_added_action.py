@@ -3,8 +3,8 @@
 import pytest
 from django import forms
 
-from deadletters.api import shapes
 from deadletters.base import permissions
+from deadletters.contrib.api import shapes
 from deadletters.management.subcommands import triage
 from deadletters.models import DeadLetter
 from deadletters.triage.letters.actions import ACTIONS, TRIAGE_ACTIONS, Action

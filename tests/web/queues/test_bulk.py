@@ -7,7 +7,8 @@ from uuid import uuid4
 import pytest
 from django.contrib.messages import get_messages
 
-from deadletters.models import AlertKind, AlertRule, DeadLetter, OperatorAction, RecoveryStatus, SourceLimit
+from deadletters.contrib.alerts.models import AlertKind, AlertRule
+from deadletters.models import DeadLetter, OperatorAction, RecoveryStatus, SourceLimit
 from deadletters.triage.letters import services as letter_services
 from deadletters.triage.queues import bulk, services
 from queues import (

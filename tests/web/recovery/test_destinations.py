@@ -35,8 +35,8 @@ from tests.support.waiting import create_policy
 pytestmark = pytest.mark.django_db
 
 BROKERS = {
-    "rabbitmq": ("deadletters.connectors.rabbitmq.RabbitMQConnector", {"url": "amqp://127.0.0.1:1//"}),
-    "sqs": ("deadletters.connectors.sqs.SQSConnector", {}),
+    "rabbitmq": ("deadletters.contrib.rabbitmq.RabbitMQConnector", {"url": "amqp://127.0.0.1:1//"}),
+    "sqs": ("deadletters.contrib.sqs.SQSConnector", {}),
 }
 
 

@@ -3,8 +3,9 @@
 import pytest
 from django.utils import timezone
 
-from deadletters.alerts import channels
-from deadletters.models import AlertRule, ConnectorState, DeadLetter, FailureGroup, RecoveryStatus, RemoteSource
+from deadletters.contrib.alerts import channels
+from deadletters.contrib.alerts.models import AlertRule
+from deadletters.models import ConnectorState, DeadLetter, FailureGroup, RecoveryStatus, RemoteSource
 from deadletters.reports.setup import SETUP_PERIOD
 from deadletters.triage.groups import rollup
 from tests.support.connectors import configure_memory_connector, create_worker

@@ -15,22 +15,15 @@ from django.urls import include, path
 from django.utils import timezone
 
 from deadletters import periodic_work
-from deadletters.alerts.conditions import find_silent_connectors
 from deadletters.connectors.celery.connector import LocalDashboard
 from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector, load_all_connectors
 from deadletters.connectors.remote import services
 from deadletters.connectors.remote.tokens import authenticate
-from deadletters.models import (
-    AlertRule,
-    DeadLetter,
-    OperatorAction,
-    RemoteSource,
-    SourceLimit,
-    SourceToken,
-    SourceWorker,
-)
+from deadletters.contrib.alerts.conditions import find_silent_connectors
+from deadletters.contrib.alerts.models import AlertRule
+from deadletters.models import DeadLetter, OperatorAction, RemoteSource, SourceLimit, SourceToken, SourceWorker
 from deadletters.reports.fleets import MAX_LISTED
 from deadletters.triage.letters.services import recover
 from tests.support.connectors import build_message, configure_memory_connector, create_worker

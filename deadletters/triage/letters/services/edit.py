@@ -25,12 +25,12 @@ from deadletters.base.labels import get_label
 from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.common import typed_json
 from deadletters.common.json_text import dump_json
-from deadletters.connectors.frameworks import aws, dramatiq
 from deadletters.connectors.registry import get_connectors
 from deadletters.contents.payloads import celery_tasks, editable_json
 from deadletters.contents.payloads.editable_json import DiffLine, Secret
 from deadletters.contents.payloads.letters import mask_letter
 from deadletters.contents.subjects import scan
+from deadletters.contrib.frameworks import aws, dramatiq
 from deadletters.models import DeadLetter, DeadLetterPayload
 from deadletters.models.run_reasons import ItemReason
 from deadletters.triage.letters.actions import ACTIONS

@@ -11,8 +11,9 @@ import pytest
 from asgiref.sync import sync_to_async
 from django.db import connection
 
-from deadletters.alerts import channels
-from deadletters.models import AlertRule, DeadLetter
+from deadletters.contrib.alerts import channels
+from deadletters.contrib.alerts.models import AlertRule
+from deadletters.models import DeadLetter
 from queues import NewMessage, handles, publish, send, send_many
 from queues.core import tuning
 from queues.core.dead_letters import ALERT_PREFIX

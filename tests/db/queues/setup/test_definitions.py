@@ -6,6 +6,7 @@ from django.core.management import CommandError, call_command
 from django.db import connection
 from django.db.migrations.recorder import MigrationRecorder
 
+from queues.routers import list_app_labels
 from queues.setup import definitions, migrating
 from queues.sql import render_definitions
 from tests.support.locking import lock_table, open_connection
@@ -178,11 +179,11 @@ def test_function_bodies_are_replaced_beside_a_writer_but_triggers_time_out(sql,
                     EXECUTE replace(f, 'AS $function$', 'AS $function$ ');
                 END LOOP;
             END $$""")
-        assert len(definitions.find_drift(connection, definitions.get_app_labels())) > 100
+        assert len(definitions.find_drift(connection, list_app_labels())) > 100
 
         migrate()
 
-        assert definitions.find_drift(connection, definitions.get_app_labels()) == []
+        assert definitions.find_drift(connection, list_app_labels()) == []
         sql("COMMENT ON TRIGGER queues_after_insert_wh_inbox ON wh_inbox IS NULL")
         with pytest.raises(CommandError, match="pg_stat_activity"):
             migrate()

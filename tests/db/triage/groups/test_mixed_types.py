@@ -6,8 +6,9 @@ import pytest
 from django.urls import reverse
 from django.utils import timezone
 
-from deadletters.alerts.conditions import CONDITIONS
-from deadletters.models import AlertKind, AlertRule, FailureGroup, IncidentScope, RecoveryStatus, RunState
+from deadletters.contrib.alerts.conditions import CONDITIONS
+from deadletters.contrib.alerts.models import AlertKind, AlertRule, IncidentScope
+from deadletters.models import FailureGroup, RecoveryStatus, RunState
 from deadletters.triage.groups import refingerprint
 from tests.support.factories import create_letter, create_run
 from tests.support.failing_lines import format_error

@@ -7,10 +7,11 @@ from uuid import uuid4
 import pytest
 from django.utils import timezone
 
-from deadletters.alerts.services import check_rules
 from deadletters.contents.errors import codes, fingerprints
+from deadletters.contrib.alerts.models import AlertRule
+from deadletters.contrib.alerts.services import check_rules
 from deadletters.lifecycle.policies.decisions import decide
-from deadletters.models import AlertRule, DeadLetter, Disposition, FailureGroup, GroupFingerprint
+from deadletters.models import DeadLetter, Disposition, FailureGroup, GroupFingerprint
 from deadletters.triage.groups import refingerprint, rollup
 from deadletters.triage.groups.services import change_group
 from tests.support.failing_lines import format_error

@@ -8,8 +8,8 @@ from celery.exceptions import MaxRetriesExceededError, Reject, Retry
 from urllib3.exceptions import MaxRetryError
 
 from deadletters.common.failures.failure import attribution
-from deadletters.connectors.frameworks import aws, read_report
 from deadletters.contents.errors.error_lines import mask_error_line, mask_other_error_lines
+from deadletters.contrib.frameworks import aws, read_report
 from tests.support.error_texts import HANDLER_FRAME, format_error, format_exception, get_fingerprint, get_hash
 from tests.support.framework_samples import FUNCTION
 

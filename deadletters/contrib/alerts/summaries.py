@@ -1,0 +1,210 @@
+"""The *Daily summary* condition: a list of all work that has been unfinished for over an hour.
+
+No rule knows what is urgent for every team, so the summary judges nothing. It makes sure that work which has not paged
+is still mentioned once a day.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from datetime import datetime, timedelta
+
+from django.urls import reverse
+from django.utils.timesince import timesince
+
+from deadletters.common.text import excerpt
+from deadletters.contrib.alerts import findings
+from deadletters.contrib.alerts.conditions import add_source, matches_type
+from deadletters.contrib.alerts.findings import Finding
+from deadletters.contrib.alerts.models import ALERT_MESSAGE_TYPE, AlertRule
+from deadletters.lifecycle.rules import HELD, OPEN, RECOVERING
+from queues.core.dead_letters import ALERT_PREFIX
+from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SHORT_NAMES, STOPPED_UNTIL
+from queues.db import Row, fetch_all
+from queues.masking.text import mask_text
+
+INTERVAL = timedelta(days=1)
+UNFINISHED_FOR = timedelta(hours=1)
+TIMEOUT_SECONDS = 120
+"""The time limit of each query. A summary counts every unfinished letter, so it needs longer than other rules."""
+MAX_LIST_LENGTH = 1_100
+"""The number of characters for the list of types, which leaves room for the totals within `MAX_TEXT_LENGTH`."""
+MAX_NAME_LENGTH = 80
+KEY = "summary"
+"""The key of the `Alert` whose `last_seen_at` is the time of the rule's last summary."""
+
+_FIRST_STATES = ("blocked", "paused")
+_STATES = (*_FIRST_STATES, "stopped", "retrying", "delayed", "dead-lettered", "held")
+_MUTED = "muted"
+
+# Both queries return the number of messages, and the time since which the oldest has been unfinished, by `state` and by
+# two names. `name` is shown, and a rule's task can match either.
+_LETTERS_SQL = f"""
+SELECT l.source, l.name, l.other_name, sum(l.total)::bigint AS total, min(l.since) AS since,
+       CASE WHEN deadletters_is_muted(g.muted_until, g.muted_sources, ARRAY[l.source], %(now)s) THEN '{_MUTED}'
+            WHEN l.is_held THEN 'held' ELSE 'dead-lettered' END AS state
+  FROM (SELECT source_table::text AS source, coalesce(perspective_name, message_type)::text AS name,
+               message_type::text AS other_name, recovery_status = {HELD} AS is_held,
+               error_fingerprint, error_fingerprint_version, count(*) AS total, min(first_dead_lettered_at) AS since
+          FROM wh_dead_letters
+         WHERE recovery_status IN ({OPEN}, {RECOVERING}, {HELD}) AND first_dead_lettered_at < %(cutoff)s
+           AND %(source)s IN ('', source_table) AND (source_table, message_type) <> ('{OUTBOX}', '{ALERT_MESSAGE_TYPE}')
+         GROUP BY 1, 2, 3, 4, 5, 6) l
+  LEFT JOIN deadletters_group_fingerprints f
+         ON (f.fingerprint, f.version) = (l.error_fingerprint, l.error_fingerprint_version)
+  LEFT JOIN deadletters_failure_groups g USING (group_id)
+ GROUP BY 1, 2, 3, 6
+"""  # noqa: S608 - built from constants
+
+# - `own`: each message with the reason for which it is itself stuck, if any. A message that is a letter's recovery is
+#   counted as that letter, and notifications are never reported.
+# - `obstacles`: the first position in each stream behind which messages cannot run.
+# - A message that has not failed counts from its due time, so one that was sent for later is left out until then.
+#   A delay, a release or a stop overwrites the due time, so such a message counts from its first attempt.
+_MESSAGES_SQL = """
+WITH own AS (
+    SELECT {name}::text AS name, {other_name}::text AS other_name, {lane}::text AS lane, {queue}::text AS queue,
+           w.stream_id, w.position, w.dead_letter_id,
+           CASE WHEN w.scheduled_for >= %(stopped_until)s THEN 'stopped'
+                WHEN w.failing_since IS NOT NULL OR {is_unreachable} THEN 'retrying'
+                WHEN w.delays > 0 THEN 'delayed' END AS state,
+           least(w.failing_since, w.scheduled_for,
+                 CASE WHEN w.delays + w.releases > 0 OR w.scheduled_for >= %(stopped_until)s THEN coalesce(
+                      (SELECT min(logged_at) FROM delivery_log d WHERE d.message_id = w.{key} AND d.cycle = w.cycle),
+                      w.{sent_at}) END) AS since
+      FROM {table} w WHERE w.processed_at IS NULL AND NOT starts_with(coalesce({lane}, ''), %(alert_prefix)s)
+), obstacles AS (
+    SELECT queue, stream_id, min(position) AS position
+      FROM (SELECT queue, stream_id, position FROM own WHERE state IS NOT NULL AND stream_id IS NOT NULL
+            UNION ALL
+            SELECT queue, stream_id, position FROM queues_stream_blocks) positions
+     GROUP BY 1, 2
+), paused AS (
+    SELECT value FROM queues_pauses WHERE source = '{table}' AND (until IS NULL OR until > %(now)s)
+)
+SELECT '{table}' AS source, name, other_name, state, count(*) AS total, min(since) AS since
+  FROM (SELECT m.name, m.other_name, m.since,
+               CASE WHEN '' IN (SELECT value FROM paused) OR m.lane IN (SELECT value FROM paused) THEN 'paused'
+                    WHEN m.position > o.position THEN 'blocked' ELSE m.state END AS state
+          FROM own m LEFT JOIN obstacles o USING (queue, stream_id)
+         WHERE m.since < %(cutoff)s AND m.dead_letter_id IS NULL) messages
+ WHERE state IS NOT NULL GROUP BY 2, 3, 4
+"""
+_INBOX_COLUMNS = {
+    "key": "message_id",
+    "sent_at": "received_at",
+    "name": "w.message_type",
+    "other_name": "w.message_type",
+    "lane": "w.message_type",
+    "queue": f"'{INBOX}'",
+    "is_unreachable": "false",
+}
+_COLUMNS = {
+    INBOX: _INBOX_COLUMNS,
+    OUTBOX: _INBOX_COLUMNS
+    | {
+        "sent_at": "created_at",
+        "other_name": "coalesce(w.destination, '')",
+        "lane": "w.destination",
+        "queue": f"'{OUTBOX}'",
+        "is_unreachable": "w.destination IN (SELECT name FROM queues_circuits WHERE failures > 0)",
+    },
+    PERSPECTIVES: {
+        "key": "event_work_id",
+        "sent_at": "created_at",
+        "name": "w.perspective_name",
+        "other_name": "coalesce((SELECT event_type FROM wh_event_store e WHERE e.event_id = w.event_id), '')",
+        "lane": "w.perspective_name",
+        "queue": f"('{PERSPECTIVES}:' || w.perspective_name)",
+        "is_unreachable": "false",
+    },
+}
+
+
+def check_summary(rule: AlertRule, now: datetime) -> list[Finding]:
+    """Return the rule's summary if it is due, and has something to list. Muted letters alone cause no summary.
+
+    The caller must lock the rule, and send the summary in the same transaction.
+    """
+    if rule.alerts.filter(key=KEY, last_seen_at__gt=now - INTERVAL).exists():
+        return []
+    rule.alerts.update_or_create(key=KEY, defaults={"last_seen_at": now})
+    rows = [row for row in _count_work(rule, now) if matches_type(rule, row.name) or matches_type(rule, row.other_name)]
+    muted_count = sum(row.total for row in rows if row.state == _MUTED)
+    rows = [row for row in rows if row.state != _MUTED]
+    if not rows:
+        return []
+
+    lines = list(_list_types(rows, now))
+    if muted_count:
+        lines.append(f"Muted letters, which are not listed: {muted_count:,}.")
+    paths = []
+    if any(row.state in ("dead-lettered", "held") for row in rows):
+        paths.append(add_source(reverse("deadletters:group_list"), rule))
+    if any(row.state not in ("dead-lettered", "held") for row in rows):
+        paths.append(reverse("deadletters:queue_overview"))
+    total = sum(row.total for row in rows)
+    subject = "1 message has" if total == 1 else f"{total:,} messages have"
+    summary = f"{subject} been unfinished for over an hour"
+    return [
+        Finding(
+            key=KEY,
+            action=findings.SUMMARY,
+            summary=summary,
+            detail="\n".join(lines),
+            path=paths[0],
+            more_paths=paths[1:],
+        )
+    ]
+
+
+def _count_work(rule: AlertRule, now: datetime) -> Iterator[Row]:
+    params = {
+        "now": now,
+        "cutoff": now - UNFINISHED_FOR,
+        "source": rule.source,
+        "stopped_until": STOPPED_UNTIL,
+        "alert_prefix": ALERT_PREFIX,
+    }
+    for table, columns in _COLUMNS.items():
+        if rule.source in ("", table):
+            yield from fetch_all(_MESSAGES_SQL.format(table=table, **columns), params)
+    yield from fetch_all(_LETTERS_SQL, params)
+
+
+def _list_types(rows: Sequence[Row], now: datetime) -> Iterator[str]:
+    """Yield a line for each type, and one for those that do not fit.
+
+    Blocked and paused types lead. Within each part, the type that has been stuck for the shortest time comes first, so
+    that old letters which everyone knows about cannot crowd out a new problem.
+    """
+    by_type = defaultdict(list)
+    for row in rows:
+        by_type[row.source, row.name].append(row)
+
+    def get_rank(type_rows: Sequence[Row]) -> tuple[bool, timedelta]:
+        return not any(row.state in _FIRST_STATES for row in type_rows), now - min(row.since for row in type_rows)
+
+    ranked = sorted(by_type.values(), key=get_rank)
+    length = 0
+    for position, type_rows in enumerate(ranked):
+        line = _describe_type(type_rows, now)
+        length += len(line) + 1
+        if length > MAX_LIST_LENGTH:
+            rest = ranked[position:]
+            total = sum(row.total for type_rows in rest for row in type_rows)
+            yield f"Further types: {len(rest):,}. Their messages: {total:,}."
+            return
+        yield line
+
+
+def _describe_type(rows: Sequence[Row], now: datetime) -> str:
+    """Return a line such as "47 blocked, 1 held in shop.Sync (inbox), the oldest for 4 days"."""
+    counts = Counter[str]()
+    for row in rows:
+        counts[row.state] += row.total
+    states = ", ".join(f"{counts[state]:,} {state}" for state in _STATES if counts[state])
+    name = excerpt(" ".join(mask_text(rows[0].name).split()), MAX_NAME_LENGTH)
+    source = mask_text(SHORT_NAMES.get(rows[0].source, rows[0].source))
+    age = timesince(min(row.since for row in rows), now, depth=1).replace("\N{NO-BREAK SPACE}", " ")
+    # No colon follows the name. Masking would take "reset_password: ..." for a secret, and hide the rest.
+    return f"{states} in {name} ({source}), the oldest for {age}"

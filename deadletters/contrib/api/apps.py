@@ -1,0 +1,17 @@
+from django.apps import AppConfig
+
+
+class APIConfig(AppConfig):
+    name = "deadletters.contrib.api"
+    label = "deadletters_api"
+    verbose_name = "Dead letters API"
+    default_auto_field = "django.db.models.BigAutoField"
+
+    def ready(self) -> None:
+        from deadletters.contrib.api import erasure, periodic_work
+        from deadletters.erasure import steps
+        from queues.maintenance import periodic
+
+        periodic.register(self.label, periodic_work.list_jobs)
+        steps.collect_steps.connect(erasure.list_steps)
+        steps.originals_deleted.connect(erasure.erase_quotations)

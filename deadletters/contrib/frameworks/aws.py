@@ -1,0 +1,100 @@
+"""Read the errors that AWS Lambda, EventBridge and SNS record when they cannot deliver an event.
+
+AWS uses two formats:
+
+- An event in a dead-letter queue has its error in the message attributes. See `read_attributes`.
+- Lambda sends an *on-failure record* to a function's on-failure destination. This JSON object wraps the event
+  (`requestPayload`), the function's error (`responsePayload`) and facts about the call (`requestContext`).
+"""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from deadletters.common.failures.failure import Failure
+from deadletters.common.failures.tracebacks import HEADER
+from deadletters.contrib.frameworks.json_objects import load_object, split_object
+from deadletters.contrib.frameworks.reports import Report, get_count, get_text, parse_time
+
+
+def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:  # noqa: ARG001 - as in every reader
+    """Return the failure in a Lambda on-failure record, or None if the body is not such a record."""
+    if not (record := find_record(body)):
+        return None
+    context = load_object(record.get("requestContext", ""))
+    response = load_object(record.get("responsePayload", ""))
+    error = _read_function_error(response)
+    failure = error or Failure(message=f"{get_text(context, 'condition')}: Lambda gave up.")
+    # The letter stores only the event, not the whole record. Any field of the function's response that `failure` does
+    # not already contain goes into the failure's detail, so that it is not lost. If the response is not a JSON object,
+    # all of it goes there.
+    extra_fields = {
+        name: value for name, value in response.items() if not (error and _is_copied_to_failure(name, value))
+    }
+    extra_response = extra_fields if response else record.get("responsePayload")
+    return Report(
+        failure=replace(failure, detail={"responsePayload": extra_response} if extra_response else {}),
+        failed_at=parse_time(record.get("timestamp", "").strip('"')),
+        attempts=get_count(context, "approximateInvokeCount") or 0,
+    )
+
+
+def _is_copied_to_failure(name: str, value: object) -> bool:
+    """Return True if this field of a Lambda function's response is part of the error's message or stack trace."""
+    if name in ("stackTrace", "trace"):
+        return isinstance(value, list) and all(isinstance(line, str) for line in value)
+    return name in ("errorType", "errorMessage") and isinstance(value, str)
+
+
+def find_record(body: bytes) -> dict[str, str]:
+    """Return the fields of a Lambda on-failure record, each as JSON text, or {} if the body is not such a record.
+
+    The field `requestPayload` is the original event. It is missing if the function failed on a batch from a stream,
+    because Lambda then records only the position of the batch.
+    """
+    return _split_record(body.decode(errors="replace")) if b"requestContext" in body else {}
+
+
+def get_event(text: str) -> str:
+    """Return the JSON text of the event inside a Lambda on-failure record. Return any other text unchanged."""
+    # Unlike `find_record`, always parse the text, to also recognise a record whose keys contain JSON escapes.
+    return _split_record(text).get("requestPayload", text)
+
+
+def _split_record(text: str) -> dict[str, str]:
+    """Return the JSON text of each field of an on-failure record, or {} for any other text."""
+    fields = load_object(text)
+    if fields.get("Type") == "Notification":  # SNS has wrapped the record in a notification.
+        text = get_text(fields, "Message")
+    elif fields.get("source") == "lambda" and "detail" in fields:  # EventBridge has wrapped it in an event.
+        text = split_object(text).get("detail", "")
+    context = load_object(text).get("requestContext")
+    is_lambda = ":lambda:" in get_text(context, "functionArn")
+    # `condition` says why Lambda sent the record. On-success records have the same format, with "Success".
+    return split_object(text) if is_lambda and get_text(context, "condition") not in ("", "Success") else {}
+
+
+def read_attributes(attributes: Mapping[str, Any]) -> Failure | None:
+    """Return the error that AWS has recorded in the attributes of a dead-lettered event, or None if there is none."""
+    # Lambda and SNS use the CamelCase names. EventBridge rules and EventBridge Scheduler use the upper-case names.
+    message = get_text(attributes, "ErrorMessage") or get_text(attributes, "ERROR_MESSAGE")
+    code = get_text(attributes, "ErrorCode") or get_text(attributes, "ERROR_CODE")
+    if not message:
+        return None
+    # Omit a numeric code. It is the HTTP status of the invocation, which is 200 even if the function raised an error.
+    text = f"{code}: {message}" if code and not code.isdigit() else message
+    return _read_function_error(load_object(message)) or Failure.from_stored(text, None)
+
+
+def _read_function_error(error: Mapping[str, Any]) -> Failure | None:
+    """Convert the JSON error response of a Lambda function to a `Failure`. Return None if it has no type or message."""
+    summary = ": ".join(filter(None, [get_text(error, "errorType"), get_text(error, "errorMessage")]))
+    if not summary:
+        return None
+    stack = error.get("stackTrace") or error.get("trace")
+    lines = [line.rstrip() for line in stack if isinstance(line, str)] if isinstance(stack, list) else []
+    if lines and lines[0].startswith('  File "'):  # Python sends only the frames, so complete the traceback.
+        lines = [HEADER, *lines, summary]
+    elif lines and lines[0] == summary:  # Node.js repeats the summary in the first line of the stack.
+        del lines[0]
+    return Failure(message=summary, trace="\n".join(lines))
