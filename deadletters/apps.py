@@ -17,14 +17,13 @@ class DeadLettersConfig(AppConfig):
         from deadletters import bootstrap, checks, fixtures, periodic_work, tasks  # noqa: F401 - registers checks and tasks
         from deadletters.client.connecting import connect_by_default
         from deadletters.connectors.transport import ConnectorTransport
-        from deadletters.contrib.alerts.channels import AlertTransport
         from deadletters.lifecycle import pauses, sql
         from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
         from deadletters.recovery import disabling, pausing
-        from queues.core.dead_letters import ALERT_PREFIX, CONNECTOR_PREFIX
+        from queues.core.dead_letters import CONNECTOR_PREFIX
         from queues.maintenance import periodic
         from queues.setup import definitions, migrating
-        from queues.transports.routes import RESERVED_PREFIXES
+        from queues.transports import routes
         from queues.workers import schedule
 
         periodic.register(self.label, periodic_work.list_jobs)
@@ -41,8 +40,7 @@ class DeadLettersConfig(AppConfig):
         pauses.recoveries_returned.connect(pausing.withdraw_returned)
         connect_by_default(_open_celery_connector)  # Captures the failed tasks of this project's Celery workers.
         fixtures.connect_receivers()
-        # The outbox uses these transports for the destinations "connector:NAME" (recoveries) and "alert:NAME".
-        RESERVED_PREFIXES.update({CONNECTOR_PREFIX: ConnectorTransport(), ALERT_PREFIX: AlertTransport()})
+        routes.reserve_prefix(CONNECTOR_PREFIX, ConnectorTransport())  # Sends the recoveries of imported letters.
 
 
 def _open_celery_connector(app: Celery) -> Any:

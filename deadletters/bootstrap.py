@@ -1,4 +1,4 @@
-"""Create the default auth groups, recovery policies and alert rules during `migrate`.
+"""Create the default auth groups and recovery policies during `migrate`.
 
 Existing rows are not modified, so changes made by an administrator are preserved. There is one exception: when an
 upgrade introduces a permission, `before_migrate` grants it once to the default groups that should have it.
@@ -12,7 +12,6 @@ from django.db import DEFAULT_DB_ALIAS, router, transaction
 
 from deadletters.base.permissions import GROUPS, VIEW
 from deadletters.contents.subjects.rules import record_settings
-from deadletters.contrib.alerts.defaults import create_default_alert_rules
 from deadletters.lifecycle.policies.defaults import DEFAULT_POLICIES
 from queues.routers import list_app_labels
 from queues.setup.migrating import has_table, is_migrated, reject_old_database
@@ -46,23 +45,14 @@ def before_migrate(using: str, **_: Any) -> None:
                 )
 
 
-def after_migrate(using: str, apps: Apps = global_apps, **arguments: Any) -> None:
-    """Create the default recovery policies, alert rules and auth groups. Receives `post_migrate`.
-
-    The `flush` command sends that signal too. After a flush, the alert rules are left to a periodic job.
-    """
+def after_migrate(using: str, apps: Apps = global_apps, **_: Any) -> None:
+    """Create the default recovery policies and auth groups. Receives `post_migrate`."""
     from django.contrib.auth.models import Group
 
     has_dashboard_tables = is_migrated("deadletters", using)
     if has_dashboard_tables:
         create_default_policies(using, apps)
         record_settings()  # SQL functions need a stored copy of the settings for subject rules.
-        # Only `migrate` passes a `plan` with the signal. `flush` passes just its options, such as `interactive`.
-        is_flush = "interactive" in arguments and "plan" not in arguments
-        # A flush is often followed by `loaddata`. Creating the alert rules now would write audit entries, whose IDs
-        # could collide with those in the dump. The next periodic check of the alerts creates the rules instead.
-        if not is_flush:
-            create_default_alert_rules()
     # Create the auth groups when their own database is migrated. If that is the default database, wait until it has
     # the dashboard's tables too.
     is_auth_database = using == router.db_for_write(Group)

@@ -25,7 +25,6 @@ from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.registry import get_connectors
 from deadletters.contents.payloads.decoders import check_decoders
 from deadletters.contents.subjects.rules import list_configured_rules
-from deadletters.contrib.alerts.channels import is_valid_url
 from deadletters.web.common.http import get_login_url
 from deadletters.web.common.routing import has_middleware, is_reachable, resolve_path
 
@@ -67,17 +66,6 @@ def check_subject_rules(**_: Any) -> list[CheckMessage]:
         except ValidationError as error:
             messages.append(checks.Warning(f"SUBJECT_RULES[{index}]: {error.messages[0]}", id="deadletters.W007"))
     return messages
-
-
-@register()
-def check_alert_channels(**_: Any) -> list[CheckMessage]:
-    """Check the Apprise URLs in ALERT_CHANNELS. An error names only the channel, because URLs contain credentials."""
-    hint = "Compare its scheme and parts with the service's page in the Apprise documentation."
-    return [
-        checks.Error(f"The alert channel {name!r} has an invalid Apprise URL.", hint=hint, id="deadletters.E006")
-        for name, url in conf().alert_channels.items()
-        if not is_valid_url(url)
-    ]
 
 
 @register()

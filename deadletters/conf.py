@@ -7,10 +7,10 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from functools import cache
-from importlib.util import find_spec
 from typing import Any
 
 import jmespath
+from django.apps import apps
 from django.conf import settings
 from django.core.signals import setting_changed
 from jmespath.exceptions import JMESPathError
@@ -29,7 +29,11 @@ MIN_TOKEN_LENGTH = 16
 CLOSED_STATUSES = ("recovered", "redelivered", "given_up")
 """The letter statuses that RETENTION_DAYS accepts as keys. The pages show "redelivered" as Unconfirmed."""
 MAX_OBSERVATION_SECONDS = 24 * 3600
-MAX_INCIDENT_QUIET_SECONDS = 24 * 3600
+OPTIONAL_SETTINGS = {
+    "alert_channels": "deadletters.contrib.alerts",
+    "incident_quiet_seconds": "deadletters.contrib.alerts",
+}
+"""The keys that belong to an optional app, each with the name of that app, which validates their values."""
 REMOVED_SETTINGS = {
     "episode_quiet_seconds": "its new name is INCIDENT_QUIET_SECONDS",
     "wait_seconds": "a recovery policy now waits for an outage",
@@ -103,14 +107,8 @@ class Conf:
     metrics_token: str = field(default="", repr=False)
     """The bearer token for the metrics endpoint. Without a token, only signed-in users can read the metrics."""
 
-    alert_channels: Mapping[str, str] = field(default_factory=dict, repr=False)
-    """Apprise URLs by name. Alert rules refer to the names."""
-
-    incident_quiet_seconds: float = 3600
-    """How long a failure group must go without failures before its next failure starts a new incident."""
-
     base_url: str = ""
-    """The scheme and host of the dashboard, such as "https://shop.example", for the links in notifications."""
+    """The scheme and host of the dashboard, such as "https://shop.example", for links that leave the dashboard."""
 
     web_threads: int = 4
     """The number of threads in each web process. A service that uploads failures may occupy up to half of them."""
@@ -129,7 +127,8 @@ class Conf:
         if type(self.proxy_count) is not int or not 0 <= self.proxy_count <= MAX_PROXIES:
             raise InvalidSetting("PROXY_COUNT", self.proxy_count, f"an integer from 0 to {MAX_PROXIES}")
         _check_environment(self.environment)
-        _check_alert_channels(self.alert_channels, self.base_url)
+        if self.base_url:
+            check_base_url(self.base_url)
         _check_deploy_retry_days(self.deploy_retry_days)
         _check_retention(self.retention_days, self.retention_storage)
         # These two values are secrets, so their errors show MASK instead.
@@ -137,14 +136,13 @@ class Conf:
             raise InvalidSetting("ERASURE_KEYS", MASK, f"a list of strings of at least {MIN_TOKEN_LENGTH} characters")
         if not isinstance(self.metrics_token, str) or 0 < len(self.metrics_token) < MIN_TOKEN_LENGTH:
             raise InvalidSetting("METRICS_TOKEN", MASK, f"a string of at least {MIN_TOKEN_LENGTH} characters")
-        _check_seconds("OBSERVATION_SECONDS", self.observation_seconds, MAX_OBSERVATION_SECONDS)
-        _check_seconds("INCIDENT_QUIET_SECONDS", self.incident_quiet_seconds, MAX_INCIDENT_QUIET_SECONDS)
+        check_seconds("OBSERVATION_SECONDS", self.observation_seconds, MAX_OBSERVATION_SECONDS)
         _check_subject_rules(self.subject_rules)
         _check_decoders(self.decoders)
         if not isinstance(self.connectors, Mapping):
             raise InvalidSetting("CONNECTORS", type(self.connectors), "a dictionary of connectors by name")
-        _check_seconds("SECTION_TIMEOUT_SECONDS", self.section_timeout_seconds, MAX_SECTION_TIMEOUT_SECONDS)
-        _check_seconds("PAGE_TIMEOUT_SECONDS", self.page_timeout_seconds, MAX_PAGE_TIMEOUT_SECONDS)
+        check_seconds("SECTION_TIMEOUT_SECONDS", self.section_timeout_seconds, MAX_SECTION_TIMEOUT_SECONDS)
+        check_seconds("PAGE_TIMEOUT_SECONDS", self.page_timeout_seconds, MAX_PAGE_TIMEOUT_SECONDS)
         paths = self.in_app_paths
         if not (isinstance(paths, list | tuple) and len(paths) <= MAX_PATHS and all(map(_is_path, paths))):
             raise InvalidSetting("IN_APP_PATHS", paths, f"a list of at most {MAX_PATHS} non-empty path prefixes")
@@ -155,7 +153,7 @@ class Conf:
         return f"[{self.environment}] " if self.environment else ""
 
 
-def _check_seconds(name: str, value: object, maximum: int) -> None:
+def check_seconds(name: str, value: object, maximum: int) -> None:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value <= maximum:
         raise InvalidSetting(name, value, f"a number of seconds, more than 0 and at most {maximum}")
 
@@ -165,16 +163,8 @@ def _check_environment(name: object) -> None:
         raise InvalidSetting("ENVIRONMENT", name, f"one line of at most {MAX_ENVIRONMENT_LENGTH} characters")
 
 
-def _check_alert_channels(channels: object, base_url: object) -> None:
-    """Validate ALERT_CHANNELS and BASE_URL. Channels require BASE_URL, because notifications contain links."""
-    if not isinstance(channels, Mapping) or not all(
-        re.fullmatch(r"[\w.-]{1,100}", str(name)) and isinstance(url, str) and "://" in url
-        for name, url in channels.items()
-    ):
-        raise InvalidSetting("ALERT_CHANNELS", MASK, "a mapping of names, such as on-call, to Apprise URLs")
-    if channels and not find_spec("apprise"):
-        raise InvalidSetting("ALERT_CHANNELS", list(channels), "empty unless the alerts extra is installed")
-    if (channels or base_url) and not re.fullmatch(r"https?://[^/\s]+/?", str(base_url)):
+def check_base_url(base_url: object) -> None:
+    if not re.fullmatch(r"https?://[^/\s]+/?", str(base_url)):
         raise InvalidSetting("BASE_URL", base_url, "the dashboard's scheme and host, such as https://shop.example")
 
 
@@ -244,15 +234,27 @@ def _is_path(value: object) -> bool:
 @cache
 def conf() -> Conf:
     """Return the current settings. Raises InvalidSetting for an unknown key or an invalid value."""
-    values: dict[str, Any] = {name.lower(): value for name, value in getattr(settings, "DEADLETTERS", {}).items()}
-    known_names = {attribute.name for attribute in fields(Conf)}
+    values = _read_setting()
+    known_names = {attribute.name for attribute in fields(Conf)} | OPTIONAL_SETTINGS.keys()
     for name, value in values.items():
         if name in REMOVED_SETTINGS:
             raise InvalidSetting(name.upper(), value, f"unset: {REMOVED_SETTINGS[name]}")
         if name not in known_names:
             known_keys = ", ".join(sorted(key.upper() for key in known_names))
             raise InvalidSetting(name.upper(), value, f"a known setting: {known_keys}")
-    return Conf(**values)
+        app_name = OPTIONAL_SETTINGS.get(name)
+        if app_name and not apps.is_installed(app_name):  # The value may be a secret.
+            raise InvalidSetting(name.upper(), MASK, f'unset unless INSTALLED_APPS has "{app_name}"')
+    return Conf(**{name: value for name, value in values.items() if name not in OPTIONAL_SETTINGS})
+
+
+def get_app_settings(app_name: str) -> dict[str, Any]:
+    """Return the values of an optional app's keys, by lower-case name."""
+    return {name: value for name, value in _read_setting().items() if OPTIONAL_SETTINGS.get(name) == app_name}
+
+
+def _read_setting() -> dict[str, Any]:
+    return {name.lower(): value for name, value in getattr(settings, "DEADLETTERS", {}).items()}
 
 
 def _clear_cache(*, setting: str, **_: Any) -> None:

@@ -22,6 +22,7 @@ from deadletters.base.permissions import GROUPS
 from deadletters.bootstrap import create_auth_groups
 from deadletters.triage.groups.recount import correct_counts
 from queues.models import CounterDelta, CounterTotal, InboxMessage, OutboxMessage, PerspectiveEvent
+from queues.routers import list_app_labels
 from queues.setup import fixtures
 
 _HISTORY_FIELDS: dict[type[Model], list[str]] = {
@@ -80,10 +81,11 @@ def _keep_history(*, sender: type[Model], instance: Model, raw: bool, using: str
         # A field that the fixture leaves out has an expression for its `db_default` as its value.
         is_omitted = hasattr(fixture_value, "resolve_expression")
         if not is_omitted and _to_json_precision(fixture_value) != _to_json_precision(stored_value):
+            excluded = " --exclude ".join(list_app_labels())
             raise CommandError(
                 f"The database has another version of {sender._meta.label} {instance.pk}, and a fixture cannot rewrite "
                 "its history. Nothing was loaded. To keep the letters and the audit log, give loaddata the options "
-                "`--exclude deadletters --exclude queues`. To delete all of the project's data and replace it, run "
+                f"`--exclude {excluded}`. To delete all of the project's data and replace it, run "
                 "`manage.py flush` first."
             )
         setattr(instance, name, stored_value)  # Keep the stored value if the fixture omits or rounds it.

@@ -110,7 +110,7 @@ def tick(task: Task, is_from_worker: bool = False) -> None:
     Normally Celery beat sends this task, and the task records the time as evidence that beat is running.
 
     If beat stops, workers send the task instead, with `is_from_worker=True`. Messages are then still retried, and the
-    alert rules are still checked, so that an alert can report that beat has stopped.
+    periodic jobs still run, so that one of them can report that beat has stopped.
     """
     if is_from_worker:  # A worker is standing in for beat.
         with connect_for_short_queries():

@@ -12,7 +12,6 @@ PURGE = "deadletters.purge"
 REPORT = "deadletters.report"
 AUDIT_ACCOUNTS = "deadletters.audit_accounts"
 ADD_SUBJECT_RULE = "deadletters.add_subjectrule"
-ADD_ALERT_RULE = "deadletters_alerts.add_alertrule"
 ADD_POLICY = "deadletters.add_recoverypolicy"
 CHANGE_POLICY = "deadletters.change_recoverypolicy"
 DELETE_POLICY = "deadletters.delete_recoverypolicy"
@@ -31,7 +30,7 @@ VIEW_QUEUES = (
 )
 """Read access to the message tables and the delivery log in the admin."""
 
-# The permissions to add, change and delete each configuration model.
+# The permissions to add, change and delete each configuration model. Those of a missing app are skipped.
 _CONFIGURE = tuple(
     f"{app}.{action}_{model}"
     for app, model in (

@@ -16,8 +16,8 @@ from uuid import UUID
 from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, router
 from django.db.models import Exists, Model, OuterRef, QuerySet
-from django.dispatch import Signal
 
+from deadletters import signals
 from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
 from deadletters.contents.subjects.queries import get_subject_key
@@ -65,14 +65,6 @@ FREE_TEXT = {
     "queues.SourcePause": ["reason"],
 }
 """The fields, by model, in which the ID is simply replaced with "[erased]". No filter or rule depends on them."""
-
-collect_steps = Signal()
-"""Asks the optional apps for their steps. A receiver gets the `Steps` as `steps`, and returns a list of `Step`."""
-originals_deleted = Signal()
-"""Sent in the erasure's transaction, so that the optional apps can erase their quotations of what it has deleted.
-
-A receiver gets `steps`, the `groups` whose sample letter was deleted, and the deleted `notes`.
-"""
 
 
 @dataclass(frozen=True)
@@ -143,7 +135,7 @@ class Steps:
         yield Step("saved_views", SavedView.objects.all(), copies.erase_saved_views)
         yield Step("lifted_holds", LegalHold.objects.all(), copies.erase_lifted_holds)
         yield Step("delivery_log", DeliveryLogEntry.objects.all(), copies.erase_delivery_log)
-        for _receiver, optional_steps in collect_steps.send(Steps, steps=self):
+        for _receiver, optional_steps in signals.collect_erasure_steps.send(Steps, steps=self):
             yield from optional_steps
         yield Step("audit_texts", AuditText.objects.all(), copies.erase_audit_texts)
         yield Step("connectors", ConnectorState.objects.all(), copies.erase_connector_states)
@@ -197,7 +189,7 @@ class Steps:
         self.add_erased("runs", self.copies.erase_unused_patches(purged))
         self.add_erased("groups", len(groups))
         self.add_erased("delivery_log", self.copies.erase_attempts(purged_messages))
-        originals_deleted.send(Steps, steps=self, groups=groups, notes=deleted_notes)
+        signals.originals_erased.send(Steps, steps=self, groups=groups, notes=deleted_notes)
         return purged
 
     def erase_subject(self, _erasure: QuerySet[Erasure]) -> int:
@@ -205,7 +197,7 @@ class Steps:
 
         This step reads no table. Its `rows` contain only the erasure's own row, so that it runs exactly once.
         """
-        originals_deleted.send(Steps, steps=self, groups=[], notes=self.copies.erase_subject())
+        signals.originals_erased.send(Steps, steps=self, groups=[], notes=self.copies.erase_subject())
         return 0
 
     def erase_text(self, fields: Sequence[str], rows: QuerySet[Any]) -> int:

@@ -51,6 +51,8 @@ MAX_DELAY = timedelta(hours=2)
 """The delay between automatic sends of a letter doubles up to this limit. A longer first delay is not shortened."""
 CANARY_INTERVAL = timedelta(minutes=1)
 """The time between two automatic sends in a group that keeps failing."""
+DEFAULT_OUTAGE_MINUTES = 60
+"""A group needs attention once its automatic recovery has waited this long for a success."""
 MAX_WAIT = timedelta(days=1)
 """How long automatic recovery waits for an error to clear. After that, the letter is held and needs attention."""
 RUNS_ONCE = "runs_once"

@@ -6,7 +6,6 @@ An *open* letter has the status `PENDING`, and an *unconfirmed* letter has the s
 """
 
 from collections import Counter
-from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
@@ -14,7 +13,6 @@ from typing import Any
 from django.db.models import Count, Max, Q, QuerySet
 
 from deadletters.base.filters import CursorPage
-from deadletters.contrib.alerts.failures import ChannelFailure, list_failing_channels
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -38,7 +36,7 @@ RECENT_SAMPLE_SIZE = 1_000
 
 @dataclass(frozen=True, kw_only=True)
 class SystemStatus:
-    """The number of unfinished letters, and the state of the workers, sources and alert channels.
+    """The number of unfinished letters, and the state of the workers and sources.
 
     Attributes:
         open, held, recovering: The number of letters in each status.
@@ -56,7 +54,6 @@ class SystemStatus:
     last_heartbeat_at: datetime | None
     has_own_workers: bool
     sources_with_problems: int
-    failing_channels: Sequence[ChannelFailure]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -112,7 +109,6 @@ def get_status(*, now: datetime, source: str | None = None) -> SystemStatus:
         last_heartbeat_at=workers["newest"],
         has_own_workers=own_workers is not None,
         sources_with_problems=sum(row.has_problem for row in source_rows),
-        failing_channels=list_failing_channels(),
     )
 
 

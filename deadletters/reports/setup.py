@@ -8,19 +8,16 @@ from datetime import datetime, timedelta
 
 from django.apps import apps
 
-from deadletters.audit.log import has_recorded
 from deadletters.conf import conf
 from deadletters.connectors.celery.workers import has_workers
 from deadletters.connectors.registry import get_connectors, load_all_connectors
-from deadletters.contrib.alerts.channels import DELIVERED
-from deadletters.contrib.alerts.models import AlertRule
 from deadletters.models import ConnectorState, DeadLetter, FailureGroup, SourceWorker
 from queues.conf import DEFAULT_CELERY_QUEUES
 from queues.conf import conf as queues_conf
 from queues.models import ServiceInstance
 
 SETUP_PERIOD = timedelta(days=3)
-"""Once the first failure is this old, the checklist is hidden, even if no alert has ever been sent."""
+"""Once the first failure is this old, the checklist is hidden, even if steps are left."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -35,9 +32,6 @@ class Setup:
         has_failure: At least one failure has been recorded. If so, `has_worker` and `has_source` are True as well.
         has_worker: A worker for the built-in queues is live.
         has_source: A source's worker has reported, or a connector has imported.
-        has_alerted: An alert has been delivered.
-        has_alert_rule: An enabled alert rule uses a configured channel.
-        has_channel: An alert channel is configured.
         has_retention: The settings limit how long closed letters are kept.
     """
 
@@ -47,14 +41,7 @@ class Setup:
     has_worker: bool
     has_source: bool
     has_failure: bool
-    has_alerted: bool
-    has_alert_rule: bool
-    has_channel: bool
     has_retention: bool
-
-    @property
-    def is_unfinished(self) -> bool:
-        return not self.is_established and not (self.has_failure and self.has_alerted)
 
 
 def get_setup(now: datetime) -> Setup:
@@ -64,7 +51,6 @@ def get_setup(now: datetime) -> Setup:
     # Ignore the connectors that rely on workers, because their import succeeds even if no worker has ever connected.
     importing = [name for name, connector in get_connectors().items() if not has_workers(connector)]
     imports = ConnectorState.objects.filter(name__in=importing, last_import_at__isnull=False)
-    has_channel = bool(conf().alert_channels)
     # Users of the stand-alone product have no Django app of their own in which to write a handler.
     is_standalone = apps.is_installed("deadletters.standalone.accounts")
     return Setup(
@@ -74,8 +60,5 @@ def get_setup(now: datetime) -> Setup:
         has_worker=has_failure or ServiceInstance.objects.workers().live().exists(),
         has_source=has_failure or SourceWorker.objects.exists() or imports.exists(),
         has_failure=has_failure,
-        has_alerted=has_recorded(DELIVERED),
-        has_alert_rule=AlertRule.objects.filter(is_enabled=True, channel__in=list(conf().alert_channels)).exists(),
-        has_channel=has_channel,
         has_retention=bool(conf().retention_days),
     )

@@ -11,6 +11,7 @@ from functools import lru_cache
 from typing import Any
 
 from django import template
+from django.apps import apps
 from django.http import HttpRequest
 from django.template.defaultfilters import stringfilter
 from django.template.loader import render_to_string
@@ -100,6 +101,11 @@ _SHORT_CAUSE_LABELS = {
     "imported": gettext_lazy("Imported"),
     "operator": gettext_lazy("Moved by an operator"),
 }
+
+
+@register.filter
+def is_installed(app_name: str) -> bool:
+    return apps.is_installed(app_name)
 
 
 @register.filter

@@ -29,6 +29,7 @@ from deadletters.reports import backlog
 from deadletters.reports import overview as queries
 from deadletters.reports.changes import get_letters_state
 from deadletters.reports.setup import get_setup
+from deadletters.signals import collect_overview_context
 from deadletters.triage.groups.queries import trends
 from deadletters.triage.letters.queries.sources import list_sources
 from deadletters.triage.queues.queries import depth, lanes, pauses, perspectives, streams
@@ -125,20 +126,31 @@ def _load_queue_notices(_request: HttpRequest, now: datetime, source: str | None
 
 def _load_setup(request: HttpRequest, now: datetime, _source: str | None) -> dict[str, Any]:
     """Return the progress of the "First steps" checklist, and the permissions that its links need."""
+    setup = get_setup(now)
+    optional = _collect_optional_context("setup", request)
+    has_steps_left = not setup.has_failure or optional.get("has_optional_steps_left", False)
     return {
-        "setup": get_setup(now),
+        **optional,
+        "setup": setup,
+        "is_unfinished": has_steps_left and not setup.is_established,
         "has_letters": DeadLetter.objects.exists(),
         "can_add_source": get_allowed_sources(request.user, permissions.ADD_SOURCE).is_all,
-        "can_add_rule": request.user.has_perm(permissions.ADD_ALERT_RULE),
         "can_purge": request.user.has_perm(permissions.PURGE),
     }
 
 
+def _load_status(request: HttpRequest, now: datetime, source: str | None) -> dict[str, Any]:
+    return {**_collect_optional_context("status", request), **vars(queries.get_status(now=now, source=source))}
+
+
+def _collect_optional_context(section: str, request: HttpRequest) -> dict[str, Any]:
+    responses = collect_overview_context.send(None, section=section, request=request)
+    return {key: value for _receiver, context in responses for key, value in context.items()}
+
+
 SECTIONS = {
     "setup": SectionDefinition(gettext_noop("First steps"), _load_setup),
-    "status": SectionDefinition(
-        gettext_noop("Workers and sources"), lambda _request, now, source: queries.get_status(now=now, source=source)
-    ),
+    "status": SectionDefinition(gettext_noop("Workers and sources"), _load_status),
     "summary": SectionDefinition(
         gettext_noop("Summary"), lambda _request, now, source: queries.get_summary(now=now, source=source)
     ),

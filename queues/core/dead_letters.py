@@ -19,9 +19,6 @@ from deadletters.common.failures.failure import Failure
 from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 
-ALERT_PREFIX = "alert:"
-"""Outbox destinations with this prefix are reserved for alerts. Pausing the whole outbox does not pause them."""
-
 CONNECTOR_PREFIX = "connector:"
 """Outbox destinations with this prefix are reserved for recovering letters from other systems, such as Kafka."""
 

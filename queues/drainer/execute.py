@@ -380,9 +380,9 @@ class JobRunner:
             return True  # Only the drain loop knows whether there was an outage.
         if self.job.run_alone:  # Save now, or a crash that the next message causes could be blamed on this one.
             return False
-        # Do not make this thread wait for a pooled connection. A thread that sends alerts must not even risk waiting:
+        # Do not make this thread wait for a pooled connection. An urgent lane must not even risk waiting, because
         # a handler could take the connection that is free now.
-        return self.session.must_wait or self.job.claim.lane.sends_alerts
+        return self.session.must_wait or self.job.claim.lane.is_urgent
 
     def finish(self, results: list[Result]) -> None:
         """Update the journal and the job after results have been committed."""

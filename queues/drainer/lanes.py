@@ -10,8 +10,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 
 from queues.conf import conf
-from queues.core import tuning
-from queues.core.dead_letters import ALERT_PREFIX
+from queues.core import destinations, tuning
 from queues.core.registry import Handler
 from queues.core.sources import OUTBOX, Queue
 from queues.drainer.crash_journal import ClaimJournal
@@ -62,9 +61,8 @@ class Lane:
         return self.handler is None or self.handler.atomic
 
     @property
-    def sends_alerts(self) -> bool:
-        """True if the lane publishes notifications to operators, which must be sent however busy the handlers are."""
-        return self.queue.source == OUTBOX and self.name.startswith(ALERT_PREFIX)
+    def is_urgent(self) -> bool:
+        return self.queue.source == OUTBOX and destinations.is_urgent(self.name)
 
     @property
     def min_overdue(self) -> timedelta:

@@ -75,7 +75,7 @@ def drain(
         on_backlog: Called with a source, at most once a second, if more messages are due than this process can start.
         only: Drain only this queue, such as one perspective, instead of all queues of `sources`.
         max_memory_kb: Start no more handlers once the process's peak resident memory exceeds this many kilobytes.
-            Alert notifications and messages that must run alone are exempt.
+            Urgent destinations and messages that must run alone are exempt.
 
     Raises:
         ValueError: A source is unknown.
@@ -205,9 +205,9 @@ class ThreadedDrain(Drain):
         """Return True if the remaining messages of a job must be released instead of started."""
         if self.is_stopping():
             return True
-        # Two jobs continue beyond the memory limit: one that sends alert notifications, and one that runs alone. The
+        # Two jobs continue beyond the memory limit: one for an urgent destination, and one that runs alone. The
         # second starts after all other jobs, when the limit may already be exceeded, so it might never get to run.
-        return self.must_replace_process() and not job.run_alone and not job.claim.lane.sends_alerts
+        return self.must_replace_process() and not job.run_alone and not job.claim.lane.is_urgent
 
     def run(self) -> DrainReport:
         """Repeat `step` until the drain has ended. After an error, wait for the running handlers and raise it."""
@@ -363,12 +363,12 @@ class ThreadedDrain(Drain):
 
         Claims are restricted in two cases:
 
-        - The process is above its memory limit. Only alerts are claimed, because any handler could be leaking memory.
+        - The process is above its memory limit. Any handler could be leaking memory, so only urgent lanes are claimed.
         - The drain is waiting for its handlers to finish, for example because its time is up. It has to wait for its
           slowest lane anyway, so it keeps claiming for quicker lanes. While a 60-second report is running, a lane of
           1-second emails still gets messages, but the report's lane does not.
         """
-        if self.must_replace_process() and not lane.sends_alerts:
+        if self.must_replace_process() and not lane.is_urgent:
             return False
         must_become_idle = time.monotonic() >= self.ends_at or self.isolated_jobs or self.overdue_counts
         if not must_become_idle:

@@ -34,14 +34,14 @@ def count_startable_workers(lane: Lane, all_lanes: Collection[Lane], pool_size: 
 
     - The handler's concurrency.
     - For an atomic handler, the free connections in the pool. The last one is kept for a lane that has no worker yet.
-    - For the outbox, MAX_PARALLEL_DESTINATIONS workers over all lanes. A lane that sends alerts to operators is exempt.
+    - For the outbox, MAX_PARALLEL_DESTINATIONS workers over all lanes. An urgent destination is exempt.
     """
     available = lane.concurrency - len(lane.workers)
     if lane.is_atomic:
         in_use = sum(len(other.workers) for other in all_lanes if other.is_atomic)
         usable = count_usable_by_one_type(pool_size - in_use, is_running=bool(lane.workers))
         available = min(available, usable)
-    if lane.queue.source == OUTBOX and not lane.sends_alerts:
+    if lane.queue.source == OUTBOX and not lane.is_urgent:
         publishing = sum(len(other.workers) for other in all_lanes if other.queue.source == OUTBOX)
         available = min(available, MAX_PARALLEL_DESTINATIONS - publishing)
     return max(available, 0)

@@ -42,7 +42,7 @@ class PeriodicJob:
             condition is true, the job is due at every poll, without waiting for its interval.
         only_if_needed: The job has nothing to do while `is_needed` is false. A scheduled run is then recorded as a
             success without calling `function`.
-        is_urgent: The job must run promptly, because alerts depend on it. If slow jobs occupy all the database
+        is_urgent: The job must run promptly, for example to report failures. If slow jobs occupy all the database
             connections for periodic jobs, an urgent job borrows the connection that renews leases. So its `function`
             must never wait for another service.
     """

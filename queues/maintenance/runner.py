@@ -8,7 +8,7 @@ A worker process reserves two kinds of database connection (see `queues.workers.
 
 - One or two *connections for periodic jobs*, on which the jobs normally run.
 - One *connection for short queries*, such as lease renewals. When slow jobs occupy all connections of the first kind,
-  *urgent* jobs borrow this one. A job is urgent if alerts depend on it.
+  *urgent* jobs borrow this one.
 
 Start reading at `start_runs`, which starts the threads. `_run` runs one job.
 """

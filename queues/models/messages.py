@@ -58,7 +58,7 @@ class WorkRow(models.Model):
         max_attempts, max_delays: If set, these override the handler's limits. -1 means unlimited.
         failing_since: When an attempt first failed. While this field is set, the message is *retrying*. The field is
             cleared when the handler raises `Delay`, and when an operator stops the message.
-        backoff_since: When the latest attempt failed, for alerts. Set only if the handler has its own `backoff`. With
+        backoff_since: When the latest attempt failed. Set only if the handler has its own `backoff`. With
             the short default backoff, `scheduled_for` is close enough to the time of the failure.
         failure_detail: A JSON object that describes the latest failure. Its "subjects" are the affected entities, such
             as an order, collected over all attempts. See `sql/failure_details.sql`.

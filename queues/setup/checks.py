@@ -104,9 +104,10 @@ def check_database_settings(**_: Any) -> list[CheckMessage]:
     if connection.vendor != "postgresql":
         # Not an error, because a project may run its own tests on SQLite.
         message = "The default database is not PostgreSQL, so the queues and the dashboard are unavailable."
+        excluded = " --exclude ".join(list_app_labels())
         hint = (
             "Use PostgreSQL. In settings for tests that do not use Deadletters, silence this check. "
-            "The tables do not exist, so give dumpdata the options `--exclude queues --exclude deadletters`."
+            f"The tables do not exist, so give dumpdata the options `--exclude {excluded}`."
         )
         return [checks.Warning(message, hint=hint, id="queues.W002")]
 

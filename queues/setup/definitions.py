@@ -28,7 +28,7 @@ from django.db.backends.utils import CursorWrapper
 from psycopg import errors
 
 from queues.db import as_dict, read_rows
-from queues.routers import list_app_labels
+from queues.routers import CORE_APPS, list_app_labels
 
 # Matches `CREATE FUNCTION f(a text) RETURNS text LANGUAGE sql AS $$ SELECT a $$;`. The `header` is everything between
 # the name and ` AS $$`. A view or trigger has no `body`, so its `header` is the whole rest of the statement.
@@ -101,6 +101,12 @@ class Installed(NamedTuple):
     is_enabled: bool
     printed: str
 
+    @property
+    def app_label(self) -> str | None:
+        """The app that has installed the object, or None if its comment names none."""
+        match = re.match(rf"{_COMMENT_PREFIX} (\w+)", self.comment)
+        return match[1] if match else None
+
 
 class Definition(NamedTuple):
     """The CREATE statement of a function, view or trigger, parsed from a `.sql` file.
@@ -144,7 +150,8 @@ def register(app_label: str, render: Callable[[], str]) -> None:
     """Have `migrate` install an app's definitions.
 
     Args:
-        app_label: The app. Its definitions may use those of the core apps.
+        app_label: The app. Its definitions may use those of the core apps. A definition with the same name as one of
+            theirs replaces it, for as long as the app is migrated.
         render: Returns CREATE FUNCTION, CREATE VIEW and CREATE TRIGGER statements in dependency order. Each starts in
             the first column. Function bodies are quoted with `$$`, and functions cannot be overloaded.
     """
@@ -155,8 +162,7 @@ def register(app_label: str, render: Callable[[], str]) -> None:
 def find_drift(connection: BaseDatabaseWrapper, app_labels: Sequence[str]) -> list[str]:
     """Return the names of the objects that `install` would create, replace or drop."""
     with _open_schema(connection) as (cursor, schema):
-        owned = _list_owned(cursor, schema, app_labels)
-    definitions = _load(schema, app_labels)
+        definitions, owned = _read(cursor, schema, app_labels)
     changed = {definition.name for definition in definitions if not definition.is_up_to_date(owned)}
     return sorted(changed | {installed.name for installed in _find_obsolete(owned, definitions)})
 
@@ -172,8 +178,7 @@ def install(connection: BaseDatabaseWrapper, app_labels: Sequence[str]) -> None:
     """
     with _open_schema(connection) as (cursor, schema):
         cursor.execute("SELECT pg_advisory_xact_lock(hashtext('queues.definitions'))")
-        definitions = _load(schema, app_labels)
-        owned = _list_owned(cursor, schema, app_labels)
+        definitions, owned = _read(cursor, schema, app_labels)
         for definition in definitions:
             if not definition.is_up_to_date(owned):
                 dropped = _replace(cursor, schema, definition, definitions, owned)
@@ -182,9 +187,12 @@ def install(connection: BaseDatabaseWrapper, app_labels: Sequence[str]) -> None:
 
 
 def uninstall(connection: BaseDatabaseWrapper, app_label: str) -> None:
-    """Drop all of an app's functions, views and triggers."""
+    """Drop all of an app's functions, views and triggers, and restore the definitions that they had replaced."""
     with _open_schema(connection) as (cursor, schema):
-        _drop(cursor, _list_owned(cursor, schema, [app_label]), _load(schema, [app_label]))
+        definitions, owned = _read(cursor, schema, [app_label])
+        _drop(cursor, owned, definitions)
+        if app_label not in CORE_APPS:
+            install(connection, CORE_APPS)
 
 
 def find_host_dependents(connection: BaseDatabaseWrapper, tables: Iterable[str]) -> set[str]:
@@ -193,8 +201,9 @@ def find_host_dependents(connection: BaseDatabaseWrapper, tables: Iterable[str])
     The objects can be views, foreign keys, functions, row security policies and triggers.
     """
     with _open_schema(connection) as (cursor, schema):
-        owned = [installed.name for installed in _list_owned(cursor, schema, list_app_labels())]
-        cursor.execute(_DEPENDENTS_SQL, {"schema": schema, "names": [*tables, *owned]})
+        _definitions, owned = _read(cursor, schema, list_app_labels())
+        names = [*tables, *(installed.name for installed in owned)]
+        cursor.execute(_DEPENDENTS_SQL, {"schema": schema, "names": names})
         return {description for (description,) in cursor.fetchall()}
 
 
@@ -265,18 +274,17 @@ def _find_obsolete(owned: list[Installed], definitions: list[Definition]) -> lis
     return [installed for installed in owned if (installed.kind, installed.name) not in defined]
 
 
-def _list_owned(cursor: CursorWrapper, schema: str, app_labels: Sequence[str]) -> list[Installed]:
-    """Return the functions, views and triggers in the database that belong to the apps in `app_labels`."""
+def _read(cursor: CursorWrapper, schema: str, app_labels: Sequence[str]) -> tuple[list[Definition], list[Installed]]:
+    """Return the definitions of the apps in `app_labels`, and the objects in the database that belong to those apps."""
     objects = _list_installed(cursor, schema)
-    owned: list[Installed] = []
-    for label in app_labels:
-        commented = [installed for installed in objects if installed.comment.startswith(f"{_COMMENT_PREFIX} {label}")]
-        # Our objects are normally recognized by their comment. An object loses it if it is recreated by hand, or
-        # restored without comments. Such an object is recognized by its name.
-        defined_names = {definition.name for definition in _load(schema, [label])}
-        uncommented_names = defined_names - {installed.name for installed in commented}
-        owned += commented + [installed for installed in objects if installed.name in uncommented_names]
-    return owned
+    # Projects that share a database can have different apps. Leave alone what an app of another project has redefined.
+    foreign_names = {installed.name for installed in objects if installed.app_label not in [None, *app_labels]}
+    definitions = [definition for definition in _load(schema, app_labels) if definition.name not in foreign_names]
+    commented = [installed for installed in objects if installed.app_label in app_labels]
+    # Our objects are normally recognized by their comment. An object loses it if it is recreated by hand, or restored
+    # without comments. Such an object is recognized by its name.
+    uncommented_names = {definition.name for definition in definitions} - {installed.name for installed in commented}
+    return definitions, commented + [installed for installed in objects if installed.name in uncommented_names]
 
 
 def _list_installed(cursor: CursorWrapper, schema: str, name: str = "") -> list[Installed]:
@@ -308,7 +316,9 @@ def _open_schema(connection: BaseDatabaseWrapper) -> Iterator[tuple[CursorWrappe
 
 
 def _load(schema: str, app_labels: Sequence[str]) -> list[Definition]:
-    return [definition for definition in _load_all(schema) if definition.app_label in app_labels]
+    """Return the apps' definitions in dependency order. A redefinition takes the place of the original."""
+    of_apps = [definition for definition in _load_all(schema) if definition.app_label in app_labels]
+    return list({(definition.kind, definition.name): definition for definition in of_apps}.values())
 
 
 @cache

@@ -46,7 +46,6 @@ from typing import Any
 from django.db.migrations import RunSQL
 
 from queues.core import hooks
-from queues.core.dead_letters import ALERT_PREFIX
 from queues.core.outcomes import FailureReason
 from queues.core.sources import ALL_STREAMS, CATCHING_UP
 
@@ -70,7 +69,6 @@ FILES = [
     "stats.sql",
     "circuits.sql",
     "polling.sql",
-    "stalls.sql",
 ]
 
 # The value of `{{planned}}`, for functions whose best plan depends on the size of a table. Each call is planned anew,
@@ -134,8 +132,6 @@ def name_constants(*enums: type[IntEnum]) -> dict[str, str]:
 
 CONSTANTS = {
     **name_constants(FailureReason),
-    # The start of the outbox destinations of alert notifications.
-    "alert_prefix": f"'{ALERT_PREFIX}'",
     # The one stream in which a sequential perspective queues all its events.
     "all_streams": f"'{ALL_STREAMS}'::uuid",
     # A flag in a queued event's `status`: a catch-up has queued the event (see `perspectives.sql`).

@@ -9,14 +9,23 @@ from django.utils.module_loading import import_string
 
 from queues.conf import TRANSPORTS, conf, parse_route
 from queues.core.dead_letters import REMOTE_PREFIX
+from queues.core.destinations import URGENT_PREFIXES
 from queues.core.exceptions import NoRoute, NotReady
 from queues.transports.base import Transport
 
-# Maps a destination prefix to its transport. Such destinations need no entry in ROUTES. Other apps add their prefixes
-# while Django starts.
 RESERVED_PREFIXES: dict[str, Transport] = {}
 
 _substitute: ContextVar[Transport | None] = ContextVar("substitute", default=None)
+
+
+def reserve_prefix(prefix: str, transport: Transport, *, is_urgent: bool = False) -> None:
+    """Give the destinations that start with `prefix` a transport, without an entry in ROUTES.
+
+    Call this in `AppConfig.ready()`. `queues.core.destinations` explains `is_urgent`.
+    """
+    RESERVED_PREFIXES[prefix] = transport
+    if is_urgent:
+        URGENT_PREFIXES.add(prefix)
 
 
 @contextmanager

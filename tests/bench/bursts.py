@@ -24,6 +24,7 @@ from deadletters.triage.letters.services.retention import delete_expired
 from queues import NewMessage, send_many
 from queues.drainer import drain
 from queues.drainer.threads import close_threads
+from queues.routers import list_app_labels
 from queues.store import counters
 from tests.bench import work
 from tests.bench.harness import Bench, Sample, execute, timed
@@ -33,7 +34,7 @@ INSERT_DELTAS = "INSERT INTO queues_counter_deltas (source) SELECT 'wh_inbox' FR
 TABLES = [
     model._meta.db_table
     for model in apps.get_models()
-    if model._meta.app_label in ("queues", "deadletters") and model._meta.managed
+    if model._meta.app_label in list_app_labels() and model._meta.managed
 ]
 
 

@@ -20,10 +20,10 @@ from django.conf import settings
 from django.contrib.auth.models import User
 from django.test import override_settings
 
-from deadletters import bootstrap
 from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.selection import Matching
 from deadletters.connectors.remote.tokens import issue_token
+from deadletters.contrib.alerts.defaults import create_default_alert_rules
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -203,7 +203,7 @@ def client_expired(bench: Bench) -> None:
     alerts = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {"default": "json://127.0.0.1:1"}}
     with run_dashboard() as project, override_settings(DEADLETTERS=settings.DEADLETTERS | alerts):
         clear_letters()
-        bootstrap.create_default_alert_rules()
+        create_default_alert_rules()
         project.send_tasks(count, expires=0.001)
         started = time.monotonic()
         with project.create_worker(captures=True) as workers:

@@ -17,9 +17,11 @@ from django.db import connection
 import queues
 from deadletters import connectors
 from deadletters.conf import Conf
+from deadletters.contrib.alerts.conf import AlertsConf
 from deadletters.models import DeadLetter
 from queues import testing
 from queues.conf import QueueSettings
+from queues.routers import list_app_labels
 from tests.support import lifecycle_reference
 
 ROOT = Path(__file__).parents[2]
@@ -45,12 +47,15 @@ def get_documented_defaults(heading: str) -> dict[str, str]:
     return dict(re.findall(r"^\| `(\w+)` \| `(.+?)`", read_section("settings.md", heading), re.MULTILINE))
 
 
-@pytest.mark.parametrize(("heading", "settings_class"), [("`QUEUES`", QueueSettings), ("`DEADLETTERS`", Conf)])
+SETTINGS_CLASSES = [("`QUEUES`", QueueSettings), ("`DEADLETTERS`", Conf), ("Alerts", AlertsConf)]
+
+
+@pytest.mark.parametrize(("heading", "settings_class"), SETTINGS_CLASSES)
 def test_every_setting_is_documented(heading: str, settings_class: type) -> None:
     assert get_documented_settings(heading) == {field.name.upper() for field in fields(settings_class)}
 
 
-@pytest.mark.parametrize(("heading", "settings_class"), [("`QUEUES`", QueueSettings), ("`DEADLETTERS`", Conf)])
+@pytest.mark.parametrize(("heading", "settings_class"), SETTINGS_CLASSES)
 def test_documented_defaults_of_settings_are_the_real_ones(heading: str, settings_class: type) -> None:
     defaults = {name.upper(): value for name, value in asdict(settings_class()).items()}
 
@@ -184,7 +189,7 @@ def test_architecture_shows_every_package() -> None:
 
 def test_architecture_shows_exactly_the_tables() -> None:
     diagram = read_diagram("Tables").replace(" d_", " deadletters_").replace(" q_", " queues_")
-    models = [model for label in ("deadletters", "queues") for model in apps.get_app_config(label).get_models()]
+    models = [model for label in list_app_labels() for model in apps.get_app_config(label).get_models()]
 
     assert set(re.findall(r"\w+_\w+", diagram)) == {model._meta.db_table for model in models}
 

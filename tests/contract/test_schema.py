@@ -9,6 +9,7 @@ from django.db import DatabaseError, IntegrityError, connection, transaction
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.models import Q
 
+import deadletters.contrib.alerts.sql
 import deadletters.lifecycle.sql
 import queues.sql
 from deadletters.audit.log import Actor, record
@@ -20,7 +21,7 @@ from tests.support.claims import claim_messages
 from tests.support.factories import create_letter
 
 ROOT = Path(__file__).parents[2]
-SQL_FILES = sorted((*ROOT.glob("queues/sql/*.sql"), *ROOT.glob("deadletters/lifecycle/sql/*/*.sql")))
+SQL_FILES = sorted((*ROOT.glob("queues/sql/*.sql"), *ROOT.glob("deadletters/**/sql/**/*.sql")))
 OTHER_APPS = "^((auth|django|deadletters_demo|knox|account|mfa|socialaccount)_|unique_(primary_email|authenticator))"
 """Matches the database objects of Django, django-allauth, django-rest-knox and the demo."""
 
@@ -31,7 +32,11 @@ def fetch_all(statement, *arguments):
         return cursor.fetchall()
 
 
-@pytest.mark.parametrize("package", [queues.sql, deadletters.lifecycle.sql], ids=lambda package: package.__name__)
+@pytest.mark.parametrize(
+    "package",
+    [queues.sql, deadletters.lifecycle.sql, deadletters.contrib.alerts.sql],
+    ids=lambda package: package.__name__,
+)
 def test_every_sql_file_is_installed(package):
     assert sorted(package.SQL_DIR / name for name in package.FILES) == sorted(package.SQL_DIR.rglob("*.sql"))
 

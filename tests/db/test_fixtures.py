@@ -27,6 +27,7 @@ from deadletters.triage.groups.rollup import roll_up
 from queues import append_event, projects, send, testing
 from queues.models import InboxMessage, PerspectiveSubscription, StoredEvent
 from queues.perspectives import subscribe
+from queues.routers import list_app_labels
 from tests.support.factories import create_letter, create_run, create_user
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
@@ -199,5 +200,5 @@ def test_fixture_cannot_reopen_a_letter(dump, letter):
     with pytest.raises(CommandError, match="flush"):
         call_command("loaddata", path)
 
-    call_command("loaddata", path, exclude=["deadletters", "queues"])
+    call_command("loaddata", path, exclude=list_app_labels())
     assert DeadLetter.objects.get(pk=letter.pk).recovery_status == RecoveryStatus.PERMANENTLY_FAILED

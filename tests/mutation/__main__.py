@@ -11,7 +11,9 @@ from tests.mutation.conditions import Condition, find_conditions
 from tests.mutation.running import ProjectCopy
 
 DEFAULT_PATHS = [Path("queues/sql"), Path("deadletters/lifecycle/sql")]
-DEFAULT_TESTS = "tests/db tests/web/api --ignore=tests/db/alerts/test_week.py -m 'not slow or essential'"
+DEFAULT_TESTS = (
+    "tests/db tests/contrib/alerts tests/web/api --ignore=tests/contrib/alerts/test_week.py -m 'not slow or essential'"
+)
 
 
 def draw_conditions(paths: list[Path], count: int, seed: int) -> list[Condition]:

@@ -33,6 +33,7 @@ from queues.models import (
     StoredEvent,
     Stream,
 )
+from queues.routers import list_app_labels
 from tests.support.factories import NOON, create_letter
 
 SECRET = "hunter2hunter2"
@@ -41,7 +42,7 @@ JSON_DEPTH = 3_000
 DEEP_JSON = "[" * JSON_DEPTH + "]" * JSON_DEPTH
 FINGERPRINT = "0123456789abcdef"
 
-MODELS = [model for label in ("deadletters", "queues") for model in apps.get_app_config(label).get_models()]
+MODELS = [model for label in list_app_labels() for model in apps.get_app_config(label).get_models()]
 ADMIN_MODELS = [model for model in MODELS if admin.site.is_registered(model)]
 
 

@@ -19,6 +19,7 @@ from deadletters.recovery import builds
 from deadletters.triage.groups.refingerprint import update_groups
 from queues.core.sources import SOURCES
 from queues.db import execute
+from queues.routers import list_app_labels
 from queues.workers import circuits
 from tests.support.draining import drain
 from tests.support.waiting import run_schedule
@@ -37,7 +38,7 @@ def advance(**duration: float) -> None:
     # The delivery log is partitioned by month, and its rows may move into the previous month.
     execute("SELECT queues_create_log_partitions(1, now() - interval '1 month')")
     shift = f"interval '{age.total_seconds()} seconds'"
-    models = [model for label in ("queues", "deadletters") for model in apps.get_app_config(label).get_models()]
+    models = [model for label in list_app_labels() for model in apps.get_app_config(label).get_models()]
     statements = []
     for model in models:
         opts = model._meta

@@ -9,6 +9,7 @@ import os
 import re
 import secrets
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -92,6 +93,14 @@ def load_dump(database: str, dump: str) -> None:
     """Run a plain-SQL dump."""
     command = ["psql", "--quiet", "--no-psqlrc", "--single-transaction", "--set=ON_ERROR_STOP=1", "--file=-"]
     subprocess.run([*command, get_conninfo(database)], input=dump, text=True, check=True, stdout=subprocess.DEVNULL)
+
+
+def remove_contrib(directory: Path) -> Path:
+    """Copy the product to `directory` without `deadletters.contrib`, and return that directory, for PYTHONPATH."""
+    for package in ("deadletters", "queues"):
+        shutil.copytree(ROOT / package, directory / package)
+    shutil.rmtree(directory / "deadletters" / "contrib")
+    return directory
 
 
 @dataclass

@@ -16,9 +16,9 @@ from deadletters.admin.forms import OptimisticLockForm
 from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.base.source_permissions import get_allowed_sources
-from deadletters.conf import conf
 from deadletters.contrib.alerts.channels import AlertNotSent, is_pager
 from deadletters.contrib.alerts.conditions import is_queue
+from deadletters.contrib.alerts.conf import alerts_conf
 from deadletters.contrib.alerts.incidents.check import forget_notifications
 from deadletters.contrib.alerts.models import AlertKind, AlertRule
 from deadletters.contrib.alerts.services import send_test
@@ -40,7 +40,7 @@ KINDS_BY_FIELD = {
 
 class AlertRuleForm(OptimisticLockForm):
     channel = forms.ChoiceField(
-        choices=lambda: [(name, name) for name in conf().alert_channels],
+        choices=lambda: [(name, name) for name in alerts_conf().alert_channels],
         help_text="Channels are defined by the ALERT_CHANNELS setting.",
     )
     source = forms.ChoiceField(required=False, help_text="Only the letters, runs and workers of this source.")

@@ -1,4 +1,5 @@
 from django.apps import AppConfig
+from django.db.models.signals import post_migrate
 
 
 class AlertsConfig(AppConfig):
@@ -8,10 +9,19 @@ class AlertsConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        from deadletters.contrib.alerts import erasure, periodic_work
-        from deadletters.erasure import steps
+        from deadletters import signals
+        from deadletters.contrib.alerts import checks, erasure, periodic_work, receivers, sql  # noqa: F401
+        from deadletters.contrib.alerts.channels import AlertTransport
+        from deadletters.contrib.alerts.models import ALERT_PREFIX
         from queues.maintenance import periodic
+        from queues.setup import definitions
+        from queues.transports import routes
 
         periodic.register(self.label, periodic_work.list_jobs)
-        steps.collect_steps.connect(erasure.list_steps)
-        steps.originals_deleted.connect(erasure.erase_quotations)
+        definitions.register(self.label, sql.render_definitions)
+        routes.reserve_prefix(ALERT_PREFIX, AlertTransport(), is_urgent=True)
+        post_migrate.connect(receivers.after_migrate, sender=self)
+        signals.collect_overview_context.connect(receivers.get_overview_context)
+        signals.group_inherited.connect(receivers.copy_alerts)
+        signals.collect_erasure_steps.connect(erasure.list_steps)
+        signals.originals_erased.connect(erasure.erase_quotations)

@@ -20,9 +20,9 @@ from django.db.models.functions import Now
 
 from deadletters.audit import log
 from deadletters.conf import conf
-from deadletters.contrib.alerts.models import ALERT_MESSAGE_TYPE, AlertRule
+from deadletters.contrib.alerts.conf import alerts_conf
+from deadletters.contrib.alerts.models import ALERT_MESSAGE_TYPE, ALERT_PREFIX, AlertRule
 from queues import publish
-from queues.core.dead_letters import ALERT_PREFIX
 from queues.core.exceptions import Unpublishable
 from queues.transports.base import OutgoingMessage
 from queues.workers.connections import connect_for_short_queries
@@ -125,7 +125,7 @@ def is_valid_url(url: str) -> bool:
 
 def is_pager(channel: str) -> bool:
     """Return True if a channel is a pager: a service such as PagerDuty, which opens and resolves incidents by a key."""
-    url = conf().alert_channels.get(channel)
+    url = alerts_conf().alert_channels.get(channel)
     return url is not None and bool(_get_key_option(url))
 
 
@@ -176,7 +176,7 @@ def _notify(channel: str, notification: Notification) -> None:
     """Send a notification with Apprise, without using the database. Raises `AlertNotSent`."""
     from apprise import Apprise, NotifyFormat, NotifyType  # An optional dependency, and slow to import.
 
-    url = conf().alert_channels.get(channel)
+    url = alerts_conf().alert_channels.get(channel)
     if url is None:
         raise AlertNotSent(f"The channel {channel!r} is not in ALERT_CHANNELS.")
     # A program that receives a webhook may search the text for a type such as "shop.PlaceOrder", so keep its dots.

@@ -4,8 +4,8 @@ from django.db import transaction
 from django.db.models.fields.json import KT
 
 from deadletters.audit import log
-from deadletters.conf import conf
 from deadletters.contrib.alerts.channels import ACTOR, is_pager
+from deadletters.contrib.alerts.conf import alerts_conf
 from deadletters.contrib.alerts.models import AlertKind, AlertRule, IncidentScope
 from queues.db import fetch_value
 
@@ -24,7 +24,7 @@ def create_default_alert_rules() -> None:
 
     Deleted rules count as having existed, so a rule that an operator has deleted is not created again.
     """
-    channels = conf().alert_channels
+    channels = alerts_conf().alert_channels
     if DEFAULT_CHANNEL not in channels and PAGER_CHANNEL not in channels:
         return
     with transaction.atomic():

@@ -1,4 +1,4 @@
-"""Erase a subject's data from notifications, rules and incidents. These are receivers for `erasure.steps`."""
+"""Erase a subject's data from notifications, rules and incidents."""
 
 import json
 from collections.abc import Sequence
@@ -19,7 +19,7 @@ ERASED_ALERT = {"title": "Check Deadletters", "body": "The text of this notifica
 
 
 def list_steps(steps: Steps, **_: Any) -> list[Step]:
-    """Receive `collect_steps`."""
+    """Receive `collect_erasure_steps`."""
     return [
         Step("queued_alerts", OutboxMessage.objects.all(), partial(_erase_queued, steps)),
         Step("failed_alerts", DeadLetter.objects.all(), partial(_purge_failed, steps)),
@@ -29,7 +29,7 @@ def list_steps(steps: Steps, **_: Any) -> list[Step]:
 
 
 def erase_quotations(steps: Steps, groups: Sequence[FailureGroup], **_: Any) -> None:
-    """Receive `originals_deleted`. A notification about a group quotes the group's sample letter."""
+    """Receive `originals_erased`. A notification about a group quotes the group's sample letter."""
     if not groups:
         return
     queued = OutboxMessage.objects.filter(message_type=ALERT_MESSAGE_TYPE)

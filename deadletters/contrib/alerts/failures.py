@@ -8,11 +8,10 @@ from datetime import datetime
 from typing import NamedTuple
 from uuid import UUID
 
-from deadletters.conf import conf
-from deadletters.contrib.alerts.models import ALERT_MESSAGE_TYPE
+from deadletters.contrib.alerts.conf import alerts_conf
+from deadletters.contrib.alerts.models import ALERT_MESSAGE_TYPE, ALERT_PREFIX
 from deadletters.lifecycle.rules import HELD, OPEN, RECOVERING
 from deadletters.models.letters import TYPE_PREFIX
-from queues.core.dead_letters import ALERT_PREFIX
 from queues.core.messages import stream_uuid
 from queues.db import fetch_all
 
@@ -61,7 +60,7 @@ def list_failing_channels() -> list[ChannelFailure]:
     A channel is failing if one of its notifications is being retried, or has become a dead letter since the channel's
     last successful delivery.
     """
-    channels = sorted(conf().alert_channels)
+    channels = sorted(alerts_conf().alert_channels)
     stream_ids = [stream_uuid(ALERT_PREFIX + channel) for channel in channels]
     params = {"stream_ids": stream_ids, "channels": channels, "prefix": ALERT_PREFIX, "type": ALERT_MESSAGE_TYPE}
     return [ChannelFailure(**row._asdict()) for row in fetch_all(_FAILURES_SQL, params)] if channels else []

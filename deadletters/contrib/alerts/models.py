@@ -19,9 +19,11 @@ from django.db import models
 from django.db.models.functions import Now
 from django.utils.translation import gettext_lazy as _
 
+from deadletters.lifecycle.rules import DEFAULT_OUTAGE_MINUTES
 from queues.masking.text import mask_text
 
-DEFAULT_OUTAGE_MINUTES = 60
+ALERT_PREFIX = "alert:"
+"""A channel's outbox destination is its name with this prefix."""
 ALERT_MESSAGE_TYPE = "deadletters.Alert"
 """The type of the outbox messages that carry notifications. Alert rules ignore the outbox's letters of this type."""
 

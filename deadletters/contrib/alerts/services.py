@@ -20,6 +20,7 @@ from deadletters.connectors.celery import reception
 from deadletters.contrib.alerts import channels, summaries
 from deadletters.contrib.alerts.channels import Notification
 from deadletters.contrib.alerts.conditions import CONDITIONS, EVENT_WINDOW, add_source, is_queue
+from deadletters.contrib.alerts.conf import alerts_conf
 from deadletters.contrib.alerts.defaults import create_default_alert_rules
 from deadletters.contrib.alerts.findings import EMERGENCY, NO_ACTION, RESOLVED, Finding, build_notification, summarize
 from deadletters.contrib.alerts.incidents.check import BEAT, check_incidents, lock_channel
@@ -51,7 +52,7 @@ Sender = Callable[[str, Notification], None]
 
 def get_check_interval() -> float:
     """Return the seconds between two checks."""
-    return min(CHECK_INTERVAL_SECONDS, conf().incident_quiet_seconds)
+    return min(CHECK_INTERVAL_SECONDS, alerts_conf().incident_quiet_seconds)
 
 
 def check_rules(send: Sender = channels.enqueue, *, kinds: Collection[str] = AlertKind.values) -> tuple[int, int]:

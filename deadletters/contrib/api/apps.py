@@ -8,10 +8,10 @@ class APIConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
+        from deadletters import signals
         from deadletters.contrib.api import erasure, periodic_work
-        from deadletters.erasure import steps
         from queues.maintenance import periodic
 
         periodic.register(self.label, periodic_work.list_jobs)
-        steps.collect_steps.connect(erasure.list_steps)
-        steps.originals_deleted.connect(erasure.erase_quotations)
+        signals.collect_erasure_steps.connect(erasure.list_steps)
+        signals.originals_erased.connect(erasure.erase_quotations)

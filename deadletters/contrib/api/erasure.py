@@ -1,4 +1,4 @@
-"""Erase a subject's data from the responses that are stored for idempotency keys. See `erasure.steps`."""
+"""Erase a subject's data from the responses that are stored for idempotency keys."""
 
 import json
 import re
@@ -21,12 +21,12 @@ _STRUCTURAL_KEY = re.compile(r"(.*_)?(id|ids|at)|by|state|kind|outcome")
 
 
 def list_steps(steps: Steps, **_: Any) -> list[Step]:
-    """Receive `collect_steps`."""
+    """Receive `collect_erasure_steps`."""
     return [Step("api_responses", IdempotencyKey.objects.all(), partial(_erase_mentions, steps))]
 
 
 def erase_quotations(steps: Steps, groups: Sequence[FailureGroup], notes: Sequence[Note], **_: Any) -> None:
-    """Receive `originals_deleted`, and erase the responses that quote one of the groups or notes."""
+    """Receive `originals_erased`, and erase the responses that quote one of the groups or notes."""
     responses = IdempotencyKey.objects.all()
     about_notes = responses.filter(content__in=[dump_json(NOTE.serialize(note)) for note in notes])
     steps.add_erased("api_responses", _erase_responses([*filter_by_group(responses, "content", groups), *about_notes]))

@@ -75,7 +75,6 @@ from psycopg.sql import Literal
 
 from deadletters.common.calls import MAX_HIDDEN_LENGTH
 from deadletters.common.failures.reasons import EXPIRY_REASONS, LOST_WORKER_REASONS
-from deadletters.contrib.alerts.models import ALERT_MESSAGE_TYPE, DEFAULT_OUTAGE_MINUTES
 from deadletters.lifecycle import rules
 from deadletters.models import DeadLetter, Decision, Disposition, HoldReason, RecoveryStatus
 from deadletters.models.activity import ERASED
@@ -121,7 +120,6 @@ FILES = [
     "recovery/withdraw.sql",
     "triage/triage.sql",
     "arrival/events.sql",
-    "arrival/incidents.sql",
     "triage/edits.sql",
     "triage/purge.sql",
     "triage/archive.sql",
@@ -132,7 +130,6 @@ FILES = [
     "recovery/timeouts.sql",
     "rules/waits.sql",
     "triage/unfinished.sql",
-    "triage/incident_messages.sql",
 ]
 
 
@@ -161,10 +158,9 @@ CONSTANTS = {
     # `jsonb_build_object`, and `fact_columns` as column definitions.
     "facts": ", ".join(f"'{name}', p_letter.{name}" for name in LetterFacts._fields),
     "fact_columns": ", ".join(map(_define_column, LetterFacts._fields)),
-    "default_outage_minutes": str(DEFAULT_OUTAGE_MINUTES),
+    "default_outage_minutes": str(rules.DEFAULT_OUTAGE_MINUTES),
     "erased": ERASED,
     "stopped_until": _render_values([STOPPED_UNTIL]),
-    "alert_type": _render_values([ALERT_MESSAGE_TYPE]),
     "rule_position": str(RULE_POSITION),
     "remote_prefix": REMOTE_PREFIX,
     "worker_timeout": f"interval '{WORKER_TIMEOUT.total_seconds():g} seconds'",

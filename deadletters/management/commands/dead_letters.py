@@ -7,11 +7,14 @@ handler, and turns the expected exceptions into error messages and exit codes.
 import os
 import sys
 from argparse import ArgumentParser, Namespace
+from importlib import import_module
 from typing import Any
 
+from django.apps import apps
 from django.core.exceptions import ObjectDoesNotExist, PermissionDenied, ValidationError
 from django.core.management.base import BaseCommand, CommandError
 from django.db import OperationalError
+from django.utils.module_loading import module_has_submodule
 
 from deadletters.base.exceptions import DeadLettersError, StaleChange, error_message
 from deadletters.base.source_permissions import SourceDenied
@@ -29,11 +32,11 @@ from deadletters.management.subcommands import (
     runs,
     show,
     sources,
-    tokens,
     triage,
 )
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError
 from queues.management.interrupts import explain_interrupt
+from queues.routers import list_app_labels
 
 SUBCOMMAND_MODULES = (
     show,
@@ -49,7 +52,6 @@ SUBCOMMAND_MODULES = (
     import_letters,
     retention,
     sources,
-    tokens,
     maintenance,
 )
 
@@ -64,6 +66,9 @@ class Command(BaseCommand):
         subparsers = parser.add_subparsers(metavar="SUBCOMMAND", required=True)
         for module in SUBCOMMAND_MODULES:
             module.register(subparsers)
+        for app in map(apps.get_app_config, list_app_labels()):
+            if module_has_submodule(app.module, "subcommands"):
+                import_module(f"{app.name}.subcommands").register(subparsers)
 
     def handle(self, *args: Any, **options: Any) -> None:
         context = Context(options=Namespace(**options), stdout=self.stdout, stderr=self.stderr)

@@ -4,5 +4,6 @@ A subcommand module defines `register(subparsers)` and is listed in `SUBCOMMAND_
 Its handlers take a `base.Context`, call a service and return an exit code. Results go to stdout, as text or as JSON,
 and all other messages go to stderr.
 
-`base`, `options` and `wait` contain shared code and no subcommands.
+An optional app has its subcommands in its own module `subcommands`. `base`, `options` and `wait` contain shared code
+and no subcommands.
 """

@@ -1,4 +1,4 @@
-"""The maintenance subcommands: `check-alerts`, `reindex`, `recount`, `after-restore` and `run-scheduled`.
+"""The maintenance subcommands: `reindex`, `recount`, `after-restore` and `run-scheduled`.
 
 They do their work in the command's own process, so they need no Celery worker.
 """
@@ -9,7 +9,6 @@ from typing import Any
 from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.connectors.registry import get_connectors
-from deadletters.contrib.alerts import channels, services
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, add_subcommand
 from deadletters.management.subcommands.import_letters import import_and_report
 from deadletters.management.subcommands.options import add_comment_option
@@ -23,9 +22,6 @@ from queues.workers.connections import MAX_RUN_SECONDS
 
 
 def register(subparsers: Any) -> None:
-    description = "check the alert rules and send notifications directly, which works even if no worker is running"
-    add_subcommand(subparsers, "check-alerts", handle_check_alerts, description)
-
     description = "rebuild the masked search index now; workers do this by themselves when the masking rules change"
     parser = add_subcommand(subparsers, "reindex", handle_reindex, description)
     parser.add_argument("--pending", action="store_true", help="only index pending rows, such as after an interruption")
@@ -41,13 +37,6 @@ def register(subparsers: Any) -> None:
 
     description = "run the periodic jobs once, without Celery; `queues drain` delivers the messages"
     add_subcommand(subparsers, "run-scheduled", handle_run_scheduled, description)
-
-
-def handle_check_alerts(context: Context) -> int:
-    log.authorize(context.user, permissions.TRIAGE)
-    notified, failed = services.check_rules(channels.send)
-    context.write_result({"notified": notified, "failed": failed}, f"{notified} sent, {failed} rule(s) failed.")
-    return FAILURE if failed else SUCCESS
 
 
 def handle_reindex(context: Context) -> int:

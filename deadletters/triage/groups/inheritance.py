@@ -21,6 +21,7 @@ from deadletters.models import (
     GroupFingerprint,
     GroupState,
 )
+from deadletters.signals import group_inherited
 from deadletters.triage.groups import regrouping, rollup
 from deadletters.triage.groups.queries.lookup import MAX_FINGERPRINTS, FingerprintKey
 
@@ -148,7 +149,7 @@ def _add_to_snapshots(merges: Iterable[GroupAlias], old_key: FingerprintKey, new
 
 
 def _copy_triage(previous: FailureGroup, target: FailureGroup) -> None:
-    """Copy the triage, legal holds, notes and sent alerts of `previous` to `target`, and save `target`.
+    """Copy the triage, legal holds and notes of `previous` to `target`, and save `target`.
 
     A closed (resolved or fixed) `target` is reopened, unless both groups have the same state and were fixed in the same
     build.
@@ -166,7 +167,7 @@ def _copy_triage(previous: FailureGroup, target: FailureGroup) -> None:
     for note in previous.notes.values("text", "author", "written_at"):
         if not target.notes.filter(**note).exists():
             target.notes.create(**note)
-    regrouping.copy_alerts(previous, target)
+    group_inherited.send(FailureGroup, previous=previous, target=target)
 
 
 def _queue_regression_check(key: FingerprintKey) -> None:

@@ -23,6 +23,7 @@ from deadletters.base.exceptions import StaleChange
 from deadletters.contents.errors.fingerprints import VERSIONS_IN_USE
 from deadletters.lifecycle.policies import apply
 from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, GroupState
+from deadletters.signals import group_inherited
 from deadletters.triage.groups import regrouping, rollup
 from deadletters.triage.groups.queries.lookup import MAX_FINGERPRINTS
 from deadletters.triage.groups.queries.mutes import has_mute
@@ -161,7 +162,7 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
     combined.notes.filter(pk__in=snapshot["notes"]).update(group=group)
     combined.aliases.filter(pk__in=snapshot["aliases"]).update(group=group)
     regrouping.copy_legal_holds(combined, group)
-    regrouping.copy_alerts(combined, group)
+    group_inherited.send(FailureGroup, previous=combined, target=group)
 
     for changed_group in (group, combined):
         changed_group.last_seen_at = _find_last_seen(changed_group)

@@ -9,7 +9,6 @@ from django.db.models import Q, QuerySet, Sum
 from django.utils import timezone
 
 from deadletters.base.source_permissions import combine_sources
-from deadletters.contrib.alerts.models import Alert
 from deadletters.models import (
     UNRESOLVED,
     DeadLetter,
@@ -72,16 +71,6 @@ def copy_legal_holds(previous: FailureGroup, target: FailureGroup) -> None:
     for hold in holds.values("reason", "placed_by", "placed_at"):
         if not active.filter(group_id=target.pk, **hold).exists():
             LegalHold.objects.create(group_id=target.pk, **hold)
-
-
-def copy_alerts(previous: FailureGroup, target: FailureGroup) -> None:
-    """Copy the alert records of `previous` to `target`, so that letters that move to `target` do not alert again."""
-    # Alerts are deduplicated by `key`, which contains the group's ID.
-    alerts = list(Alert.objects.filter(key__contains=str(previous.pk)))
-    for alert in alerts:
-        alert.pk = None
-        alert.key = alert.key.replace(str(previous.pk), str(target.pk))
-    Alert.objects.bulk_create(alerts, ignore_conflicts=True)
 
 
 def transfer_letter_holds(letters: QuerySet[DeadLetter], target: FailureGroup) -> None:

@@ -60,7 +60,7 @@ def get_affected_sources(source: str, destination: str | None) -> list[str] | No
     must cover just `source`, but the outbox has two exceptions:
 
     - The recovery of a connector's letter needs the permission for that connector's source.
-    - Alerts, and the outbox as a whole, need the permission for every source.
+    - Any other reserved destination, and the outbox as a whole, need the permission for every source.
 
     Args:
         source: The queue's table.
@@ -72,7 +72,7 @@ def get_affected_sources(source: str, destination: str | None) -> list[str] | No
     # A recovery's destination is "connector:NAME" or "connector:remote:NAME", where NAME is the letter's source.
     if destination.startswith(CONNECTOR_PREFIX):
         return [destination.removeprefix(REMOTE_PREFIX).removeprefix(CONNECTOR_PREFIX)]
-    if not destination or destination.startswith(tuple(RESERVED_PREFIXES)):  # The whole outbox, or an alert.
+    if not destination or destination.startswith(tuple(RESERVED_PREFIXES)):
         return None
     return [source]
 

@@ -216,7 +216,6 @@ def _get_header_context(
         "action": add_source(reverse("deadletters:group_triage", args=[group.pk]), source_filter),
         "now": now,
         "effects": EFFECTS,
-        "has_alert_channels": bool(conf().alert_channels),
         # The sources whose recovery policies the user may change, and those for which the user may add a policy.
         "changeable_sources": get_allowed_sources(request.user, permissions.CHANGE_POLICY, permissions.RECOVER),
         "addable_sources": get_allowed_sources(request.user, permissions.ADD_POLICY, permissions.RECOVER),

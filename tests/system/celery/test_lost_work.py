@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from deadletters import bootstrap
+from deadletters.contrib.alerts.defaults import create_default_alert_rules
 from deadletters.models import DeadLetter, FailureGroup, RecoveryStatus
 from tests.support.notifications import check_alerts, get_gist
 from tests.support.workers import eventually
@@ -21,7 +21,7 @@ SETUPS = [Setup("prefork", backend="redis", reporting="http"), Setup("prefork", 
 def test_tasks_that_expire_while_the_worker_is_busy_are_announced_and_can_be_recovered(deploy, settings, setup):
     alerts = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {"default": "json://127.0.0.1:1"}}
     settings.DEADLETTERS = {**settings.DEADLETTERS, **alerts}
-    bootstrap.create_default_alert_rules()
+    create_default_alert_rules()
     project = Project(deploy, setup)
     for _ in range(3):
         project.wait_for("started", project.send("wait_for_release"))

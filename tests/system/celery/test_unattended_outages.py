@@ -5,8 +5,8 @@ from collections import Counter
 
 import pytest
 
-from deadletters import bootstrap
 from deadletters.common.failures.reasons import SourceReason
+from deadletters.contrib.alerts.defaults import create_default_alert_rules
 from deadletters.models import DeadLetter, PolicyMode, RecoveryStatus
 from queues.core.sources import OUTBOX
 from queues.maintenance import runner
@@ -100,7 +100,7 @@ def night(deploy, settings, dashboard_url):
             "BASE_URL": dashboard_url,
             "ALERT_CHANNELS": {"default": url},
         }
-        bootstrap.create_default_alert_rules()
+        create_default_alert_rules()
         setup = Setup("prefork", reporting="http")
         deployment = deploy(setup, logged_errors={MAIL_TASK: "exceptions", PAYMENT_TASK: "exceptions"})
         deployment.wait_until_ready()

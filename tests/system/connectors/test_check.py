@@ -8,9 +8,10 @@ from uuid import uuid4
 
 import pytest
 
-from deadletters import bootstrap, periodic_work
 from deadletters.client import check_task
 from deadletters.connectors.remote.tokens import issue_token
+from deadletters.contrib.alerts import periodic_work
+from deadletters.contrib.alerts.defaults import create_default_alert_rules
 from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource, SourceWorker
 from deadletters.triage.groups import rollup
 from deadletters.triage.letters import services
@@ -93,7 +94,7 @@ def test_the_task_fails_causes_an_alert_and_can_be_recovered(service, lea, setti
         service.environment["BROKER"] = request.getfixturevalue("rabbitmq_url")
     with receive_webhooks() as (url, webhooks):
         settings.DEADLETTERS = {"BASE_URL": live_server.url, "ALERT_CHANNELS": {"default": url}}
-        bootstrap.create_default_alert_rules()
+        create_default_alert_rules()
         service.start_worker("cards,invoices")
         eventually(SourceWorker.objects.exists, "the worker is connected")
         create_worker("billing", destinations=["cards"], checks=["signature"])  # It lacks the test task.

@@ -199,6 +199,7 @@ def test_alerts_and_scheduled_recoveries_happen_without_a_false_banner(host):
     yesterday = "now() - interval '1 day'"
     host.query(f"INSERT INTO queues_due_work (name, due_at, succeeded_at) VALUES ('tick', {yesterday}, {yesterday})")
     with receive_webhooks() as (url, notifications):
+        host.append("mysite/settings.py", "INSTALLED_APPS += ['deadletters.contrib.alerts']")
         host.append("mysite/settings.py", f"DEADLETTERS['ALERT_CHANNELS'] = {{'default': {url!r}}}")
         host.append("mysite/settings.py", "DEADLETTERS['BASE_URL'] = 'http://127.0.0.1:8000'")
         host.manage("migrate")

@@ -74,6 +74,7 @@ def project(new_host):
         """
         DATABASES["default"]["TEST"] = {}
         QUEUES["ROUTES"] = {"bank": {"transport": "kombu", "url": CELERY_BROKER_URL}}
+        INSTALLED_APPS += ["deadletters.contrib.alerts"]
         DEADLETTERS |= {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {"default": "json://127.0.0.1:9"}}
         """,
     )

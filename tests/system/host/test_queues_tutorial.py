@@ -1,7 +1,7 @@
 """The tutorial for the built-in queues works as written, from `startproject` to its test.
 
 The test follows the page's code blocks in order, with a real web server and worker. It skips the installation of the
-package, and chooses its own database name, server address and HTTP port.
+package, and chooses its own database name, server address and HTTP port. Its installation lacks `deadletters.contrib`.
 """
 
 import os
@@ -18,7 +18,7 @@ import requests
 from django.conf import settings
 from psycopg.conninfo import make_conninfo
 
-from tests.support.host_project import ROOT, TIMEOUT_SECONDS, HostProject, get_conninfo
+from tests.support.host_project import ROOT, TIMEOUT_SECONDS, HostProject, get_conninfo, remove_contrib
 from tests.support.html import get_form_data, get_text, select, select_one
 from tests.support.launcher import get_free_port, wait_until
 
@@ -173,6 +173,7 @@ def reader(tmp_path, database):
         "DJANGO_SUPERUSER_PASSWORD": PASSWORD,
         "PYTHONUNBUFFERED": "1",  # The output goes to a file instead of a terminal.
         "TMPDIR": str(tmp_path),  # For the worker's journal.
+        "PYTHONPATH": str(remove_contrib(tmp_path / "installation")),
     }
     directory = tmp_path / "project"
     directory.mkdir()
@@ -185,6 +186,7 @@ def test_tutorial_works_from_startproject_to_its_test(reader):
     assert len(BLOCKS) * 2 == PAGE.count("```"), "Every block needs a title."
     reader.take("Install")
     reader.take("Create the database")
+    assert reader.host.run("-c", "import deadletters.contrib", check=False).returncode != 0
     address = f"127.0.0.1:{get_free_port()}"
     _python, _script, *arguments = reader.take("First terminal").split()
     reader.host.start("manage", *arguments, address, "--noreload")

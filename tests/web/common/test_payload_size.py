@@ -26,6 +26,7 @@ from deadletters.web.overview import SECTIONS
 from queues.db import fetch_value
 from queues.masking.text import MASK
 from queues.models import DeliveryLogEntry
+from queues.routers import list_app_labels
 from tests.support.access_table import ACCESS_RULES
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.editing import edit
@@ -119,7 +120,7 @@ def list_urls(letters) -> list[str]:
 def list_admin_urls() -> list[str]:
     urls = []
     for model in filter(admin.site.is_registered, apps.get_models()):
-        if model._meta.app_label in ("deadletters", "queues"):
+        if model._meta.app_label in list_app_labels():
             name = f"admin:{model._meta.app_label}_{model._meta.model_name}"
             urls.append(reverse(f"{name}_changelist"))
             urls += [reverse(f"{name}_change", args=[pk]) for pk in model.objects.values_list("pk", flat=True)[:1]]

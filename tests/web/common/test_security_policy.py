@@ -9,7 +9,7 @@ from celery import current_app
 from deadletters.models import TaskDelivery
 from queues import Terminal, handles, send
 from queues.models import DeliveryLogEntry
-from tests.db.alerts.conftest import timeline as timeline
+from tests.contrib.alerts.conftest import timeline as timeline
 from tests.support.draining import drain
 from tests.support.protocol import RemoteWorker
 from tests.web.api.test_lost_tasks import start

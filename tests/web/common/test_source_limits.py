@@ -45,6 +45,7 @@ from deadletters.triage.queues import pauses
 from deadletters.triage.queues import services as message_services
 from queues.core.sources import PERSPECTIVES
 from queues.models import SourcePause
+from queues.routers import list_app_labels
 from tests.support import shell
 from tests.support.access_table import API_RULES
 from tests.support.action_requests import REQUEST_BUILDERS, prepare_request
@@ -70,7 +71,7 @@ _numbers = count()
 def join(user: User, sources: list[str] | None, *permissions: str) -> User:
     """Add a user to a new group that has the permissions, or all of them. Return the user with an empty cache."""
     group = Group.objects.create(name=f"team {next(_numbers)}")
-    granted = Permission.objects.filter(content_type__app_label__in=["deadletters", "queues", "django_celery_beat"])
+    granted = Permission.objects.filter(content_type__app_label__in=[*list_app_labels(), "django_celery_beat"])
     codenames = [name.partition(".")[2] for name in (VIEW, *permissions)]
     group.permissions.set(granted.filter(codename__in=codenames) if permissions else granted)
     if sources is not None:

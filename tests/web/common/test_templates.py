@@ -3,8 +3,13 @@
 import re
 from pathlib import Path
 
-DIRECTORY = Path(__file__).resolve().parents[3] / "templates"
-TEMPLATES = {str(path.relative_to(DIRECTORY)): path.read_text() for path in DIRECTORY.rglob("*.html")}
+ROOT = Path(__file__).resolve().parents[3]
+DIRECTORIES = [ROOT / "templates", *ROOT.glob("deadletters/contrib/*/templates")]
+TEMPLATES = {
+    str(path.relative_to(directory)): path.read_text()
+    for directory in DIRECTORIES
+    for path in directory.rglob("*.html")
+}
 
 START_TAG = re.compile(r"<(\w+)((?:[^<>{]|\{[%{].*?[%}]\})*)>")
 UNSAFE = re.compile(r"\sstyle\s*=|<style|\son\w+\s*=|hx-on|javascript:|\|\s*safe\b|autoescape off")

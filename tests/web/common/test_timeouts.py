@@ -9,6 +9,7 @@ from django.urls import include, path
 from deadletters.models import DeadLetter, Note, OperatorAction
 from deadletters.web.common.http import stream_with_timeout
 from queues.models import SourcePause
+from queues.routers import list_app_labels
 from tests.support.access_table import ACCESS_RULES
 from tests.support.html import HTMX, get_links, select
 from tests.support.locking import lock_table
@@ -86,7 +87,7 @@ def test_locked_queue_can_be_paused(admin_client, settings):
 def test_every_url_responds_while_all_tables_are_locked(admin_client, settings):
     settings.DEADLETTERS = {"PAGE_TIMEOUT_SECONDS": 0.1, "SECTION_TIMEOUT_SECONDS": 0.02}
     urls = {name: get_url(name) for name in ACCESS_RULES}
-    models = [model for app in ("queues", "deadletters") for model in apps.get_app_config(app).get_models()]
+    models = [model for app in list_app_labels() for model in apps.get_app_config(app).get_models()]
 
     with lock_table(", ".join(model._meta.db_table for model in models)):
         for name, rule in ACCESS_RULES.items():

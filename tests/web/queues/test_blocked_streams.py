@@ -11,7 +11,7 @@ from queues import append_event, handles, projects, publish, send
 from queues.db import fetch_value
 from queues.models import PerspectiveEvent, Stream
 from queues.perspectives import subscribe
-from tests.db.alerts.conftest import timeline as timeline
+from tests.contrib.alerts.conftest import timeline as timeline
 from tests.support.html import get_text, select
 from tests.web.queues.conftest import MAIL
 

@@ -27,7 +27,7 @@ from queues.core.dead_letters import CONNECTOR_PREFIX
 from queues.maintenance.stats import get_stats
 from queues.models import InboxMessage, OutboxMessage, PerspectiveEvent, Stream
 from queues.perspectives import subscribe
-from tests.db.alerts.conftest import timeline as timeline
+from tests.contrib.alerts.conftest import timeline as timeline
 from tests.support.draining import drain
 from tests.support.factories import create_user
 from tests.support.html import HTMX, get_form_data, get_links, get_text, select, select_one

@@ -11,7 +11,7 @@ from deadletters.triage.queues import services
 from queues import Terminal, append_event, projects, send
 from queues.perspectives import subscribe
 from queues.store import controls
-from tests.db.alerts.conftest import timeline as timeline
+from tests.contrib.alerts.conftest import timeline as timeline
 from tests.support.draining import drain
 from tests.support.factories import create_user
 from tests.support.html import get_text

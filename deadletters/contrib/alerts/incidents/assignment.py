@@ -4,7 +4,7 @@ An `IncidentMessage` row links a message to its incident. The rows come about in
 
 - `assign_queued_messages` creates rows for the queued messages that `lanes` has found failing.
 - When a letter arrives, fails again or is held by the system, a database trigger *notes* it, by adding a row without an
-  incident (`lifecycle/sql/arrival/incidents.sql`). `assign_letters` then chooses the incident.
+  incident (`sql/incidents.sql`). `assign_letters` then chooses the incident.
 
 Each alert rule keeps at most one assigned row for a message. A queued message stays in its incident when it becomes a
 letter, so it cannot page an operator twice. It moves only if its error changes category (`rules.leaves_incident`).

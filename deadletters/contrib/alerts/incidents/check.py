@@ -18,8 +18,8 @@ from django.db import OperationalError, transaction
 from django.db.models import Exists, Max, OuterRef, Q, QuerySet
 
 from deadletters.base.timeouts import is_timeout
-from deadletters.conf import conf
 from deadletters.contrib.alerts.conditions import MAX_FINDINGS
+from deadletters.contrib.alerts.conf import alerts_conf
 from deadletters.contrib.alerts.findings import Finding
 from deadletters.contrib.alerts.incidents import assignment, rules, texts
 from deadletters.contrib.alerts.incidents.changes import Change, Event, find_event
@@ -86,7 +86,7 @@ def check_incidents(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[F
         is_pager: The channel is a service such as PagerDuty, which opens and resolves pages by their keys. It is
             notified only about emergencies.
     """
-    context = Context(rule=rule, now=now, quiet_period=timedelta(seconds=conf().incident_quiet_seconds))
+    context = Context(rule=rule, now=now, quiet_period=timedelta(seconds=alerts_conf().incident_quiet_seconds))
     all_facts = _read_facts(context)
     verdicts = rules.decide(all_facts, context)
 

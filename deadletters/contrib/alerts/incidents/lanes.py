@@ -17,11 +17,12 @@ from django.db.models import Max, OuterRef, QuerySet, Subquery
 from deadletters.connectors.celery.task_counts import RETENTION, get_task_name
 from deadletters.contrib.alerts.incidents.facts import LaneFacts
 from deadletters.contrib.alerts.incidents.rules import REPORT_AFTER
+from deadletters.contrib.alerts.models import ALERT_PREFIX
 from deadletters.models import Generation, TaskCount
 from deadletters.triage.queues.queries import pauses
 from deadletters.triage.queues.queries.messages import get_queued
 from queues.conf import conf
-from queues.core.dead_letters import ALERT_PREFIX, CONNECTOR_PREFIX
+from queues.core.dead_letters import CONNECTOR_PREFIX
 from queues.core.registry import registry
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES, Queue
 from queues.db import fetch_all
@@ -58,7 +59,7 @@ class QueueState(StrEnum):
 
 @dataclass(frozen=True, kw_only=True)
 class MessageSummary:
-    """A summary of a lane's messages that have the same state and error class. `queues/sql/stalls.sql` computes it.
+    """A summary of a lane's messages that have the same state and error class. `sql/stalls.sql` computes it.
 
     Attributes:
         state: A value of `QueueState`.

@@ -7,7 +7,7 @@ from django.db import migrations, models
 class Migration(migrations.Migration):
     initial = True
 
-    dependencies = [("deadletters", "0001_initial")]
+    dependencies = [("deadletters", "__first__")]
 
     operations = [
         migrations.CreateModel(

@@ -2,7 +2,7 @@
 
 A pause covers either a whole source (a queue table) or one of its *lanes*: a message type, a destination or a
 perspective. The pause's `value` names the lane, and is "" for a whole source. A pause of the whole outbox does not
-cover alerts.
+cover urgent destinations.
 
 These queries must agree with `queues/sql/pauses.sql`, which decides which messages the workers may claim.
 """
@@ -13,7 +13,7 @@ from datetime import datetime
 
 from django.db.models import Case, Exists, OuterRef, Q, QuerySet, When
 
-from queues.core.dead_letters import ALERT_PREFIX
+from queues.core import destinations
 from queues.models import PauseKind, Source, SourcePause
 
 LANE_FIELDS = {Source.INBOX: "message_type", Source.OUTBOX: "destination", Source.PERSPECTIVE: "perspective_name"}
@@ -63,7 +63,8 @@ def is_paused(source: str, now: datetime) -> Q:
     lane_pauses = active.filter(kind=LANE_KINDS[Source(source)], value=OuterRef(column))
     has_source_pause = Q(Exists(active.filter(kind=PauseKind.SOURCE)))
     if source == Source.OUTBOX:
-        has_source_pause &= ~Q(destination__startswith=ALERT_PREFIX)
+        for prefix in destinations.URGENT_PREFIXES:
+            has_source_pause &= ~Q(destination__startswith=prefix)
     return has_source_pause | Q(Exists(lane_pauses))
 
 
@@ -77,8 +78,8 @@ def get_for_lanes(source: str, lanes: Set[str], now: datetime) -> Mapping[str, S
     by_value = {pause.value: pause for pause in active}
     by_lane = {}
     for lane in lanes:
-        is_notification = source == Source.OUTBOX and (lane or "").startswith(ALERT_PREFIX)
-        if "" in by_value and not is_notification:  # The whole source is paused, which does not cover alerts.
+        is_urgent = source == Source.OUTBOX and destinations.is_urgent(lane)
+        if "" in by_value and not is_urgent:
             by_lane[lane] = by_value[""]
         elif lane in by_value:
             by_lane[lane] = by_value[lane]

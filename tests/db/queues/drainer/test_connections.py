@@ -12,11 +12,10 @@ from asgiref.sync import sync_to_async
 from django.db import connection
 
 from deadletters.contrib.alerts import channels
-from deadletters.contrib.alerts.models import AlertRule
+from deadletters.contrib.alerts.models import ALERT_PREFIX, AlertRule
 from deadletters.models import DeadLetter
 from queues import NewMessage, handles, publish, send, send_many
 from queues.core import tuning
-from queues.core.dead_letters import ALERT_PREFIX
 from queues.core.sources import SOURCES
 from queues.db import fetch_value
 from queues.drainer import database, drain, loop, threads, worker_threads

@@ -16,9 +16,9 @@ from deadletters.triage.queues import pauses
 from queues import Delay, Terminal
 from queues.core.sources import INBOX
 from queues.models import PauseKind
+from tests.contrib.alerts.traffic import MAIL, ORDER, GatewayError, Traffic
+from tests.contrib.alerts.week import DAY, HOUR, Week
 from tests.support.failing_tasks import RAISED, ShopWorker
-from tests.support.traffic import MAIL, ORDER, GatewayError, Traffic
-from tests.support.week import DAY, HOUR, Week
 
 WEBHOOK = "saas.DeliverWebhook"
 SYNC = "saas.SyncTenant"

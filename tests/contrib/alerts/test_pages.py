@@ -20,10 +20,10 @@ from queues.models import InboxMessage
 from queues.perspectives import subscribe
 from queues.store.controls import database_now
 from queues.transports.inbox import InboxTransport
+from tests.contrib.alerts.traffic import CHARGE, MAIL, ORDER, CardDeclined, GatewayError, Traffic, mentions
 from tests.support.draining import drain
 from tests.support.factories import create_letter
 from tests.support.queued import create_pause, create_worker, lease_columns
-from tests.support.traffic import CHARGE, MAIL, ORDER, CardDeclined, GatewayError, Traffic, mentions
 
 BUG, OTHER_BUG, DECLINED = KeyError("total"), ZeroDivisionError(), CardDeclined("Insufficient funds")
 REFUSED = ConnectionRefusedError()

@@ -16,11 +16,11 @@ from queues import Delay, Terminal, append_event, projects, publish
 from queues.core.sources import INBOX, OUTBOX
 from queues.models import OutboxMessage, PauseKind, SourcePause
 from queues.perspectives import subscribe
+from tests.contrib.alerts.traffic import CHARGE, MAIL, ORDER, GatewayError, Traffic
+from tests.contrib.alerts.week import DAY, HOUR, PARCEL, STOCK
 from tests.support.admin_rows import admin_url
 from tests.support.factories import create_letter
 from tests.support.html import get_form_data, get_invalid_fields
-from tests.support.traffic import CHARGE, MAIL, ORDER, GatewayError, Traffic
-from tests.support.week import DAY, HOUR, PARCEL, STOCK
 
 
 @pytest.fixture

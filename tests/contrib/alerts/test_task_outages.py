@@ -4,8 +4,8 @@ import pytest
 
 from deadletters.connectors.celery.task_counts import add_counts
 from deadletters.models import DeadLetter
+from tests.contrib.alerts.week import HOUR
 from tests.support.failing_tasks import RAISED, ShopWorker, get_decision
-from tests.support.week import HOUR
 
 
 def fail_tasks(error, **fields):

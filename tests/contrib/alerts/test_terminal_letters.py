@@ -5,9 +5,9 @@ import pytest
 from deadletters.contrib.alerts.models import AlertRule
 from deadletters.lifecycle.rules import GIVEN_UP
 from deadletters.models import DeadLetter
+from tests.contrib.alerts.traffic import CHARGE, CardDeclined, InvalidAddress, Traffic
+from tests.contrib.alerts.week import HOUR
 from tests.support.factories import create_letter
-from tests.support.traffic import CHARGE, CardDeclined, InvalidAddress, Traffic
-from tests.support.week import HOUR
 
 DECLINED = CardDeclined("Insufficient funds")
 

@@ -11,8 +11,8 @@ from queues import Delay, append_event, projects
 from queues.core.sources import PERSPECTIVES
 from queues.models import InboxMessage, PerspectiveEvent
 from queues.perspectives import subscribe
-from tests.support.traffic import CHARGE, MAIL, ORDER, CardDeclined, GatewayError, Traffic, mentions
-from tests.support.week import DAY, HOUR, PARCEL, STOCK
+from tests.contrib.alerts.traffic import CHARGE, MAIL, ORDER, CardDeclined, GatewayError, Traffic, mentions
+from tests.contrib.alerts.week import DAY, HOUR, PARCEL, STOCK
 
 # In one transaction, each step of the clock would leave a version of every row for all later queries to read.
 pytestmark = pytest.mark.django_db(transaction=True)

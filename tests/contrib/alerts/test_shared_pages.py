@@ -9,8 +9,8 @@ from deadletters.models import DeadLetter
 from queues.maintenance import ticks
 from queues.models import DueWork
 from queues.workers import heartbeat
+from tests.contrib.alerts.traffic import CHARGE, MAIL, ORDER, Traffic
 from tests.support.notifications import PAGERDUTY
-from tests.support.traffic import CHARGE, MAIL, ORDER, Traffic
 
 
 @pytest.fixture

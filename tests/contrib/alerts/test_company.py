@@ -1,12 +1,12 @@
-"""Five days of a second company, with the default rules and one for billing. `tests.support.company` has its events."""
+"""Five days of a second company, with the default rules and one for billing. `company` has its events."""
 
 import pytest
 
-from tests.db.alerts.test_week import print_notifications
-from tests.support import company
-from tests.support.company import BILLING, CRM, EXPORT, GEOCODE, IMPORT, INVOICE, SYNC, TASK, WEBHOOK, Company
-from tests.support.traffic import MAIL, ORDER, Traffic, mentions
-from tests.support.week import DAY, HOUR
+from tests.contrib.alerts import company
+from tests.contrib.alerts.company import BILLING, CRM, EXPORT, GEOCODE, IMPORT, INVOICE, SYNC, TASK, WEBHOOK, Company
+from tests.contrib.alerts.test_week import print_notifications
+from tests.contrib.alerts.traffic import MAIL, ORDER, Traffic, mentions
+from tests.contrib.alerts.week import DAY, HOUR
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 

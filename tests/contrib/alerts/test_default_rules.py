@@ -1,9 +1,8 @@
 """An installation that has never had an alert rule gets rules for its default channel."""
 
 import pytest
-from django.apps import apps
 
-from deadletters import bootstrap, periodic_work
+from deadletters.contrib.alerts import periodic_work, receivers
 from deadletters.contrib.alerts.models import AlertRule, IncidentScope
 from deadletters.standalone.environment import get_alert_channels, get_base_url
 from tests.support.admin_rows import admin_url
@@ -18,7 +17,7 @@ URL = "json://127.0.0.1:9/?a=b"
 def migrate(settings):
     def run(channel="default"):
         settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {channel: URL}}
-        bootstrap.after_migrate(apps.get_app_config("deadletters"), "default")
+        receivers.after_migrate("default")
         return sorted(AlertRule.objects.values_list("kind", flat=True))
 
     return run

@@ -1,20 +1,13 @@
-"""The `tokens` subcommands, which create, list and revoke users' API tokens.
-
-The API is optional. The subcommands exist only if its token app, `knox`, is installed, and the handlers import the API
-only when they run.
-"""
+"""The `tokens` subcommands, which create, list and revoke users' API tokens."""
 
 from typing import Any
 
-from django.apps import apps
-
+from deadletters.contrib.api.tokens import create_token, list_tokens, revoke_token
 from deadletters.management.subcommands.base import SUCCESS, Context, add_subcommand, get_active_user
 from deadletters.management.subcommands.options import add_comment_option
 
 
 def register(subparsers: Any) -> None:
-    if not apps.is_installed("knox"):
-        return
     actions = subparsers.add_parser("tokens", help="manage API tokens").add_subparsers(metavar="ACTION", required=True)
     create = add_subcommand(actions, "create", handle_create, "print a new token that has a user's permissions")
     create.add_argument("username")
@@ -28,8 +21,6 @@ def register(subparsers: Any) -> None:
 
 
 def handle_create(context: Context) -> int:
-    from deadletters.contrib.api.tokens import create_token
-
     options = context.options
     owner = get_active_user(options.username)
     token = create_token(user=context.user, owner=owner, days=options.days, name=options.name, reason=options.comment)
@@ -39,8 +30,6 @@ def handle_create(context: Context) -> int:
 
 
 def handle_list(context: Context) -> int:
-    from deadletters.contrib.api.tokens import list_tokens
-
     for token in list_tokens(user=context.user):
         line = f"{token['id']}  {token['user']}  expires {token['expires_at'] or 'never'}  {token['name']}"
         context.write_result(token, line.rstrip())
@@ -48,8 +37,6 @@ def handle_list(context: Context) -> int:
 
 
 def handle_revoke(context: Context) -> int:
-    from deadletters.contrib.api.tokens import revoke_token
-
     token = revoke_token(user=context.user, token_id=context.options.id, reason=context.options.comment)
     context.write_result(token, f"Revoked token {token['id']} of {token['user']}.")
     return SUCCESS

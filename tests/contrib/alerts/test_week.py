@@ -1,10 +1,10 @@
-"""An ordinary week with the default settings, a chat channel and a pager. `tests.support.week` has its events."""
+"""An ordinary week with the default settings, a chat channel and a pager. `week` has its events."""
 
 import pytest
 
 from queues.models import InboxMessage
-from tests.support.traffic import CHARGE, MAIL, ORDER, GatewayError, Traffic, mentions
-from tests.support.week import DAY, HOUR, STOCK, Week
+from tests.contrib.alerts.traffic import CHARGE, MAIL, ORDER, GatewayError, Traffic, mentions
+from tests.contrib.alerts.week import DAY, HOUR, STOCK, Week
 
 # In one transaction, each step of the clock would leave a version of every row for all later queries to read.
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]

@@ -10,11 +10,11 @@ from deadletters.models import TaskCount
 from queues.core.sources import INBOX
 from queues.drainer import drain_inline
 from queues.store.controls import database_now
+from tests.contrib.alerts.traffic import GatewayError, Traffic
+from tests.contrib.alerts.week import DAY, HOUR
 from tests.support.draining import drain
 from tests.support.html import get_text
 from tests.support.isolation import fresh_tables
-from tests.support.traffic import GatewayError, Traffic
-from tests.support.week import DAY, HOUR
 
 WEBHOOK = "shop.DeliverWebhook"
 OUTAGE = GatewayError(503)

@@ -27,8 +27,17 @@ from queues.core.sources import INBOX
 from queues.drainer import drain_inline
 from queues.models import InboxMessage
 from queues.workers import heartbeat
+from tests.contrib.alerts.traffic import (
+    CHARGE,
+    MAIL,
+    ORDER,
+    ORDER_TYPES,
+    CardDeclined,
+    GatewayError,
+    InvalidAddress,
+    Traffic,
+)
 from tests.support.queued import from_now, lease_columns
-from tests.support.traffic import CHARGE, MAIL, ORDER, ORDER_TYPES, CardDeclined, GatewayError, InvalidAddress, Traffic
 
 HOUR = 60
 DAY = 24 * HOUR

@@ -1,7 +1,7 @@
 -- Read the current state of the messages of an incident (one wave of an error), so that alerts/incidents/reading.py can
 -- decide whether to alert. Each message is either still queued in {{work}}, or has become a letter, or has finished.
 --
--- {{work}} is a queue table, and the functions exist once for each such table. They take no locks. ../__init__.py
+-- {{work}} is a queue table, and the functions exist once for each such table. They take no locks. docs/sql.md
 -- explains the other placeholders and the planner workarounds.
 
 -- Returns how many due messages wait behind the position p_position in a stream. It reads at most p_limit messages.
