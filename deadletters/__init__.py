@@ -9,11 +9,26 @@ connect the app to Django, Celery and the `queues` app:
 - `store` is the interface through which `queues` creates and updates dead letters.
 - `admin_mixins` and `shortcuts` link the pages of a host project to the dashboard.
 
-Terms (`docs/reference/glossary.md` has more):
+Terms:
 
-- A *letter* is a dead letter: a message or task that is no longer retried, stored with its payload and error.
-- A *subject* is an order, customer or other entity that a letter affects. It has a type and an ID.
-- A *run* is the recovery of a set of letters.
-- A *connector* imports letters from another system, such as Kafka, and sends their recoveries back to that system.
-- A *host project* is a Django project that has installed this app.
+- A letter's *source* is where it came from: a built-in queue, a connector or a remote source. This is wider than a
+  source of `queues`, which is always a table. `source_table` has the source's name.
+- An *imported* letter comes from a connector or a remote source. Only such a letter has an `origin`.
+
+`queues` defines letter, recovery, lane, stream, build and the other terms of the queues. The subpackages define the
+rest, and `docs/reference/glossary.md` has the terms that users see:
+
+- `audit`: entry, actor, target.
+- `base.filters`: term, option, chip, cursor, scope.
+- `client`: capture, record, spool, journal, heartbeat, claim, acknowledgement, delivery, replay.
+- `common`: chain, detail, application frame, retry wrapper, linked task.
+- `connectors`: connector, remote source, recovery token, receipt, refusal, route, sighting, likeness, poller.
+- `contents`: fingerprint, subject, subject rule, masked view, draft.
+- `erasure`: erasure, mention, copy.
+- `lifecycle`: status, disposition, hold, warning, outcome, withdraw, purge, call, ETA, selector, facts.
+- `models`: occurrence, legal hold, source limit, wait key, bucket, pool.
+- `recovery`: run, item, snapshot, plan, policy's run, build retry, canary, gate, window, stop rule.
+- `reports`: shape, fleet, activity, caveat.
+- `triage`: group, sample, site, alias, delta, roll-up, share, triage action, search entry.
+- `web`: fragment, poll, section, conflict.
 """

@@ -1,7 +1,7 @@
 """Link the admin pages of a host project's own models to their failures in the dashboard, and back.
 
-A handler attributes a failure to a *subject*, such as `Subject("order", 42)`. `FailuresMixin` shows the failures of
-that subject on the admin page of order 42. `get_admin_url` provides the opposite link, from the subject to that page.
+A handler attributes a failure to a subject, such as `Subject("order", 42)`. `FailuresMixin` shows the failures of that
+subject on the admin page of order 42. `get_admin_url` provides the opposite link, from the subject to that page.
 
 This module is not part of `deadletters.admin`, because importing that package registers our models on the default site.
 """

@@ -80,10 +80,7 @@ def check_links(**_: Any) -> list[CheckMessage]:
 
 @register(deploy=True)
 def check_celery_spool(**_: Any) -> list[CheckMessage]:
-    """Warn if a Celery worker could lose failures, for example because its spool is a temporary directory.
-
-    The spool is the directory in which a worker keeps its failed tasks until the dashboard has stored them.
-    """
+    """Warn if a Celery worker could lose failures, for example because its spool is a temporary directory."""
     return [
         checks.Warning(warning, id="deadletters.W006")
         for connector in get_connectors().values()

@@ -53,7 +53,7 @@ SCAN_SECONDS = 3
 SCAN_STEP_SECONDS = 0.25
 """How often `apply_subject_rules` checks whether queued messages are due. If so, it stops to let them run."""
 SPOOL_INTERVAL_SECONDS = 45
-"""The import interval for a connector that reads a spool, the directory in which workers save their failures.
+"""The import interval for a connector that reads a spool.
 
 A live worker imports its own files at once, so the periodic import only finds the files of stopped workers.
 """
@@ -128,7 +128,6 @@ def _has_ungrouped() -> Q:
     """Return the condition under which `roll_up_counts` has letters to group or counts to update."""
     return (
         Q(Exists(GroupDelta.objects.all()))  # Changes that have not been added to the groups' counts yet.
-        # A fingerprint is the hash of a letter's error, which selects the letter's group.
         | Q(Exists(DeadLetter.objects.filter(HAS_OUTDATED_FINGERPRINT)))
         | Q(Exists(DeadLetter.objects.filter(HAS_UNPARSED_ERROR)))
         | Q(Exists(refingerprint.select_unchecked()))  # New fingerprints, not yet compared with older ones.

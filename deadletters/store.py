@@ -6,12 +6,7 @@ setting. `queues.core.dead_letters.DeadLetterStore` defines the methods. Each me
 Terms:
 
 - To *settle* a letter is to update it with the result of its recovery.
-- A message's *cycle* is 1 for its first delivery, and increases with each recovery.
-- A *run item* (`RecoveryItem`) tracks one letter in a recovery run.
-- A letter is *unresolved* while it is open, held or being recovered.
-- A letter is *redelivered* if its recovery was sent to another system, and no result is known.
-- A *perspective* is a consumer that applies stored events. A *dead event* (`DeadEvent`) is an event that a perspective
-  has dead-lettered, and has not applied since.
+- A *dead event* (`DeadEvent`) is an event that a perspective has dead-lettered, and has not applied since.
 """
 
 import json

@@ -11,14 +11,34 @@ To follow a message through the code, read `inbox`, then `core.registry`, then t
 Terms:
 
 - A *perspective* is a read model that is built from events. Its *projection* is the function that applies them.
-- A *source* is one of the three tables of waiting messages: the inbox, the outbox or the perspectives' events.
-- A *stream* is a sequence of messages that run in order, one at a time, such as the messages about one order.
-- A *drainer* is the loop in a Celery worker that claims due messages and runs their handlers.
-- A *lease* is a drainer's claim on messages. It expires unless the drainer renews it.
-- A *wake-up* is a Celery task that tells a worker to look for due messages. The messages stay in the database.
+- A *source*, or *work table*, is one of the three tables of waiting messages: `wh_inbox`, `wh_outbox` or
+  `wh_perspective_events`. The dashboard uses *source* in a wider sense.
+- A *queue* is the inbox, the outbox or the events of one perspective.
+- A *lane* is the part of a queue that has one message type (inbox), destination (outbox) or perspective.
+- A message's *position* is a number that identifies its row, and gives its place in the order of its table.
+- A *stream* is a sequence of messages that run in order, one at a time, such as the messages about one order. A message
+  without a stream is *unordered*.
+- A *drainer* is the loop in a Celery worker that claims due messages and runs their handlers. A *drain* is one run of
+  that loop on one source.
+- A *claim* is a batch of one lane's messages that a drainer has taken. The drainer has a *lease* on them, which expires
+  unless it is renewed.
 - A *dead letter*, or *letter*, is a message that is no longer retried. A *recovery* queues that message again.
+- A letter can *block* its stream, so that the later messages wait until the letter is recovered or given up.
+- A message's *cycle*, or *delivery cycle*, is 1 at first, and increases with each recovery.
 - A *hook* is a function, registered with `on_dead_letter`, that is called when a message becomes a dead letter.
-- A *build* is a deployed version of the project. Settings and columns call it `generation`.
+- A *build* is a deployed version of a service. Settings and columns call it `generation`.
+- A *host project* is a Django project in which Deadletters is installed.
+
+The subpackages define the other terms:
+
+- `core`: cause, reason, and in `core.attempts` refund, suspect, provisional, isolation, interruption.
+- `drainer`: worker thread, job, delivery, result, atomic, release, overdue, crash journal, redelivery, store.
+- `maintenance`: wake-up, poll, tick, periodic job.
+- `masking`: mask, rules, span, budget.
+- `perspectives`: key, subscription, version, cursor, sequential, catch-up, rebuild, overtaken.
+- `setup`: definition, drift.
+- `sql`: due time, arrival.
+- `workers`: role.
 """
 
 from importlib import import_module

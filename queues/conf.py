@@ -1,7 +1,7 @@
 """Read and validate the `QUEUES` setting. Call `conf()` to get the current values.
 
-Each key of `QUEUES` is the upper-case name of a field of `QueueSettings`. Some settings can differ by *source*, which
-is the table of the inbox, the outbox or the perspectives (see `queues.core.sources`).
+Each key of `QUEUES` is the upper-case name of a field of `QueueSettings`. Some settings can differ by source (see
+`queues.core.sources`).
 """
 
 import os
@@ -47,7 +47,7 @@ DEFAULT_CELERY_QUEUES: Mapping[str, str] = {
     "perspectives": "perspective",
     "recovery": "recovery",
 }
-"""The default name of the Celery queue for each *role*. A role is either the draining of one source, or recovery."""
+"""The default name of the Celery queue for each role."""
 
 DASHBOARD_STORE = "deadletters.store.Store"
 """The default DEAD_LETTER_STORE. It is a dotted path because `queues` must also work without the dashboard."""

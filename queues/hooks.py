@@ -1,7 +1,7 @@
 """Database support for hooks, the functions that are registered with `@on_dead_letter`.
 
 `subscribe` stores which message types have a hook. When a message of such a type is dead-lettered, the same transaction
-adds a *hook message* to the inbox, which describes the dead letter. A drainer handles that message like any other:
+adds a hook message to the inbox, which describes the dead letter. A drainer handles that message like any other:
 `parse_dead_letter` converts it to a `DeadLetter`, which is passed to the hook.
 """
 

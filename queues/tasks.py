@@ -2,7 +2,7 @@
 
 The tasks carry no messages. They only tell a worker to look at the database:
 
-- `drain` runs the due messages of a source (the inbox, the outbox or the perspectives).
+- `drain` runs the due messages of a source.
 - `tick` and `run_due` *poll*: they send a `drain` task for each source that has due messages, and run the periodic jobs
   that are due.
 

@@ -5,7 +5,6 @@ Every change is written to the audit log. Start with `base`, which has the base 
 Terms:
 
 - *Triage fields* are the fields of a letter or group that operators edit, such as its owner.
-- A *source limit* (`SourceLimit`) restricts the permissions of an auth group to some sources.
 """
 
 from typing import Any

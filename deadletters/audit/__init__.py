@@ -9,5 +9,4 @@ Terms:
 - The *actor* is the user who acted.
 - The *targets* are the letter, group, recovery run or queued message that the action affected.
 - `before` and `after` are JSON objects with the old and new values. `reason` is the user's comment.
-- An *erasure* removes the data of one subject, such as a customer (see `deadletters.erasure`).
 """

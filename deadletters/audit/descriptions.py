@@ -342,8 +342,8 @@ def _get_summary_format(code: str, before: Mapping[str, Any], after: Mapping[str
             return _("Tried to recover: %(outcome)s")
         case "stop" if after.get("outcome") == "revoked":
             return _("Stopped the message and revoked its current attempt")
-        # A subscription to a message type belongs either to a perspective (a query table that events keep up to date)
-        # or to a hook. Without `type`, a whole perspective was retired, which the text in `ACTIONS` covers.
+        # A subscription to a message type belongs either to a perspective or to a hook. Without `type`, a whole
+        # perspective was retired, which the text in `ACTIONS` covers.
         case "retire_subscription" if after.get("type"):
             if after.get("perspective"):
                 return _("Retired %(type)s for %(perspective)s")
@@ -384,8 +384,7 @@ def _format_counts(after: Mapping[str, Any]) -> list[str]:
     """Return a phrase such as "3 letters" for each non-zero count in an entry."""
     recorded = {**_as_mapping(after.get("plan")), **after}
     counts = defaultdict(int, {name: value for name, value in recorded.items() if isinstance(value, int)})
-    # Canaries are the letters that a run sends first, as a trial. The run's settings (`plan`) can ask for more canaries
-    # than there are letters to send, so cap the number.
+    # The run's settings (`plan`) can ask for more canaries than there are letters to send, so cap the number.
     counts["canary"] = min(counts["canary"], counts["letters"] - counts["to_skip"])
     formats = {
         "letters": ngettext("%(count)s letter", "%(count)s letters", counts["letters"]),

@@ -4,8 +4,6 @@ The results depend on the `user` who reads the log. The `audit_accounts` permiss
 accounts, such as sign-ins, and to see the IP addresses and API tokens of other users.
 
 In this module, `actions` are `OperatorAction` rows, and `entries` are the `AuditEntry` objects that wrap them.
-
-The *targets* of an entry are the letter, group, recovery run or queued message that its action affected.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""Start the two Celery tasks for recovery at once, without waiting for their schedule. This is called a *wake-up*.
+"""Send wake-ups, which start the two Celery tasks for recovery without waiting for their schedule.
 
 - The *scheduler* finds the letters that are due for recovery, and adds them to recovery runs.
 - The *dispatcher* sends the letters of each run (see `deadletters.recovery`).

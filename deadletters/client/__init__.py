@@ -22,10 +22,9 @@ Terms:
     Record: A JSON object that a worker reports, such as a failure. `docs/reference/protocol.md` lists the kinds.
     Spool: The local directory in which records wait until the dashboard has stored them.
     Journal: A file that lists the tasks in a worker's pool, so that they get letters if the whole worker crashes.
-    Recovery: A letter's task that is sent again. Its message has a token, which links the outcome to the letter.
-    Receipt: The record which says that a recovered task has succeeded.
-    Refusal: The record which says that a worker has discarded a recovered task without running it.
     Workflow: The chain, chord and callbacks of a task, which Celery calls a canvas.
+
+`deadletters.connectors` defines recovery tokens, receipts and refusals.
 """
 
 from deadletters.client.connecting import connect

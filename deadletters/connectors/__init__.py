@@ -6,8 +6,8 @@ consumer's answer.
 
 Terms:
 
-- Source: the system that a connector imports from, such as a Kafka cluster. A letter names its source by the name of
-  the connector.
+- Connector: imports letters from another system, such as a Kafka cluster, and sends their recoveries back to it. Its
+  name is the source of those letters.
 - Recovery token (or token): a secret that a redelivered message carries. The consumer returns it with the outcome,
   which links that outcome to one recovery of one letter.
 - Receipt: a consumer's report that it has processed a redelivered message.

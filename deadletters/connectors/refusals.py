@@ -4,7 +4,7 @@ A worker refuses a recovered task when it discards the task without running it, 
 parameters have changed. If new code can solve the problem, the letter's `hold_reason` is "needs_build".
 `release_deployed` ends such holds after a deploy, and `release_rerouted` ends holds after a change of destination.
 
-A *build* is the version of the code that a worker reports. A build is *named* unless the worker reports `UNVERSIONED`.
+A build is *named* unless the worker reports `UNVERSIONED`.
 
 A release does not send the letter. The letter keeps its warnings and its other holds, and follows its policy.
 """

@@ -120,7 +120,7 @@ class _Letter(NamedTuple):
 def find_token_secrets(cycles: Sequence[tuple[UUID | None, int]]) -> dict[tuple[Any, int], UUID]:
     """Return the secret of the recovery token for each (letter id, cycle) pair in `cycles`.
 
-    The cycle is a counter that each recovery of the letter increments. A pair without a token is left out.
+    A pair without a token is left out.
     """
     letter_ids = [pk for pk, _ in cycles if pk]
     cycle_numbers = [cycle for pk, cycle in cycles if pk]

@@ -4,7 +4,6 @@ Start with `errors.fingerprints`, which chooses a letter's group, or `payloads.l
 
 Terms:
 
-- Mask: To replace the secrets in a text or a JSON document, recognized by their name or format. See `queues.masking`.
 - Hide: To remove a message's own secrets from an error that quotes them. For example, a database error can repeat the
   password from the payload, without a name by which masking would recognize it. See `payloads.secrets`.
 """

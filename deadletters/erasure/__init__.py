@@ -8,7 +8,5 @@ Terms:
 - Mention: An occurrence of the subject's ID in a text. See `mentions`.
 - Copy: Data about the subject that is stored outside its letters, such as a note that mentions the ID. See `copies`.
 - Link: A `DeadLetterSubject` row, which records that a letter has a subject.
-- Purge: To delete a letter permanently.
-- Sample letter: The letter from which a failure group copies the error that it displays.
 - Reveal: The permission to see masked values.
 """

@@ -81,8 +81,8 @@ class Mentions:
     def _list_stream_ids(self) -> list[str]:
         """Return the UUIDs of the message streams that could be named after the subject, such as "order:42".
 
-        A stream is a sequence of ordered messages. Its UUID is an unkeyed hash of its name, so anyone could use the
-        UUID to confirm a guess at the ID. These UUIDs are therefore erased like the ID.
+        A stream's UUID is an unkeyed hash of its name, so anyone could use the UUID to confirm a guess at the ID. These
+        UUIDs are therefore erased like the ID.
         """
         names = [f"{self.type}:{self.id}", f"{self.type}-{self.id}"]
         if self.is_distinctive:

@@ -167,8 +167,8 @@ def classify(letters: QuerySet[DeadLetter], *, unblock_streams: bool) -> QuerySe
         rules.append(When(IS_LEGALLY_HELD, then=Value("legal_hold")))
         rules.append(When(IS_POSSIBLY_HELD, then=Value("rules_pending")))
     if not unblock_streams:
-        # A letter blocks a stream (a sequence of ordered messages) if it has a `StreamBlock`, or if the stream names it
-        # in `held_by`. The stream's later messages then wait for the letter.
+        # A letter blocks a stream if it has a `StreamBlock`, or if the stream names it in `held_by`. The stream's later
+        # messages then wait for the letter.
         blocks = Q(Exists(StreamBlock.objects.filter(pk=OuterRef("pk"))))
         blocks |= Q(pk__in=Stream.objects.filter(held_by__isnull=False).values("held_by"))
         rules.append(When(blocks, then=Value("blocks_stream")))

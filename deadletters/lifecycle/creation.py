@@ -2,7 +2,7 @@
 
 There are three ways to create a letter:
 
-- `move_failed`: a drainer (the worker loop that processes a queue) gives up on a message.
+- `move_failed`: a drainer gives up on a message.
 - `move_manually`: an operator dead-letters a queued message.
 - `add_rejected`: the inbox rejects a message from a broker.
 

@@ -7,14 +7,6 @@
 
 These values are substituted into the SQL templates in `sql/`, where `rules/lifecycle.sql` enforces the transitions.
 Some tables in `docs/reference/lifecycle.md` are also generated from them.
-
-Terms:
-
-- A *hold* stops the automatic recovery of a letter. An operator or the system can place it.
-- A *warning* says why recovering a letter may do harm, for example by repeating work.
-- A *receipt* is another system's report that it has processed a recovery successfully.
-- A *build* is a deployed version of a service. A *build retry* sends a letter again after a deploy.
-- A *call* is a task with its arguments. The broker may deliver the same call more than once.
 """
 
 from collections.abc import Mapping

@@ -1,11 +1,6 @@
 """Python wrappers for the SQL functions that recover, cancel and hold letters, and unblock their streams.
 
 The functions do not check permissions or write audit entries, and their locks last until the caller's transaction ends.
-
-Cancelling a recovery has two steps: `Event.CANCEL` marks the letter, and then its message is *withdrawn*, which means
-removed from its queue. If the message can no longer be withdrawn, the cancellation is *too late*. A *call* is a task
-with its arguments, so two letters with identical calls would do the same work. A *stream* is a sequence of messages
-that must run in order. While a letter *blocks* its stream, the later messages wait.
 """
 
 from collections.abc import Iterable, Sequence
@@ -203,7 +198,7 @@ def ignore_etas(dead_letter_ids: Sequence[UUID]) -> int:
 
 
 def lock_calls() -> bool:
-    """Try to take the advisory lock that keeps identical calls (the same task and arguments) from being sent at once.
+    """Try to take the advisory lock that keeps identical calls from being sent at once.
 
     Without this lock, two transactions could each find that a call is not running, and both send it.
 

@@ -4,17 +4,7 @@ Start with `letters`, which stores the failed messages. `groups` collects the le
 has the policies and runs that send letters again, and `decisions` lists the reasons why a letter waits. Triggers and
 SQL functions in `deadletters/lifecycle/sql/` write many of these tables.
 
-Terms:
-
-- A *fingerprint* is the hash of an error, which selects a letter's group.
-- `source_table` names a letter's source. It is the table of a built-in queue, or the name of a connector or of a remote
-  source.
-- A *remote source* is a service whose workers report their failures to the dashboard over HTTP.
-- `generation` is the name of a build, which is a deployed version of a service.
-- A *delta* is a pending change to a counter. A periodic job, the *roll-up*, adds the deltas to their counters.
-- To *mask* a text is to hide the secrets in it. A value that is documented as "not masked" may contain secrets.
-
-`deadletters.recovery` defines the terms of recovery runs.
+A value that is documented as "not masked" may contain secrets.
 """
 
 from deadletters.models.activity import AuditText, LegalHold, Note, OperatorAction, SavedView

@@ -24,8 +24,8 @@ ERASED = "[erased]"
 class Note(models.Model):
     """An immutable note on a dead letter, a failure group or a subject.
 
-    A *subject* is a business entity, such as a customer, and is identified by `DeadLetterSubject.subject_key`. A
-    subject's notes are deleted when the subject's last letter is purged, or when the subject is erased.
+    A subject is identified by `DeadLetterSubject.subject_key`. A subject's notes are deleted when the subject's last
+    letter is purged, or when the subject is erased.
 
     Attributes:
         text: The note as it was written. It is not masked.

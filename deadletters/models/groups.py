@@ -1,11 +1,11 @@
 """Failure groups, which collect the letters with the same error, and the counters behind lists and charts.
 
-A letter has no foreign key to its group. It stores a *fingerprint*, which is a hash of its error, and
-`GroupFingerprint` maps each fingerprint to a `FailureGroup`.
+A letter has no foreign key to its group. It stores a fingerprint, and `GroupFingerprint` maps each fingerprint to a
+`FailureGroup`.
 
 When a letter changes, a trigger appends a `GroupDelta` instead of updating a shared counter row, so concurrent failures
-never wait for each other. A periodic job, the *roll-up* (`triage.groups.rollup`), adds these pending deltas to the
-counters. An exact count is therefore a counter plus its pending deltas.
+never wait for each other. The roll-up (`triage.groups.rollup`) adds these pending deltas to the counters. An exact
+count is therefore a counter plus its pending deltas.
 
 In these models, `version` is the version of the fingerprint algorithm, `n` is a number of letters, `occurrence_count`
 is a number of failures, and `generation` is a build.
@@ -38,7 +38,7 @@ class FailureGroup(models.Model):
     """Dead letters that failed with the same error, and their shared triage state.
 
     The periodic roll-up job creates a group when it first sees a fingerprint. The fields that describe the error are
-    taken from one *sample* letter.
+    taken from one sample letter.
 
     Attributes:
         title: The exception type, or the masked message if the error has no type. Empty until the roll-up has read the

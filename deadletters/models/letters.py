@@ -1,8 +1,7 @@
 """Dead letters and their history.
 
-A `DeadLetter`, or *letter*, stores a failed message and its latest failure. Each of its failures is an `Occurrence`,
-each version of an edited payload is a `DeadLetterPayload`, and each recovery that another system has to run gets a
-`RecoveryToken`. A letter is *imported* if a connector brought it from another system, such as Celery or a broker.
+A `DeadLetter` stores a failed message and its latest failure. Each of its failures is an `Occurrence`, each version of
+an edited payload is a `DeadLetterPayload`, and each recovery that another system has to run gets a `RecoveryToken`.
 """
 
 from functools import cached_property
@@ -186,7 +185,7 @@ class DeadLetter(models.Model):
     Attributes:
         source_table: The letter's source: the table of a built-in queue, or the name of a connector or remote source.
         source_id: The message's id in that source.
-        stream_id: The message's *stream*: a sequence of messages that are handled in order.
+        stream_id: The message's stream.
         envelope: A JSON object with the payload under `event_data`. If the payload is not JSON, the key `decoded` may
             hold the payload as a worker has decoded it.
         recovery_attempts: How many times policies have sent the letter since it was last released from a hold.
@@ -762,9 +761,7 @@ class Occurrence(models.Model):
 class RecoveryToken(models.Model):
     """The record of one recovery that sends a letter's message to another system, and of that message's outcome.
 
-    The message carries the token, so that a later failure or receipt can be matched with this recovery. A *receipt* is
-    a consumer's confirmation that it has processed the message. A *refusal* means that the message could not be sent,
-    or that the consumer discarded the message without running it.
+    The message carries the token, so that a later failure or receipt can be matched with this recovery.
 
     Several fields deal with a Celery task whose signature has changed since it failed. Suppose that `f(user, news)`
     failed, and has since become `f(user, site, news)`. By position, the second argument would now be `site`. By name,

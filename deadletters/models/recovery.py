@@ -3,13 +3,6 @@
 A `RecoveryPolicy` says which letters are recovered automatically, and a `PolicyUpdateJob` applies a changed policy to
 existing letters. A `RecoveryRun` sends a set of letters, and has a `RecoveryItem` for each. A `Generation` is a build
 of a service, whose deploy can start a run.
-
-Terms (`deadletters.recovery` defines more):
-
-- A *canary* is a letter that a run sends as a trial, before the others.
-- A *policy's run* is a run that recovers letters automatically, because a policy matches them.
-- A policy's run has a *gate*, which keeps its letters waiting until their error has cleared. While the gate is closed,
-  the run sends only canaries. A success opens the gate.
 """
 
 from django.contrib.postgres.fields import ArrayField
@@ -57,7 +50,7 @@ class RecoveryPolicy(models.Model):
     Policies form an ordered list, and the first policy that matches a letter applies. See `policies.sql`.
 
     The fields in `SELECTORS` choose the letters, and an empty selector matches every letter. There is one exception: if
-    an automatic policy (any `mode` but `MANUAL`) has an empty `cause`, it matches only *ordinary* failures. These are:
+    an automatic policy (any `mode` but `MANUAL`) has an empty `cause`, it matches only ordinary failures. These are:
 
     - messages that have used all their attempts, and
     - imported failures, apart from terminal and expired ones.
@@ -206,7 +199,7 @@ def _is_object(column: str) -> Q:
 class RecoveryRun(models.Model):
     """The recovery of a set of letters, started by an operator, a policy or a deploy.
 
-    Before a run starts, its selection is saved as a *snapshot* of `RecoveryItem` rows. The exception is a policy's run,
+    Before a run starts, its selection is saved as a snapshot of `RecoveryItem` rows. The exception is a policy's run,
     which gains items as letters become due.
 
     Attributes:
@@ -218,8 +211,7 @@ class RecoveryRun(models.Model):
         starts_at: When the run is due to start. This can be later than `confirmed_at`.
         started_at: When the dispatcher actually started the run.
         dispatched_at: When the dispatcher last took a step of the run.
-        has_gate: True for a policy's run, through which policies send the letters of one group and source. Its *gate*
-            keeps the letters waiting until a trial letter (a *canary*) succeeds. See `deadletters.recovery.gate`.
+        has_gate: True for a policy's run. See `deadletters.recovery.gate`.
         waiting_since: When the gate closed. None while it is open, or if there is no gate. See `is_gate_closed`.
         next_canary_at: When the run may send its next canary while the gate is closed.
         canary_count: The total number of canaries that the run has sent through its closed gate.
@@ -475,8 +467,7 @@ class RecoveryItem(models.Model):
         cycle, row_version: The letter's values when it was selected. If they have changed since, the run skips the
             letter. This check does not apply to letters that the scheduler selected.
         position: The order in which the items are sent, after the canaries.
-        call_id: A hash that is equal for identical calls (the same task and arguments), in any run. It depends on
-            secrets, so it is never shown.
+        call_id: A hash that is equal for identical calls, in any run. It depends on secrets, so it is never shown.
         is_canary: In a run without a gate, the letter is one of those that are sent first, as a trial.
         sends_left: In a policy's run, how many more sends the policy allowed when the letter last became due. The run
             prefers letters with more sends left as canaries. None in other runs; see also `NOT_RETURNED_TO_SCHEDULER`.

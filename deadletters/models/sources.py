@@ -150,8 +150,7 @@ class SourceWorkerQuerySet(models.QuerySet["SourceWorker"]):
 class SourceWorker(models.Model):
     """The state of a worker that reports failures to the dashboard, as of the worker's last heartbeat.
 
-    The worker belongs to a remote source or to the Celery connector, and gets a new row each time that it starts. Its
-    *spool* is the directory in which its reports (*records*) wait until the dashboard has stored them.
+    The worker belongs to a remote source or to the Celery connector, and gets a new row each time that it starts.
 
     Attributes:
         worker_id: Chosen by the worker each time that it starts.

@@ -24,7 +24,7 @@ Terms:
   become due, whereas every other run has a fixed set. `RecoveryRun.has_gate` identifies it.
 - A *build retry* is a run that retries the letters of one group after a deploy or a rollback. Build retries and
   policies' runs are *automatic*: they send letters only while the *recovery schedule*, a Celery beat entry, is enabled.
-- An item is *in flight* from when it is sent until it has an *outcome*, such as recovered or failed again. It is
+- An item is *waiting* until it is sent, and then *in flight* until it has an outcome, such as recovered. It is
   *unconfirmed* (`ItemState.REDELIVERED`) if its message was delivered to a consumer that does not report results.
 - A *canary* is a letter that is sent as a trial, before the others. A run is in its *canary phase*
   (`Plan.is_in_canary`) until it has passed that trial.
@@ -32,12 +32,11 @@ Terms:
   run sends only one canary a minute. A success opens the gate.
 - The *window* is the number of items that a run may have in flight. It grows with each success.
 - The *stop rule* is the plan's limit on failures (`stop_failures` and `stop_share`). It stops a run, or closes a gate.
-- A *call* is a task with its arguments. Letters that would make identical calls have the same `call_id`.
-- A *stream* is a sequence of messages that are handled in order, so a letter may have to wait for an earlier letter.
 - A run's *patch* is a JSON Patch that the run applies to the payload of each letter before sending it.
-- To *withdraw* a recovery is to remove its message from the queue before it is handled. The pages say "cancel".
-- A letter's *warnings* are reasons why recovering it could do harm. An operator must acknowledge them, except for
-  those that are only *notices*.
 - A letter *may not return* if another failure might not come back as a letter (`WarningCode.MAY_NOT_RETURN`). Silence
   after sending it is therefore no evidence of success.
+- A *duplicate* is a letter that a run has skipped because a newer letter makes an identical call. The duplicate waits
+  for the outcome of that call.
+- A letter's *signature* is its source, its task and the parameter names that the task had when it failed. Celery's
+  signatures are unrelated.
 """

@@ -1,12 +1,11 @@
 """Detect that a new build has been deployed, and retry dead letters on it.
 
-A build is a version of a service, and is stored as a `Generation` row. It is *deployed* once all live workers of the
-service report it. Before then, a retried message could still fail on an old worker. `check` records that moment in
-`Generation.deployed_at`.
+A build is stored as a `Generation` row. It is *deployed* once all live workers of the service report it. Before then, a
+retried message could still fail on an old worker. `check` records that moment in `Generation.deployed_at`.
 
-A deploy or a rollback may remove the bug that caused a letter. So `check` also starts a *build retry*, which is a
-recovery run, for each group that has eligible letters. `build_retries.sql` defines which letters are eligible, and
-`window` decides when the retry stops. A build without a name (`UNVERSIONED`) retries nothing.
+A deploy or a rollback may remove the bug that caused a letter. So `check` also starts a build retry for each group that
+has eligible letters. `build_retries.sql` defines which letters are eligible, and `window` decides when the retry stops.
+A build without a name (`UNVERSIONED`) retries nothing.
 
 Builds come from two places: this project's own queue workers, for which `Generation.source` is "", and the workers of
 other sources, such as Celery services.

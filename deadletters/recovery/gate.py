@@ -289,7 +289,7 @@ def _has_other_success(run: RecoveryRun) -> bool:
 
     This finds the successes outside this run, such as those of an operator or a build retry.
     """
-    # An `Occurrence` is one failure of a letter. It also records the recovery that followed that failure.
+    # An `Occurrence` records the recovery that followed its failure.
     latest = Occurrence.objects.filter(recovery_ended_at__gte=run.waiting_since).order_by("-recovery_ended_at")
     recovered = Occurrence.objects.filter(
         pk__in=latest.values("pk")[:MAX_OTHER_OUTCOMES],

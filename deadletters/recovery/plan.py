@@ -1,8 +1,4 @@
-"""The options of a recovery run: canary, window, rate limit and stop rule.
-
-A run first sends a few letters, its *canaries*. The *window* is the number of letters that may then be in flight, which
-means sent but without an outcome. It grows as letters succeed. The *stop rule* ends a run in which too many fail.
-"""
+"""The options of a recovery run: canary, window, rate limit and stop rule."""
 
 import math
 from collections.abc import Mapping

@@ -251,8 +251,8 @@ def _load(query: Callable[..., T], *args: Any) -> T | None:
 def _find_call_choices(run_id: UUID) -> list[CallChoice]:
     """Return the ways in which the operator can pass refused arguments, such as by name or by position.
 
-    A worker can refuse a letter's arguments if the task's parameters have changed. Letters with the same *signature*
-    (source, task and parameter names) have the same choices, so one letter is read for each signature.
+    A worker can refuse a letter's arguments if the task's parameters have changed. Letters with the same signature have
+    the same choices, so one letter is read for each signature.
     """
     choices: list[CallChoice] = []
     for row in queries.find_refused_signatures(run_id):

@@ -4,7 +4,7 @@ A call may be running in two cases:
 
 - It is in flight.
 - Its *outcome is unknown*. The recovery has ended, for example with a timeout, but a consumer may still have its
-  message. A *recovery token* tracks that message, and the SQL function `deadletters_awaits_outcome` tells whether the
+  message. A recovery token tracks that message, and the SQL function `deadletters_awaits_outcome` tells whether the
   token still awaits the consumer's result.
 
 `RawSQL` accepts only positional parameters, so each subquery is returned together with its parameters. `OFFSET 0` keeps
@@ -92,9 +92,8 @@ def _select_recent_unknown_calls(run: RecoveryRun) -> Subquery:
     The recovery may belong to any run, or to none. A call is left out if the operator who started `run` has accepted
     the risk of repeating it.
     """
-    # An occurrence (`o`) records one failure of a letter and the recovery that followed. `EXISTS` keeps the recoveries
-    # whose token still awaits a result. Each yields its letter's call id, or NULL if the letter is neither open
-    # (PENDING) nor held.
+    # `EXISTS` keeps the occurrences (`o`) whose token still awaits a result. Each yields its letter's call id, or NULL
+    # if the letter is neither open (PENDING) nor held.
     #
     # `NOT EXISTS` leaves out a letter if the operator has accepted the risk. That needs all of these:
     # - `run` is a manual run that selected the letter after its recovery had ended. By starting the run, the operator

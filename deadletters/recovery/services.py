@@ -1,7 +1,7 @@
 """Prepare, start, pause, resume and stop recovery runs.
 
-An operator's run takes two steps. `prepare` creates the run, whose *snapshot* fixes the list of its letters. After the
-operator has seen the preview, `start` confirms the run. Only then does the dispatcher send letters.
+An operator's run takes two steps. `prepare` creates the run and its snapshot. After the operator has seen the preview,
+`start` confirms the run. Only then does the dispatcher send letters.
 
 A function that takes a `user` checks the recover permission for the run's sources, changes the run and writes an audit
 entry with `reason`, all in one transaction. It raises `PermissionDenied`, `RecoveryRun.DoesNotExist`, or a
@@ -372,8 +372,7 @@ def describe_unconfirmed_calls(run: RecoveryRun) -> str:
     call has succeeded. A source is listed only if it has a waiting item with a `call_id`.
     """
     calls = run.items.filter(state=ItemState.WAITING, call_id__isnull=False).values("dead_letter_id")
-    # A receipt is a consumer's report of a success. The three built-in sources below need none, because this project's
-    # own workers handle their messages.
+    # The three built-in sources below need no receipts, because this project's own workers handle their messages.
     with_receipts = {name for name, connector in load_all_connectors().items() if connector.sends_receipts}
     confirming_sources = with_receipts | {INBOX, BROKER, PERSPECTIVES}
     unconfirmed = set(run.sources or ()) - confirming_sources
@@ -468,9 +467,8 @@ def _check_plan(user: Any, run: RecoveryRun, plan: Plan) -> None:
 def _get_chosen_signatures(run_id: UUID, plan: Plan) -> list[str]:
     """Return the signatures of the letters to which the plan's option `by_name` or `by_position` applies.
 
-    A *signature* is a letter's source, task and stored parameter names. If the task's parameters have changed, a worker
-    can refuse the letter. The chosen option tells the worker how to pass the arguments instead. It applies to every
-    letter that has the same signature as a refused letter of the run.
+    If the task's parameters have changed, a worker can refuse the letter. The chosen option tells the worker how to
+    pass the arguments instead. It applies to every letter that has the same signature as a refused letter of the run.
 
     Raises:
         ValidationError: The option would apply to none of the letters that the run sends.

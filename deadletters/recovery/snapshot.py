@@ -1,6 +1,6 @@
-"""Take a run's *snapshot*: turn its scope into a fixed list of items, before anything is sent.
+"""Take a run's snapshot, before anything is sent.
 
-The *scope* describes the letters, by their ids, a filter or a build. Each selected letter gets one item, whose position
+The scope describes the letters, by their ids, a filter or a build. Each selected letter gets one item, whose position
 orders the sending. The item stores the letter's version (`cycle` and `row_version`), so that the run can skip a letter
 that changes later. Start reading at `take_snapshot`. A policy's run has no fixed list, and uses `add_letters` instead.
 """

@@ -1,7 +1,7 @@
 """Count, list and export the subjects (such as orders or customers) of the letters that match a filter.
 
 A subject's counts cover only the matching letters. If reading all those letters takes too long, only the newest are
-read. Results therefore come with *caveats*: sentences that tell the user why subjects may be missing.
+read. Results therefore come with caveats, which tell the user why subjects may be missing.
 """
 
 from collections import Counter
@@ -181,8 +181,6 @@ def _query_letters(
     # A text search can miss letters that are not indexed yet, or whose payload is hidden.
     caveats = [str(omission.label) for omission in listing.find_omissions(filters, now)]
     version = load_rules().version
-    # Subject rules extract subjects from letters. A background scan applies changed rules to the existing letters.
-    # A letter is *unseen* until the scan has tried this `version` of the rules on it.
     if scan.list_unseen(version, 1):
         caveats.append(_("The subject rules have not been applied to every letter yet."))
 

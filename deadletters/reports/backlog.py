@@ -3,8 +3,7 @@
 `get_backlog` returns the groups that need attention, and the groups that are being recovered automatically.
 `get_recoveries` returns the groups whose letters were recently recovered.
 
-The overview's lists are made of shares. A *share* (`Share`) is the part of a group's unfinished (open, held or
-recovering) letters that has one `DecisionKind`. For example, if 3 letters of a group need attention and 40 will be
+The overview's lists are made of shares (`Share`). For example, if 3 letters of a group need attention and 40 will be
 recovered automatically, the group has two shares and appears in both lists.
 """
 

@@ -1,11 +1,10 @@
-"""Describe each source's *fleet*, meaning all its Celery workers, for the Sources page.
+"""Describe each source's fleet for the Sources page.
 
 A fleet can be large, so the database groups the workers and returns at most `MAX_LISTED` rows for each list. The
 exception is a user's search for a worker, which loads every worker's name.
 
-A worker's *spool* is the directory in which its failure records wait until the dashboard has stored them. `spooled` is
-the number of waiting records. `refused` counts the records that the dashboard has refused, and `dropped` those that
-were lost because the spool was full. A worker is *live* if it has sent a heartbeat recently and has not shut down.
+`spooled` is the number of records that wait in a worker's spool. `refused` counts the records that the dashboard has
+refused, and `dropped` those that were lost because the spool was full.
 """
 
 from collections import defaultdict

@@ -1,11 +1,11 @@
 """Find the periodic jobs that are overdue, and diagnose the likely cause. Start with `Health`.
 
 A periodic job (see `queues.maintenance.periodic`) is overdue if it has not succeeded when it should have. Normally,
-Celery beat sends a regular task called the *tick*, and the worker that receives the tick starts the jobs that are due.
-Without Celery, cron can run `dead_letters run-scheduled` instead. `OverdueCause` lists the ways in which this can fail.
+Celery beat sends the tick, and the worker that receives it starts the jobs that are due. Without Celery, cron can run
+`dead_letters run-scheduled` instead. `OverdueCause` lists the ways in which this can fail.
 
 Each job has a `DueWork` row, which records its last start, success and error. While a worker runs the job, it holds a
-*lease* on that row. If the lease expires, the run counts as *interrupted*.
+lease on that row. If the lease expires, the run counts as *interrupted*.
 """
 
 from collections import defaultdict

@@ -29,7 +29,7 @@ from queues.masking.text import mask_text
 
 MAX_LISTED_TASKS = 20
 
-# Returns one row for each remote source (a service that reports over HTTP) and each name in `connectors`.
+# Returns one row for each remote source and each name in `connectors`.
 #
 # The subquery `o` merges the `logged_errors` options of the source's workers, which may differ from each other. A
 # higher worker `id` means a newer worker, and workers with the same option have the same `patterns_hash`.

@@ -1,7 +1,7 @@
 """Prometheus metrics. They are read from the database, so every web process reports the same values.
 
 Label values come from fixed sets and the names of sources and perspectives, never from messages, so the number of
-series is bounded. A *perspective* is a read model that is built from events.
+series is bounded.
 """
 
 from collections import Counter, defaultdict
@@ -150,8 +150,8 @@ def _collect_connectors(connectors: Mapping[str, Connector]) -> Iterator[Metric]
     )
     for state in ConnectorState.objects.filter(name__in=list(connectors)):
         imported.add_metric([state.name], state.imported_count)
-        # Never report a remote source (a service that sends its failures over HTTP) as failing. `is_failing` lasts
-        # until the next successful import, and such a source has no imports.
+        # Never report a remote source as failing. `is_failing` lasts until the next successful import, and such a
+        # source has no imports.
         is_remote = isinstance(connectors[state.name], RemoteConnector)
         failing.add_metric([state.name], state.is_failing and not is_remote)
         if connectors[state.name].polls:  # The periodic import fetches this connector's failures.
@@ -180,7 +180,7 @@ def _collect_source_workers(connectors: Mapping[str, Connector]) -> Iterator[Met
         behind.add_metric([name], name in behind_sources)
         live.add_metric([name], workers.live)
         last_seen.add_metric([name], workers.last_seen_at.timestamp() if workers.last_seen_at else 0)
-        # A worker keeps its reports (*records*) on disk, in a *spool*, until they are delivered. The states are:
+        # The states of the records in the workers' spools are:
         # - spooled: The record is waiting in the spool.
         # - refused: The dashboard has refused the record.
         # - abandoned: All the workers that used the spool have gone.

@@ -1,8 +1,6 @@
 """Queries for the overview page. To stay fast, they read precomputed counters or a bounded number of rows.
 
 In every function, `source` is the stored name of the only source to report on, or None for all sources.
-
-An *open* letter has the status `PENDING`, and an *unconfirmed* letter has the status `REDELIVERED`.
 """
 
 from collections import Counter

@@ -1,8 +1,7 @@
 """The JSON object that tells a user which queued messages an action releases.
 
-A dead letter can block its stream, so that the later messages of that stream wait. An action that ends the block, such
-as a purge, *releases* those messages to run. `triage.letters.queries.released` finds them, and `RELEASED` serializes
-the result.
+An action that ends a letter's block on its stream, such as a purge, releases the waiting messages to run.
+`triage.letters.queries.released` finds them, and `RELEASED` serializes the result.
 """
 
 from deadletters.reports.shapes import Boolean, Id, Integer, List, Masked, Nested, Shape, Text

@@ -1,8 +1,7 @@
 """Work out the health and the warnings of each external source, for the Sources page. Start with `get_sources`.
 
 Failures arrive in two ways. The dashboard *polls* some connectors, such as those for brokers, in a periodic import.
-Other sources *push* their failures. A *remote source* is a service whose workers push over HTTP, authenticate with a
-token, and claim their recoveries from the dashboard.
+Other sources *push* their failures, as remote sources do.
 
 `SourceRow.health` judges a source by its workers if it has any that send heartbeats, and otherwise by its imports.
 """

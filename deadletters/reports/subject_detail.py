@@ -3,8 +3,6 @@
 The page shows a summary of the subject's errors (`get_summary`) and one page of its letters (`get_letter_page`). For
 the letters on that page, it also shows their streams (`get_streams`), their history (`get_history`) and what
 happens next (`get_next_step`).
-
-A *stream* is a sequence of queued messages that are processed in order. A dead letter can block its stream.
 """
 
 from collections import Counter, defaultdict
@@ -252,7 +250,7 @@ def get_summary(subject_type: str, subject_id: str) -> SubjectSummary:
 def _group_by_error(letters: Sequence[Any]) -> dict[object, list[Any]]:
     """Group letters by the id of their failure group, or by (fingerprint, version) if they have no group yet.
 
-    A *fingerprint* is a hash that identifies an error. One failure group can have several fingerprints.
+    One failure group can have several fingerprints.
     """
     fingerprints = GroupFingerprint.objects.filter(fingerprint__in={letter.error_fingerprint for letter in letters})
     group_ids: dict[object, UUID] = {(row.fingerprint, row.version): row.group_id for row in fingerprints}
@@ -384,8 +382,8 @@ def get_history(rows: Sequence[LetterRow], notes: Sequence[Note]) -> History:
         .annotate(error_prefix=ERROR_START)
         .order_by(Greatest("dead_lettered_at", "recovery_sent_at", "recovery_ended_at").desc(), "-id")
     )[: MAX_EVENTS + 1]
-    # An occurrence is one failure of a letter. `rows` already have each letter's latest error, so only the errors of
-    # earlier occurrences are loaded. The `number` of a letter's latest occurrence equals its `occurrence_count`.
+    # `rows` already have each letter's latest error, so only the errors of earlier occurrences are loaded. The `number`
+    # of a letter's latest occurrence equals its `occurrence_count`.
     earlier = [row for row in occurrences if row.number != letters[row.dead_letter_id].occurrence_count]
     earlier_errors = _get_error_lines(earlier)
     for occurrence in occurrences:

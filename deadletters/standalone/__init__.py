@@ -1,6 +1,6 @@
 """The stand-alone product: a complete Django project that runs the dashboard, and the `deadletters` command.
 
-This package is not used when Deadletters is installed in another Django project (a *host project*).
+This package is not used when Deadletters is installed in a host project.
 
 Start with `__main__`, which is the `deadletters` command. The other main modules are:
 
@@ -17,7 +17,7 @@ Terms:
 - An *embedded* server is a PostgreSQL or Valkey server that the `deadletters` command starts itself. An *external*
   server is named by `DATABASE_URL` or `CELERY_BROKER_URL`.
 - The *data directory* (`DEADLETTERS_DATA_DIR`) holds the embedded servers' data, generated secrets and logs.
-- The *gateway* is the layer between Granian and Django. A *sender* is the user or source that made a request.
+- The *gateway* is the layer between Granian and Django.
 """
 
 from deadletters.standalone.celery import app as celery_app

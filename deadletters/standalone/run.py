@@ -1,6 +1,6 @@
 """`deadletters run`: start and supervise every process of the stand-alone product on one machine.
 
-This process is called the *launcher*. It does the following:
+The launcher does the following:
 
 1. Start its own (embedded) PostgreSQL and Valkey. DATABASE_URL and CELERY_BROKER_URL select external servers instead.
 2. Run the set-up steps in `prepare`.

@@ -116,8 +116,8 @@ TEMPLATES = [
 DATABASES = {"default": database_settings(DATABASE_URL)}
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 
-# A *drain* is a Celery task that runs the handlers of queued messages. It keeps starting handlers for DRAIN_SECONDS.
-# The last handler may then run for HANDLER_SECONDS, so Celery's time limit must exceed the sum.
+# A drain keeps starting handlers for DRAIN_SECONDS. The last handler may then run for HANDLER_SECONDS, so Celery's time
+# limit must exceed the sum.
 DRAIN_SECONDS = 10
 HANDLER_SECONDS = 300
 CELERY_TASK_ACKS_LATE = True
@@ -290,8 +290,8 @@ if DEMO:
 # The Celery connector captures the failures of this project's own Celery tasks, such as the demo's.
 _capture_options = env.json_object("DEADLETTERS_CAPTURE_OPTIONS")
 if env.flag("DEADLETTERS_CAPTURE_CELERY", default=DEMO):
-    # The connector warns if its spool (the directory of unsent reports) is on a temporary disk. With an embedded
-    # database, `deadletters run` already gives that warning for the whole data directory.
+    # The connector warns if its spool is on a temporary disk. With an embedded database, `deadletters run` already
+    # gives that warning for the whole data directory.
     _is_database_embedded = DATABASES["default"]["HOST"] == str(DataPaths(data=DATA_DIR).sockets)
     _options = {"warn_if_temporary": not _is_database_embedded} | _capture_options
     if "celery" not in DEADLETTERS.get("CONNECTORS", {}):

@@ -1,7 +1,6 @@
 """Template tags and filters shared by all dashboard pages.
 
-They format times, counts and errors, and render links and *chips*, the small labels that show a state. To *mask* a text
-is to replace the secrets in it (see `queues.masking`).
+They format times, counts and errors, and render links and chips.
 """
 
 import re

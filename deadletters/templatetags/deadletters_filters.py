@@ -60,7 +60,7 @@ def and_source(source: str) -> str:
 def filter_chips(
     filters: ListFilter, objects: Mapping[str, FilterObject] | None = None, **display_values: str
 ) -> list[Chip]:
-    """Return a chip (a small label) for each active parameter of a filter.
+    """Return a chip for each active parameter of a filter.
 
     Args:
         filters: The filter of a list.

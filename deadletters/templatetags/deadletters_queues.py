@@ -1,8 +1,4 @@
-"""Template tags and filters for the built-in queues: their messages, perspectives, pauses and lanes.
-
-A *perspective* is a query table that is kept up to date from events. A *lane* is one part of a queue: the inbox's
-messages of one type, the outbox's messages for one destination, or the events of one perspective.
-"""
+"""Template tags and filters for the built-in queues: their messages, perspectives, pauses and lanes."""
 
 from datetime import datetime
 from typing import Any
@@ -103,8 +99,8 @@ def perspective_state(state: State) -> dict[str, Any]:
 def is_all_streams(stream_id: UUID | None) -> bool:
     """Return True if `stream_id` is the placeholder `ALL_STREAMS`, rather than the ID of a real stream.
 
-    A perspective (a read model) can be configured to apply the events of all streams in a single sequence. It then
-    queues all its events under this placeholder.
+    A perspective can be configured to apply the events of all streams in a single sequence. It then queues all its
+    events under this placeholder.
     """
     return stream_id == ALL_STREAMS
 
@@ -161,7 +157,7 @@ def state_counts(depth: Depth, lanes: CursorPage[Lane] | None) -> list[tuple[str
 
 @register.filter
 def lane_url(lane: Lane) -> str:
-    """Return the URL of the message list, filtered to one lane (a message type, destination or perspective).
+    """Return the URL of the message list, filtered to one lane.
 
     If the lane's name is empty or contains a secret, return the URL of the whole queue's list instead.
     """

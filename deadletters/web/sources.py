@@ -1,7 +1,5 @@
 """The Sources page, and the pages that manage a remote source.
 
-A remote source is a service that reports its failures over HTTP, and authenticates with a token.
-
 A new token is shown only once, in the response to the POST that issued it. These views do not redirect after such a
 POST, because the token would have to be stored for the next request. If the browser repeats the POST, the response has
 status 409 and no token is issued.

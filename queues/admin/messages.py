@@ -144,10 +144,9 @@ class PerspectiveEventAdmin(QueueTableAdmin):
 
     @admin.display(description="progress")
     def cursor(self, row: PerspectiveEvent) -> str:
-        """Display how far the perspective (read model) has got in the stream of this event."""
-        # Take the stream ID from the stored event, because `row.stream_id` can differ. A *sequential* perspective
-        # applies the events of all streams in one order, so it queues them under one shared ID. Its cursors, which
-        # record its progress, still use the real stream IDs.
+        """Display how far the perspective has got in the stream of this event."""
+        # Take the stream ID from the stored event, because `row.stream_id` can differ. A sequential perspective queues
+        # the events of all streams under one shared ID. Its cursors still use the real stream IDs.
         event = StoredEvent.objects.only("stream_id").filter(pk=row.event_id).first()
         stream_id = event.stream_id if event else row.stream_id
         queryset = PerspectiveCursor.objects.filter(stream_id=stream_id, perspective_name=row.perspective_name)

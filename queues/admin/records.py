@@ -29,7 +29,7 @@ FILTER_HELP_TEXT = f"Without a search, the filters cover the newest {MAX_FILTERE
 
 
 def cursor_table(rows: QuerySet[PerspectiveCursor]) -> str:
-    """Render cursors as an HTML table. A cursor records how far a perspective (read model) has got in one stream."""
+    """Render cursors as an HTML table."""
     columns = ("perspective_name", "version", "last_event_id", "processed_at", "error")
     cursors = rows.order_by("stream_id", "perspective_name").values_list(*columns)[:MAX_CURSORS]
     cells = [
@@ -52,7 +52,7 @@ class StoredEventAdmin(ReadOnlyAdmin):
 
     @admin.display(description="progress of perspectives")
     def cursors(self, event: StoredEvent) -> str:
-        """Display how far each perspective (read model) has got in the stream of this event."""
+        """Display how far each perspective has got in the stream of this event."""
         return cursor_table(PerspectiveCursor.objects.filter(stream_id=event.stream_id))
 
 

@@ -3,8 +3,8 @@
 `queues` does not create dead letters itself. When a message must be dead-lettered, the drainer describes it in a
 `FailedMessage` and calls `DeadLetterStore.move`, in the transaction that records the attempt.
 
-A *recovery* puts a letter's message back in its queue, and starts a new *delivery cycle* of that message. The drainer
-reports each attempt of a recovery to `DeadLetterStore.settle`. The dashboard's store is `deadletters.store.Store`.
+The drainer reports each attempt of a recovery to `DeadLetterStore.settle`. The dashboard's store is
+`deadletters.store.Store`.
 
 A *policy* is a rule in the dashboard that recovers letters automatically.
 """
@@ -176,7 +176,7 @@ class DeadLetterStore(Protocol):
     ) -> Mapping[tuple[UUID, int], LoadedRecovery]:
         """Load the data that the outbox needs to publish recovered messages.
 
-        Each message needs a *recovery token*, which links the published message to its dead letter.
+        Each message needs a recovery token, which links the published message to its dead letter.
 
         Args:
             cycles: The (dead letter ID, delivery cycle) of each message.

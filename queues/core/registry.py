@@ -482,7 +482,7 @@ def projects(
     rewind: Callable[[UUID], object] | None = None,
     reset: Callable[[], object] | None = None,
 ) -> Callable[[HandlerFunction], HandlerFunction]:
-    """Register a projection: a function that applies events to a perspective (a read model).
+    """Register a projection, which applies events to a perspective.
 
     The function receives each event as a `Message`, in version order within its stream. Its writes commit together
     with the perspective's position in that stream, so each event is applied once.

@@ -1,8 +1,4 @@
-"""The names of sources and queues, and the special values that their rows can have.
-
-A *source* is one of the three tables of waiting messages. The inbox and the outbox are one *queue* each, whereas the
-table of perspective events has a separate queue for each perspective (read model).
-"""
+"""The names of sources and queues, and the special values that their rows can have."""
 
 from datetime import UTC, datetime
 from typing import NamedTuple

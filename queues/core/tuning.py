@@ -1,7 +1,4 @@
-"""Fixed limits on the size and duration of batches. They are not settings.
-
-A *claim* is the batch of messages that a drainer (the message loop in a worker) takes from a queue at once.
-"""
+"""Fixed limits on the size and duration of batches. They are not settings."""
 
 CLAIM_BATCH = 500
 """The maximum number of messages per claim."""

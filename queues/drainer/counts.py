@@ -64,8 +64,7 @@ def _get_count_names(result: Result) -> Iterator[str]:
 class HandlerCounter:
     """Accumulates the outcomes of a drain in memory, until `save` is called.
 
-    `counts[source][lane][name]` is a number of outcomes. The lane is a message type, destination or perspective, and
-    the name comes from `_get_count_names`.
+    `counts[source][lane][name]` is a number of outcomes. The name comes from `_get_count_names`.
     """
 
     def __init__(self) -> None:

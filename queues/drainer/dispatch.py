@@ -46,7 +46,7 @@ def get_queues(source: str) -> list[Queue]:
 
 
 def get_lane_names(queue: Queue) -> Sequence[str]:
-    """Return the lanes (message types, destinations or the perspective) of a queue that this process can deliver."""
+    """Return the lanes of a queue that this process can deliver."""
     if queue.perspective:
         return [queue.perspective]
     if queue.source == INBOX:

@@ -1,4 +1,4 @@
-"""Decide which lane (message type, destination or perspective) goes first when a process cannot run them all.
+"""Decide which lane goes first when a process cannot run them all.
 
 The lane that has recently used the least thread time goes first. Taking turns by message would not be fair: beside a
 backlog of one-minute reports, only one email would be sent each minute.

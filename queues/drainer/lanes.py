@@ -1,6 +1,6 @@
 """The units of a drain: its lanes, the claims of each lane, and the jobs of each claim.
 
-A lane is a message type, destination or perspective. A drainer schedules its lanes independently of each other.
+A drainer schedules its lanes independently of each other.
 """
 
 import threading

@@ -9,9 +9,7 @@ messages that have no handler or route.
 
 Terms:
 
-- A *source* is the table of the inbox, the outbox or the perspectives. To *drain* a source is to deliver its due
-  messages (see `queues.drainer`).
-- A *wake-up* is a Celery task that tells a worker to drain a source, or to poll.
+- A *wake-up* is a Celery task that tells a worker to drain a source, or to poll. The messages stay in the database.
 - A *poll* sends a wake-up for each source that has due messages, and starts the periodic jobs that are due.
 - A *tick* is the Celery task that beat sends every POLL_INTERVAL_SECONDS. Each tick causes a poll.
 - A *periodic job* is a function that workers call on a schedule, such as a clean-up. A *run* is one such call.

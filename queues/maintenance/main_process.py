@@ -1,6 +1,6 @@
 """A background thread in each Celery worker's main process, for duties that cannot be left to Celery beat.
 
-Beat's periodic task, the *tick*, reaches only one worker, and stops when beat stops. So this thread:
+Beat's tick reaches only one worker, and stops when beat stops. So this thread:
 
 - does the part of the worker's start-up that needs the database, and retries until that succeeds;
 - recovers the messages of crashed drainers, whose crash journals are files on this host;

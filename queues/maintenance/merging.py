@@ -1,8 +1,8 @@
 """Skip redundant wake-ups, so that a worker clears a backlog of them with only a few queries a second.
 
-A wake-up is a Celery task that asks for a drain or a poll. Wake-ups pile up in the broker while workers are stopped or
-busy, and most of them then find nothing to do. So each process remembers when it last drained and polled. A task that
-comes too soon afterwards is *merged*: it makes no query, and only requests one delayed wake-up.
+Wake-ups pile up in the broker while workers are stopped or busy, and most of them then find nothing to do. So each
+process remembers when it last drained and polled. A task that comes too soon afterwards is *merged*: it makes no query,
+and only requests one delayed wake-up.
 
 This state is kept in memory. Losing it is harmless: a new process makes a few more queries.
 """

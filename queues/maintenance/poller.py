@@ -1,8 +1,8 @@
 """Run polls from Celery tasks. A poll requests drains for due messages, and starts the periodic jobs that are due.
 
-Normally each *tick*, the periodic task from Celery beat, causes a poll. But a tick waits in the broker while slow tasks
-occupy all of a worker's processes. So a process also polls while it drains messages (`poll_in_background`) and while it
-waits for periodic jobs to finish (`_wait_for_periodic_jobs`).
+Normally each tick causes a poll. But a tick waits in the broker while slow tasks occupy all of a worker's processes. So
+a process also polls while it drains messages (`poll_in_background`) and while it waits for periodic jobs to finish
+(`_wait_for_periodic_jobs`).
 """
 
 import threading

@@ -1,7 +1,7 @@
 """Find the sources (inbox, outbox, perspectives) that have due messages, and send wake-ups for them.
 
-A wake-up is a Celery task that tells a worker to drain a source. Sending a message normally sends a wake-up too.
-Polling covers the other cases: a delay has passed, a lease has expired, or the broker has lost the wake-up.
+Sending a message normally sends a wake-up too. Polling covers the other cases: a delay has passed, a lease has expired,
+or the broker has lost the wake-up.
 
 A `PendingWakeup` row remembers each wake-up that no worker has received yet, so that polls do not fill the broker with
 copies while the workers are busy.
@@ -23,7 +23,7 @@ from queues.workers import heartbeat, wakeups
 MAX_RESEND_DELAY = timedelta(minutes=5)
 
 # Returns (queue name, lane, is_overdue) for each lane that has due messages.
-# - A lane is a message type, destination or perspective. It is NULL for a stream that no drainer has seen yet.
+# - The lane is NULL for a stream that no drainer has seen yet.
 # - `is_overdue` means that a message has been due for longer than `grace`.
 # The four parts of the UNION ALL cover:
 # - The inbox.

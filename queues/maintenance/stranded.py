@@ -1,6 +1,6 @@
 """Find stranded messages: inbox messages whose type has no handler, and outbox messages that have no route.
 
-A *route* is the configuration that says how to publish to a destination. A *build* is a deployed version of the code.
+A *route* is the configuration that says how to publish to a destination.
 """
 
 from queues.conf import conf

@@ -1,4 +1,4 @@
-"""Notice when Celery beat has stopped, by recording when its periodic task, the *tick*, reaches a worker.
+"""Notice when Celery beat has stopped, by recording when its tick reaches a worker.
 
 A late tick does not prove that beat has stopped, because the tick may be waiting in the broker for a busy worker. So a
 worker then *stands in* for beat: it sends a tick of its own to the same Celery queue. If the worker's tick arrives and

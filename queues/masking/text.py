@@ -228,7 +228,7 @@ def mask_tokens(text: str) -> str:
 
 
 def mask_subject(subject_type: str, subject_id: str) -> str:
-    """Return `subject_id` with its secrets masked. A subject is an entity, such as an order, that a letter affects.
+    """Return `subject_id` with its secrets masked.
 
     The whole ID is masked if `subject_type` is a secret name, such as "api_key", or if the type contains a secret.
 

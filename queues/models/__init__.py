@@ -4,16 +4,6 @@ Most rows are written by the functions and triggers in `queues.sql`, rather than
 
 Tables named `wh_*` follow the documented schema of Whizbang, a .NET messaging library, but cannot be shared with a
 Whizbang application. They include some columns that this package stores and restores but does not use.
-
-Terms:
-
-- A *work table* holds queued messages: the inbox, the outbox or the perspective events. It is also called a *source*.
-- A *perspective* is a read model (a projection) that is built from the events in the event store.
-- A *lane* is the messages of one type (inbox), destination (outbox) or perspective.
-- A *drainer* is the loop in a worker that claims messages and runs their handlers. Its claim is a *lease*, which
-  expires unless the drainer renews it.
-- A *stream* is a sequence of messages that run in order, one at a time.
-- A *build* is a deployed version of a service. Column names call it `generation`.
 """
 
 from queues.models.controls import CircuitState, Destination, PauseKind, SourcePause

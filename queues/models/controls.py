@@ -33,9 +33,9 @@ class QueuePauseManager(models.Manager["SourcePause"]):
 class SourcePause(models.Model):
     """An operator's request that workers stop claiming certain messages.
 
-    The target of a pause is a whole queue table (a *source*), a message type, a perspective or a destination.
-    Each user who pauses a target gets their own row, and the target is paused while any of those rows is active.
-    Resuming a queue deletes the row. An expired row has no effect, and is replaced if the same target is paused again.
+    The target of a pause is a whole source, a message type, a perspective or a destination. Each user who pauses a
+    target gets their own row, and the target is paused while any of those rows is active. Resuming a queue deletes the
+    row. An expired row has no effect, and is replaced if the same target is paused again.
 
     The dashboard also uses this table to pause the recovery of dead letters. `objects` leaves those rows out, and
     `with_recovery` includes them.

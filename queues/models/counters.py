@@ -1,4 +1,4 @@
-"""Counters of the messages that have entered and left each source (the inbox, the outbox and the perspectives).
+"""Counters of the messages that have entered and left each source.
 
 Writers append deltas instead of updating a shared row, so they never wait for each other. A periodic job rolls the
 deltas up into totals. The exact count is the total plus the pending deltas. See `sql/counters.sql`.

@@ -1,10 +1,7 @@
 """The event store, the state of the perspectives that are built from it, and the subscriptions of dead-letter hooks.
 
-A *perspective* is a read model (a projection). Appending a `StoredEvent` queues the event for each perspective that has
-a `PerspectiveSubscription` to its type. A `PerspectiveCursor` records how far a perspective is in each stream.
-
-A *catch-up* queues the older events that a perspective lacks, for example because the perspective is new. A *rebuild*
-empties the read model, and then catches up on all events. A *build* is a deployed version of the code.
+Appending a `StoredEvent` queues the event for each perspective that has a `PerspectiveSubscription` to its type. A
+`PerspectiveCursor` records how far a perspective is in each stream.
 """
 
 from django.db import models
@@ -115,9 +112,9 @@ class RebuildReason(models.TextChoices):
 
 
 class Perspective(models.Model):
-    """The stored state of a perspective (a read model), which all workers and builds share.
+    """The stored state of a perspective, which all workers and builds share.
 
-    Several fields track a *catch-up*, which queues and applies the older events that the perspective lacks.
+    Several fields track a catch-up.
 
     Lock order: lock this row before the perspective's dead letters, streams and queued events.
 

@@ -1,9 +1,6 @@
-"""The three *work tables*, which hold the queued messages: inbox, outbox and perspective events.
+"""The three work tables, which hold the queued messages: inbox, outbox and perspective events.
 
-Each table is divided into *lanes*: the inbox by message type, the outbox by destination, and perspective events by
-perspective.
-
-A worker *claims* a message by taking a lease on it. For a message in a stream, the lease is stored on the `Stream` row.
+A worker claims a message by taking a lease on it. For a message in a stream, the lease is stored on the `Stream` row.
 For any other message, it is stored on the message's own row. See `sql/claim.sql` and `sql/outcomes.sql`.
 """
 
@@ -67,7 +64,7 @@ class WorkRow(models.Model):
             `queues.core.attempts`.
         dead_letter_id: The dead letter that this message was recovered from.
         recovery_item_id: The dashboard's `RecoveryItem`, which tracks that recovery.
-        only_generation: If set, only workers that run this build (deployed version of the code) may claim the message.
+        only_generation: If set, only workers that run this build may claim the message.
         envelope_raw: The exact payload bytes, if jsonb cannot represent them.
         envelope_bytes: The size of the payload in bytes.
     """

@@ -24,7 +24,7 @@ class DeliveryLogEntry(models.Model):
         cycle: How many times the message has entered its queue. It starts at 1, and each recovery adds 1.
         outcome: A value of `queues.core.outcomes.OutcomeKind`.
         worker: The `ServiceInstance.instance_id` of the process that made the attempt.
-        generation: The build (deployed version) of that process.
+        generation: The build of that process.
     """
 
     id = models.BigAutoField(primary_key=True)

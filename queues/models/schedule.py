@@ -34,11 +34,10 @@ class DueWork(models.Model):
 
 
 class PendingWakeup(models.Model):
-    """Records that a *wake-up* has been sent, and that no worker has received it yet.
+    """Records that a wake-up has been sent, and that no worker has received it yet.
 
-    A wake-up is a Celery task that tells a worker to run the due messages of a table. This row keeps the periodic poll
-    from filling the broker with copies of the task. The worker that receives the wake-up deletes the row. See
-    `queues.maintenance.polling`.
+    This row keeps the periodic poll from filling the broker with copies of the task. The worker that receives the
+    wake-up deletes the row. See `queues.maintenance.polling`.
 
     Attributes:
         name: The service, the Celery queue and the table to drain, separated by spaces.

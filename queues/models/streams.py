@@ -1,7 +1,7 @@
 """Streams: sequences of messages that are delivered one at a time, in order.
 
-Inserting a message of a stream creates an `Arrival`. A drainer (the loop that runs messages in a worker) turns arrivals
-into `Stream` rows, and leases those. A `StreamBlock` makes a stream wait for one of its dead letters.
+Inserting a message of a stream creates an `Arrival`. A drainer turns arrivals into `Stream` rows, and leases those. A
+`StreamBlock` makes a stream wait for one of its dead letters.
 """
 
 from django.db import models
@@ -18,7 +18,7 @@ class Stream(models.Model):
     Attributes:
         queue: "wh_inbox", "wh_outbox", or "wh_perspective_events:" followed by a perspective's key.
         due_at: When the first message may run.
-        lane: The message type, destination or perspective of the first message. None until a drainer has looked it up.
+        lane: The lane of the first message. None until a drainer has looked it up.
         held_by: The ID of the earliest dead letter that blocks the stream, or None. See `StreamBlock`.
         version: A change counter, unrelated to the versions of events. It is incremented when messages arrive or a
             block is removed. The stream may then have a new first message, so a trigger clears `lane`. A leased stream

@@ -10,8 +10,6 @@ Start reading at `streams`, and then `applying`.
 
 Terms:
 
-- A *projection* is the function and options that the code registers with `@projects`. A `Perspective` is its stored
-  state, and the *read model* is the data that the function writes.
 - A perspective's *key* is its first name, which still identifies it after a rename.
 - A *subscription* says that a perspective applies one event type. To *retire* it is to stop queueing those events.
 - An event's *version* is its number within its stream. Its *position* orders it among the events of all streams.
@@ -19,6 +17,9 @@ Terms:
 - A *sequential* perspective applies one event at a time across all streams (`independent_streams=False`).
 - A *catch-up* queues and applies the stored events that a perspective lacks.
 - A dead-lettered event is *overtaken* if the perspective has applied an event that should have followed it.
+- A *rebuild* empties the read model, and then catches up on all events.
+
+A `Perspective` row is the stored state of a projection, and the read model is the data that the projection writes.
 """
 
 from queues.perspectives.applying import apply

@@ -1,11 +1,9 @@
 """Apply a queued event to a perspective's read model, exactly once.
 
-For each stream, a perspective has a *cursor*: the highest version (event number) that it has applied. `apply` calls the
-projection, which is the function registered with `@projects`, and advances the cursor in the same transaction. An event
-at or below the cursor is normally skipped.
+`apply` calls the projection, and advances the stream's cursor in the same transaction. An event at or below the cursor
+is normally skipped.
 
-The exception is the recovery of a dead-lettered event that has been *overtaken*, which means that later events were
-applied while it was a dead letter. `_apply_overtaken` handles that case.
+The exception is the recovery of a dead-lettered event that has been overtaken. `_apply_overtaken` handles that case.
 
 A projection can have three options that help with an overtaken event:
 
@@ -80,7 +78,7 @@ def apply(projection: Projection, key: str, message: Message) -> Skipped | None:
 
 
 def is_this_build(build: str) -> bool:
-    """Return True if `build` is the name of the build (deployed version) that this process runs.
+    """Return True if `build` is the name of the build that this process runs.
 
     The default name, `UNVERSIONED`, never matches, because it does not identify the code.
     """

@@ -1,8 +1,7 @@
 """Rebuild a perspective's read model from the event store, either as a whole or for one stream.
 
-`reset` starts a whole rebuild. In one transaction, it empties the read model and deletes the cursors, which record how
-far each stream has been applied. The perspective then catches up like a new one (see `catch_up`), so an event that
-fails becomes a dead letter.
+`reset` starts a whole rebuild. In one transaction, it empties the read model and deletes the cursors. The perspective
+then catches up like a new one (see `catch_up`), so an event that fails becomes a dead letter.
 
 `rebuild_stream` deletes one stream's data with the projection's `rewind` function, and applies its events again. It
 uses one transaction, so readers see either the old state or the new state. Events that are still queued are left to the

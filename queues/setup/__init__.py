@@ -8,5 +8,4 @@ Terms:
 
 - A *definition* is the CREATE statement of a function, view or trigger in one of the `.sql` files.
 - *Drift* is a difference between the database and the migrations or definitions of the installed code.
-- The *host project* is the Django project in which Deadletters is installed.
 """

@@ -3,8 +3,8 @@
 `before_migrate` receives the migration plan before it runs, and changes the planned migrations in memory, so that they:
 
 - refuse a database that is too old, or that already has tables with our names;
-- install the *definitions* (the SQL functions, views and triggers of `queues.setup.definitions`) in the same
-  transaction as the last migration, and drop them when an app is migrated to zero;
+- install the definitions (see `queues.setup.definitions`) in the same transaction as the last migration, and drop them
+  when an app is migrated to zero;
 - wait only briefly for locks, and explain a failure (`GuardedOperations`).
 
 `describe_drift` and `is_migrated` compare the database with the installed code. A migration is identified by an

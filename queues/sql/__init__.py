@@ -5,29 +5,18 @@ result through `queues.setup.definitions`. Start reading at `claim.sql`, and con
 
 Terms:
 
-- A *work table* holds queued messages: `wh_inbox`, `wh_outbox` or `wh_perspective_events`. It is also called a
-  *source*. A file that contains `{{work}}` is rendered once for each work table, with the table's name in that place.
-- A message's `position` is its place in its table's order. `scheduled_for` is its *due time*, the earliest time to run.
-- A *queue* is the inbox, the outbox, or the events of one perspective.
-- A *lane* is the part of a queue that has one message type (inbox), destination (outbox) or perspective.
-- A *drainer* is the loop in a worker that claims messages and runs their handlers. Its claim is a *lease*, which
-  expires unless the drainer renews it.
-- A *stream* is a sequence of messages that must run in order. It has a row in `wh_streams`. A message without a stream
-  is *unordered*.
 - An *arrival* is a row of `wh_arrivals`, which tells drainers to check a stream for messages.
-- A dead letter can *block* its stream, so that the later messages wait until the letter is recovered or given up.
-  `wh_streams.held_by` is the earliest letter that blocks the stream.
-- A *suspect* is a message that may have been running when its worker crashed. Its next attempt runs in isolation.
-- To *refund* an attempt is to add 1 to the message's `releases`, so that the attempt does not count towards the cap
-  on its attempts (`max_attempts`).
 - A message's `attempts` include its `delays` (its handler raised `Delay`) and its `releases` (refunded attempts).
-- A message with a `dead_letter_id` is the *recovery* of that dead letter.
 - `processed_at IS NULL` selects the queued messages. Our drainers delete a finished message, but a drainer from another
   library may set `processed_at` instead.
 - `wh_streams.version` is raised to signal that a stream's next message may have changed (see `stream_lanes.sql`).
+- A message's `scheduled_for` is its *due time*, the earliest time to run.
+- A message with a `dead_letter_id` is the recovery of that dead letter.
+- Each stream has a row in `wh_streams`, whose `held_by` is the earliest letter that blocks the stream.
 
 Common placeholders, in which `w` is a row of the work table:
 
+- `{{work}}` is the name of a work table. A file that contains it is rendered once for each table.
 - `{{id}}` is the table's primary key, `{{queue}}` is the name of the row's queue, and `{{lane}}` is its lane.
 - `{{in_queue}}` limits a query to the queue `p_queue`. It is empty unless the table holds several queues.
 - `{{by_key}}` and `{{planned}}` are a function's planner settings. Both turn off sequential scans. `{{by_key}}` caches

@@ -1,11 +1,10 @@
 -- Finding, claiming, renewing and releasing messages of {{work}}.
 --
--- A drainer is the loop in a worker that runs messages. It claims them from one lane at a time, where a lane is the
--- messages of one type (inbox), destination (outbox) or perspective. In this table, the lane is {{lanes}}.
--- A claim is a lease: if the drainer stops renewing it, another drainer takes over.
+-- A drainer claims messages from one lane at a time. In this table, the lane is {{lanes}}. If the drainer stops
+-- renewing its lease, another drainer takes over.
 --
--- A stream is a sequence of messages that must run in order. Its messages are leased together, through the stream's row
--- in wh_streams. An unordered message has no stream, and is leased on its own row.
+-- A stream's messages are leased together, through the stream's row in wh_streams. An unordered message is leased on
+-- its own row.
 --
 -- A drainer uses this file in these steps:
 --   1. queues_admit_streams prepares the streams that have new messages.

@@ -1,4 +1,4 @@
--- Exact message counters for each source, which is the inbox, the outbox or the table of perspective events.
+-- Exact message counters for each source.
 --
 -- Writers append to queues_counter_deltas in their own transaction, so they never contend for a counter row. A
 -- periodic roll-up moves the deltas to queues_counter_totals, and readers sum both. In every snapshot, per source:

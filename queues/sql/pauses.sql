@@ -8,7 +8,7 @@ $$;
 -- Returns the active pauses that apply to a lane. Locks nothing.
 --
 -- p_source: the table, such as 'wh_inbox'.
--- p_lane: a message type (inbox), a destination (outbox) or a perspective.
+-- p_lane: the name of the lane.
 --
 -- A pause applies if it names the lane, or if it covers the whole table (kind = 'source'). However, a pause of the
 -- whole outbox does not apply to urgent destinations.

@@ -1,4 +1,4 @@
--- The locks for applying an event to a perspective (a read model), and the queueing of events in a catch-up.
+-- The locks for applying an event to a perspective, and the queueing of events in a catch-up.
 --
 -- A catch-up queues the stored events that a perspective lacks, for example because the perspective is new or is being
 -- rebuilt. These events must run before those that were appended since. queues/perspectives/catch_up.py has the steps.

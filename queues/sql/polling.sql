@@ -1,7 +1,6 @@
 -- The periodic poll, which finds out whether {{work}} has due messages, so that a worker must be woken.
 
--- Returns the lanes of a queue from which a drainer could claim now. A lane is the messages of one type (inbox),
--- destination (outbox) or perspective.
+-- Returns the lanes of a queue from which a drainer could claim now.
 --
 -- is_overdue: the lane has work that has been due for at least p_grace.
 -- A row whose lane is NULL means that streams have new messages, and that no drainer has looked up their lane yet.

@@ -1,5 +1,5 @@
--- Invalidates wh_streams.lane, which caches the lane (message type, destination or perspective) of a stream's next
--- message. Drainers use that column to find the streams of one lane.
+-- Invalidates wh_streams.lane, which caches the lane of a stream's next message. Drainers use that column to find the
+-- streams of one lane.
 --
 -- The next message can change when a message arrives (version changes), or when a dead letter blocks or unblocks the
 -- stream (held_by changes). This trigger then clears the lane, and queues_admit_streams in claim.sql looks it up again.

@@ -1,5 +1,5 @@
--- Creating, blocking and unblocking streams. A stream is a sequence of messages that run in order, and has a row in
--- wh_streams. Drainers claim the stream once its due_at has passed.
+-- Creating, blocking and unblocking streams. Each stream has a row in wh_streams. Drainers claim the stream once its
+-- due_at has passed.
 --
 -- Senders do not write wh_streams. A trigger adds an arrival, a row of wh_arrivals, which a drainer later admits by
 -- creating or waking the stream.

@@ -1,9 +1,8 @@
 -- Triggers for the queue table {{work}}. They keep the streams and counters up to date, so that any client can
 -- insert, reschedule or delete messages with plain SQL.
 --
--- A stream is a sequence of messages that run in order. These triggers do not change its row in wh_streams. They record
--- an arrival instead: a row of wh_arrivals, which tells drainers to check the stream. They count messages by appending
--- to queues_counter_deltas (see counters.sql).
+-- These triggers do not change a stream's row in wh_streams. They record an arrival instead. They count messages by
+-- appending to queues_counter_deltas (see counters.sql).
 --
 -- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds.
 

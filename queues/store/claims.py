@@ -3,7 +3,7 @@
 A drainer uses this module in four steps:
 
 1. `admit_streams` makes the streams with new messages claimable.
-2. `list_lanes` and `find_due_lanes` find work. A *lane* is the messages of one type, destination or perspective.
+2. `list_lanes` and `find_due_lanes` find work.
 3. `Lease.claim` takes messages from one lane, and `Lease.renew` keeps them while they run.
 4. `Lease.record` saves the results. `Lease.release` gives back messages without counting an attempt.
 
@@ -39,7 +39,7 @@ LANE_PAGE_SIZE = 1000
 
 
 class ClaimKind(StrEnum):
-    """Whether a claim takes messages that belong to streams, or unordered messages, which have no stream.
+    """Whether a claim takes messages that belong to streams, or unordered messages.
 
     The messages of a stream are leased together, through their `wh_streams` row. Unordered ones are leased
     individually.
@@ -53,10 +53,10 @@ class ClaimedMessage(NamedTuple):
     """The row of a claimed message, without its body.
 
     Attributes:
-        lane: The message type (inbox), destination (outbox) or perspective.
+        lane: The message's lane.
         attempts: All attempts, whether or not they count towards `max_attempts`.
         delays: The attempts that raised `Delay`. They do not count.
-        releases: The attempts that were *refunded*: they do not count, because the message was not at fault.
+        releases: The attempts that were refunded.
         cycle: Increases by one each time that the message is queued again after it has become a dead letter.
         suspect: The message may have caused a crash. `attempts` then includes one attempt that does not count yet.
         max_attempts, max_delays: The message's own limits, or None if the defaults apply.

@@ -1,9 +1,4 @@
-"""Database access for the event store, and for the cursors of perspectives (read models that are built from events).
-
-An event has a *version*, which numbers it within its stream, and a *position*, which orders it among all events. A
-perspective has one *cursor* per stream, which stores the highest version that the perspective has applied. A *rebuild*
-applies the events to a perspective again.
-"""
+"""Database access for the event store, and for the cursors of perspectives."""
 
 from collections.abc import Iterator
 from uuid import UUID

@@ -1,6 +1,6 @@
 """Read and write the heartbeats of worker processes, which have one row each in `wh_service_instances`.
 
-All times come from the database clock. A *build* is a deployed version of the code, and is stored as `generation`.
+All times come from the database clock.
 """
 
 import json
@@ -72,7 +72,7 @@ def mark_stopped(instance_id: UUID) -> None:
 class Build:
     """The message types and perspectives that the live workers of one build of a service can handle.
 
-    `name` identifies the build (the deployed version), and is None if the workers report none.
+    `name` identifies the build, and is None if the workers report none.
     """
 
     service: str

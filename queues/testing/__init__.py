@@ -85,7 +85,7 @@ def apply(
     version: int = 1,
     headers: Mapping[str, str] | None = None,
 ) -> object:
-    """Call a perspective's projection (its `@projects` function) directly with one event.
+    """Call a perspective's projection directly with one event.
 
     The event is not stored, and the perspective's position in the stream is neither read nor advanced. The
     projection's exceptions propagate to the test.

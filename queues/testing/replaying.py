@@ -1,4 +1,4 @@
-"""Prepare a *replay*: running the code of a downloaded dead letter on a developer's machine.
+"""Prepare a replay of a downloaded dead letter.
 
 The downloaded file is read into an `Export`. This module finds the letter's handler, hook, projection or Celery task in
 the Django project, rebuilds its argument, and returns a `Replay` that is ready to run.

@@ -1,8 +1,8 @@
 """Roll back everything that a block of code writes through Django's database connections.
 
-A *replay* runs the code of a downloaded dead letter on a developer's machine, and should leave the database unchanged.
-`roll_back_writes` therefore opens a transaction on every connection and blocks attempts to commit it. For code that
-expects autocommit mode, `_AutocommitEmulation` keeps that transaction usable after a failed query.
+A replay should leave the database unchanged. `roll_back_writes` therefore opens a transaction on every connection and
+blocks attempts to commit it. For code that expects autocommit mode, `_AutocommitEmulation` keeps that transaction
+usable after a failed query.
 """
 
 import re

@@ -13,7 +13,7 @@ The `metadata` of a process is a JSON object:
 - `generation`: the deployed build.
 - `types`: the message types that the process handles.
 - `perspectives`: the event types that the process applies, by perspective.
-- `draining`: the source (queue table) that the process is working on, or null.
+- `draining`: the source that the process is working on, or null.
 - `sources`: all the sources of its latest drain.
 - `message`: a message that has been running for over a second (`id`, `type`, `attempt`, `started_at`), or null.
 - `worker`: only for a pool process, the ID of its Celery worker.

@@ -1,4 +1,4 @@
-"""Share renamed message types between builds (deployed versions), through the database.
+"""Share renamed message types between builds, through the database.
 
 A build declares a rename with `queues.rename_type`. Storing it lets an older build, after a rollback, handle the
 messages that have the new name.

@@ -1,7 +1,7 @@
 """Add the periodic tasks of the queues and the dashboard to Celery beat, and find out when beat sends them.
 
 An `Entry` describes one such task. The tasks only wake workers, and `queues.maintenance.periodic` decides which jobs
-are due. The main entry is the *tick*, which makes a worker poll for due messages and jobs.
+are due. The main entry is the tick.
 
 An entry's schedule can come from three places. Each replaces those before it:
 

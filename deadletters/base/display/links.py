@@ -6,8 +6,7 @@ the letters that it applies to. For example:
 
     {"source": "billing", "root": "/app", "code": "https://git.example/billing/blob/{build}/{path}#L{line}"}
 
-A *build* is a deployed version of a service. `SUBJECT_LINKS` has one template for each subject type. See
-`docs/how-to/links.md`.
+`SUBJECT_LINKS` has one template for each subject type. See `docs/how-to/links.md`.
 
 Templates are trusted, but the values that fill them come from messages and are not. Each `get_*_url()` function returns
 "" if it cannot build a safe link.

@@ -7,7 +7,7 @@ Terms:
 
 - A *term* is a parameter that narrows the list, such as `status=open`.
 - An *option* is a parameter that changes how the list is displayed, such as its sort order.
-- A *chip* is the small label with which a page shows an active term, with a link to remove the term.
+- A *chip* is a small label. A page shows one for each active term, with a link to remove the term.
 - A *cursor* is the position at which a page of the list starts. See `pagination.py`.
 - A *scope* is a selection of letters for a recovery run or a bulk action. See `selection.py`.
 

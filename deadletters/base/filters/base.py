@@ -1,8 +1,8 @@
 """Base classes for list filters, and the form that validates their parameters.
 
-A filter is a frozen dataclass with one attribute for each query parameter of a list. A *term* is a parameter that
-narrows the list, and an *option* changes how the list is displayed. Both are declared with a form field, from which
-`FilterForm` builds its fields. A filter only holds the values; each list's query code applies them.
+A filter is a frozen dataclass with one attribute for each query parameter of a list. Terms and options are both
+declared with a form field, from which `FilterForm` builds its fields. A filter only holds the values; each list's query
+code applies them.
 """
 
 import dataclasses
@@ -211,8 +211,8 @@ class ListFilter:
         this property is True, the list's query must therefore return nothing, without reading any row.
         """
         values = [getattr(self, name, "") for name in EXACT_TERMS]
-        # Some filters have the term `stream`, which selects a sequence of ordered messages. Check its value too, unless
-        # the value is a stream's UUID, which pages never mask.
+        # Some filters have the term `stream`. Check its value too, unless the value is a stream's UUID, which pages
+        # never mask.
         stream = getattr(self, "stream", "")
         if not parse_uuid(stream):
             values.append(stream)

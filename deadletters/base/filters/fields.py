@@ -123,7 +123,7 @@ class SubjectField(PatternField):
 
 
 class StreamField(TextField):
-    """The name or ID of a stream, which is a sequence of messages that are processed in order.
+    """The name or ID of a stream.
 
     `ALL_STREAMS` is the ID of the single stream that a perspective uses if it applies all its events in one order.
     """

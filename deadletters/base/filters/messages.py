@@ -1,7 +1,4 @@
-"""Filters for the lists of queued messages and blocked streams.
-
-A stream is a sequence of messages that are processed in order, so a dead letter can block the messages after it.
-"""
+"""Filters for the lists of queued messages and blocked streams."""
 
 from dataclasses import dataclass
 from uuid import UUID

@@ -76,7 +76,7 @@ class BuildRetry:
 
     Attributes:
         group_id: The failure group.
-        build: The name of the new build, which is a deployed version of the code.
+        build: The name of the new build.
         source: The source that reported the build, or "" for a build of this project's own queue workers.
         max_age_days: Letters older than this are not retried. None means no limit. The value is a copy of the setting
             `DEPLOY_RETRY_DAYS`, because SQL functions also check the age, and they cannot read Django's settings.

@@ -9,4 +9,5 @@ Terms:
     Delivery: One arrival of a message from the broker. After a crash, the broker may *redeliver* the message.
     Trace function: Celery's wrapper that runs a task, stores its result and sends its signals (`celery.app.trace`).
     Replacement: A task or workflow that takes over from a task which calls Celery's `Task.replace()`.
+    Mark: A status in a task's journal entry, such as `journal.STARTED`.
 """

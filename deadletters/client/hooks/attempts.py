@@ -12,8 +12,8 @@ The module has three parts:
 - The `_pass_on_*` receivers add headers to the retries that the task publishes. Another worker may run a retry, and can
   learn about this attempt only from the headers, which `messaging.messages` defines.
 
-An attempt also reports its progress with *marks*, such as `journal.STARTED`. A mark is a status in the task's journal
-entry. Marks are in a file, so they can still be read after the task's process or the whole worker has been killed.
+An attempt also reports its progress with marks, such as `journal.STARTED`. Marks are in a file, so they can still be
+read after the task's process or the whole worker has been killed.
 
 The `*_WARNING` constants are letter warnings, which tell an operator why a recovery could do harm. They are unrelated
 to the warnings that a task logs.

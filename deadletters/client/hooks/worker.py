@@ -1,7 +1,7 @@
 """Capture failed tasks in the main process of a Celery worker.
 
 The main process has each message as it arrived, sees whether Celery acknowledges it, and outlives a killed pool
-process. It therefore writes every record to the spool, the local directory from which records are sent.
+process. It therefore writes every record to the spool.
 
 `install` mixes three classes into Celery's own:
 
@@ -9,9 +9,8 @@ process. It therefore writes every record to the spool, the local directory from
 - `CapturingRequest` follows one message through the worker, and records its outcome.
 - `ObservingPool` wraps each task, so that `hooks.attempts` can tell the request how the task ended.
 
-Before a task enters the pool, it is also written to the journal, a file from which another worker creates its letter if
-this whole worker crashes. See `storage.deliveries`. A *mark*, such as `journal.ACKNOWLEDGED`, is a status that is added
-to the task's journal entry later.
+Before a task enters the pool, it is also written to the journal, so that another worker can create its letter if this
+whole worker crashes. See `storage.deliveries`.
 
 For example, a task that raises an exception takes this path:
 
@@ -310,8 +309,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
         """Fit the arguments of a recovered task to the task's current signature.
 
         The signature may have changed since the task failed, for example from `(order, amount)` to `(amount, order)`.
-        An operator must then choose: recovering *by name* moves each argument to the parameter with its old name, and
-        recovering *by position* passes the arguments as they were sent.
+        An operator must then choose between recovering by name and by position.
 
         Returns:
             Keyword arguments for Celery's `Request.__init__` that replace the message's body, or {} to keep the body.

@@ -7,6 +7,5 @@ Terms:
     Protocol 1 and 2: Celery's two message formats. In protocol 2, the default, the task's name and ID are headers, and
         the body is `(args, kwargs, workflow)`. In protocol 1, the body is one dict with all of these.
     Stored parameters: The names of a task's positional parameters at the time when it failed.
-    By name, by position: The two ways to recover a task whose parameters have changed. Each positional argument either
-        follows its stored name, or stays at its position.
+    Signature: Celery's serialized call of another task, such as a callback or the next task in a chain.
 """

@@ -17,8 +17,8 @@ that the task accepts the result. `bind_workflow` applies it to the later steps 
 
 Names in this module:
 
-- `parameters` is the letter's whole text. After a semicolon, it also covers the *linked* tasks, which are the other
-  tasks in the workflow: "order, amount; shop.login(user, password)".
+- `parameters` is the letter's whole text. After a semicolon, it also covers the linked tasks:
+  "order, amount; shop.login(user, password)".
 - `stored` is the text for one task at its failure, "order, amount". `current` is that text now, "amount, order".
 - `old` and `new` are `stored` and `current` as lists.
 - A *wrapper* is a decorator or a base class that receives the arguments before the task's function, and may add its

@@ -1,7 +1,6 @@
 """The client's `replay` command, which runs an exported letter's task and compares the result with the letter's error.
 
-The result of that comparison is the *verdict*, a key of `EXIT_CODES`. `manage.py dead_letters replay` uses the same
-options and verdicts.
+The verdict is a key of `EXIT_CODES`. `manage.py dead_letters replay` uses the same options and verdicts.
 """
 
 import json

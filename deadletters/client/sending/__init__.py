@@ -8,9 +8,9 @@ Terms:
     Heartbeat: A periodic request with the worker's status. A worker counts as live while its heartbeats arrive.
     Claim: A request in which a worker fetches the recoveries that it should publish to its broker.
     Acknowledgement: The record that tells the dashboard whether a claimed recovery was published.
-    Urgent record: A small record, such as an acknowledgement or a receipt, that may overtake a backlog of failures.
-    Refused record: A record that the dashboard did not accept. It stays in the spool, and is offered again later.
     Running record: A copy of a long-running task, which becomes a letter if the worker is lost. An "ended" record
         cancels it.
     Lost task: A task that was running when its worker crashed, and that another worker has found in the journal.
+    Refused record: A record that the dashboard did not accept. It stays in the spool, but does not count as waiting
+        until it is offered again.
 """

@@ -1,9 +1,8 @@
 """The worker's side of the HTTP protocol. See `docs/reference/protocol.md`.
 
-The dashboard does not use a service's broker. So besides sending heartbeats and records, a worker *claims* recoveries:
-it fetches them from the dashboard, publishes them to its broker, and reports the result of each in an "acknowledgement"
-record. The dashboard asks only a few workers, the *pollers*, to claim regularly. The other workers claim when the
-response to a heartbeat tells them to.
+The dashboard does not use a service's broker. So besides sending heartbeats and records, a worker claims recoveries,
+publishes them to its broker, and reports the result of each in an "acknowledgement" record. The dashboard asks only the
+pollers to claim regularly. The other workers claim when the response to a heartbeat tells them to.
 """
 
 import time

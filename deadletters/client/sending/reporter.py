@@ -1,19 +1,11 @@
 """The background thread that talks to the dashboard, so that tasks never wait for the network.
 
-The worker writes records, such as failures, to its spool, a local directory. `Reporter` sends them, sends heartbeats
-with the worker's status, and claims recoveries for the worker to publish. It reaches the dashboard through the
-`Dashboard` interface, which has one implementation for HTTP and one for a direct database connection.
+The worker writes records, such as failures, to its spool. `Reporter` sends them, sends heartbeats with the worker's
+status, and claims recoveries for the worker to publish. It reaches the dashboard through the `Dashboard` interface,
+which has one implementation for HTTP and one for a direct database connection.
 
-Terms:
-
-- An *outcome* is the record that says how a recovered task has ended. Writing one sets the event `capture.wakeup`,
-  which ends the reporter's sleep.
-- *Urgent* records are small ones, such as receipts, that may overtake a backlog of failures.
-- *Awaited* records should reach the dashboard promptly. Most records are awaited, but ordinary failures are not. So
-  `spool.has_awaited("failure")` means that the failure of a recovered task is still unsent.
-- *Refused* records were not accepted by the dashboard. They stay in the spool, but do not count as *waiting* until
-  they are offered again. *Dropped* records are gone, because the spool had no room.
-- *Lost* tasks were running in a worker that crashed, and are found in the journal file that it left behind.
+Writing the outcome of a recovered task sets the event `capture.wakeup`, which ends the reporter's sleep. Ordinary
+failures are not awaited, so `spool.has_awaited("failure")` means that the failure of a recovered task is still unsent.
 
 A shutdown has two stages. First, `worker.deliveries.is_stopping` becomes true, and the worker waits for its tasks to
 finish. Then the worker calls `Reporter.stop()`, which sets `stopping`. The reporter now sends the remaining records and

@@ -55,7 +55,7 @@ class Uploader:
     Args:
         post: Sends a batch in one request, and handles the dashboard's result for each record.
         refuse: Receives a refused record and the reason, and keeps the record out of the next batches.
-        spool: The local directory that holds the records.
+        spool: Holds the records.
     """
 
     def __init__(

@@ -1,7 +1,6 @@
 """Turn the failures and recovery outcomes that a Celery worker observes into records, and add them to its spool.
 
-A record is a JSON object for the dashboard (see `docs/reference/protocol.md`). The spool is the directory where records
-wait until they are sent. `Capture` builds the records, and `Options` holds the user's configuration.
+`Capture` builds the records (see `docs/reference/protocol.md`), and `Options` holds the user's configuration.
 """
 
 import re

@@ -1,7 +1,7 @@
-"""Keep a worker's records in a local directory, the spool, until the dashboard has stored them.
+"""Keep a worker's records in the spool until the dashboard has stored them.
 
-A record is a JSON object, such as a failure. Each has its own file, whose name is the record's ID. An ID starts with
-the time, so sorting by name puts the oldest record first. The file's suffix is the record's state:
+Each record has its own file, whose name is the record's ID. An ID starts with the time, so sorting by name puts the
+oldest record first. The file's suffix is the record's state:
 
 - ".tmp": Being written. If its writer was killed, the file is sent after `ABANDONED_SECONDS`.
 - ".json": Waiting to be sent.

@@ -5,7 +5,6 @@ Start with `failure`. It uses `tracebacks` for the text, `json_safe` for the det
 
 Terms:
 - Chain: An exception with its causes, its contexts and the members of any exception group.
-- Subject: A business entity that a failure concerns, such as an order.
 - Detail: Diagnostic values that the application has attached to an exception.
 - Retry wrapper: An exception that only says that a retry was requested or that retries have ended, such as
   `RetryError`. The real error is its cause.

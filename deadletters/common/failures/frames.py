@@ -1,7 +1,7 @@
 """Tell the application's stack frames from those of libraries, and read the statement that failed.
 
-Fingerprints, the hashes that group errors, depend on these rules. Changing the rules therefore requires a new `VERSION`
-in `contents.errors.fingerprints`.
+Fingerprints depend on these rules. Changing the rules therefore requires a new `VERSION` in
+`contents.errors.fingerprints`.
 """
 
 import ast

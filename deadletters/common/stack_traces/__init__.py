@@ -7,7 +7,6 @@ Terms:
 - Application frame: A stack frame in the user's own code, as opposed to a library.
 - Outermost exception: The exception that was raised last. The *root cause*, or innermost exception, was raised first.
 - Headline: The one exception of a chain that represents the error on the dashboard.
-- Retry wrapper: An exception such as `RetryError`, whose cause is the real error.
 """
 
 import re

@@ -8,9 +8,6 @@
 
 Terms:
 
-- Record: a worker's JSON report of one event, such as a failure. It waits in the *spool*, a directory on the worker's
-  host, until the dashboard has stored it.
-- Running record: a report that a task is running. It becomes a letter if the worker crashes.
 - Live, silent, gone: a worker is *live* while its heartbeats arrive, and *silent* when they stop. It is *gone* once it
   has shut down or has stayed silent.
 - Reception: whether the dashboard was able to receive a source's heartbeats at a given time.

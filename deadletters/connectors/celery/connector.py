@@ -1,8 +1,8 @@
 """Capture the failed tasks of Celery workers that share the dashboard's database. See `docs/how-to/celery.md`.
 
 Such a worker runs the same code (`deadletters.client`) as a worker that reports over HTTP: it writes a record of each
-failure to its spool, a local directory. Only the last step differs. `LocalDashboard` takes the place of the HTTP API,
-and imports the spool straight into the database through `CeleryConnector`.
+failure to its spool. Only the last step differs. `LocalDashboard` takes the place of the HTTP API, and imports the
+spool straight into the database through `CeleryConnector`.
 """
 
 import json

@@ -1,7 +1,7 @@
 """Detect the tasks that were lost in a worker crash, and import them as failures.
 
-A killed worker cannot report its own failure. Every worker therefore sends a *running record* for each task that takes
-a while, and an `ended` record afterwards. `save_running` stores the running record in a `TaskDelivery`.
+A killed worker cannot report its own failure. Every worker therefore sends a running record for each task that takes a
+while, and an `ended` record afterwards. `save_running` stores the running record in a `TaskDelivery`.
 
 `find_lost_tasks` periodically checks the running tasks of silent workers, whose heartbeats have stopped. After
 `MISSED_CHECKS` checks in a row, the worker counts as crashed, and its running records become letters. The count starts

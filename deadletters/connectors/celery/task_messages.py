@@ -1,11 +1,10 @@
 """Parse a message in the same way as a Celery worker, to find out which tasks its recovery would run.
 
-`read_task` returns the task's name and arguments, and its *linked tasks*: the callbacks and other tasks that it can
-start. Policies decide by task name, so the names come from the message itself and not from whoever reported it. Where a
-linked task cannot be determined, the result has `UNKNOWN_TASK`. Nothing here unpickles a body.
+`read_task` returns the task's name and arguments, and its linked tasks. Policies decide by task name, so the names come
+from the message itself and not from whoever reported it. Where a linked task cannot be determined, the result has
+`UNKNOWN_TASK`. Nothing here unpickles a body.
 
-A *signature* is Celery's dictionary for a task call. The formats are described in
-https://docs.celeryq.dev/en/stable/internals/protocol.html
+The formats are described in https://docs.celeryq.dev/en/stable/internals/protocol.html
 """
 
 import json

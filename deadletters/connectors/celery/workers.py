@@ -1,8 +1,6 @@
 """Summarize the state of each source's workers from their latest heartbeats.
 
-A worker keeps its reports (records) in a spool directory until the dashboard has stored them. Records need attention if
-they were *dropped* because the spool was full, *refused* by the dashboard, or *abandoned* in a spool that no live
-worker uses. A worker has *gone* if it has shut down or stopped sending heartbeats.
+Records need attention if they were dropped, refused, or *abandoned* in a spool that no live worker uses.
 """
 
 from collections import defaultdict

@@ -6,9 +6,6 @@ letter's warnings and status. Nothing here is specific to one broker: each conne
 
 Terms:
 
-- Record: a JSON object in which a worker reports a failure, a success or another event. See `records`.
-- Delivery: one time that a broker hands a message to a worker. The same message can be delivered several times.
-- Call: a task together with its arguments. A *digest*, or hash, tells two calls with the same task ID apart.
 - Crash: a delivery whose worker died, or seemed to. See `crashes`.
 - Ending: a worker's report that a delivery which it had reported as running has ended, and in which Celery state.
 - Side: who saw a Celery task fail, either the worker or the broker (in its dead-letter queue).
@@ -16,4 +13,5 @@ Terms:
 - Likeness: a hash of a message's contents, which finds its letter if the consumer has dropped the recovery token.
 - Evidence: the stored facts about a letter's deliveries, such as crashes, endings and successes. To *settle* a letter
   is to update its warnings and status from those facts.
+- Digest: a hash of a call, which tells two calls with the same task ID apart.
 """

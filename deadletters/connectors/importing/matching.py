@@ -5,11 +5,11 @@ for the message's letter in three ways, in this order:
 
 1. By the recovery token in the message.
 2. By the message's ID and the digest of its contents.
-3. By *likeness*, for consumers that drop the token: if a letter with the same contents has been sent for recovery and
-   has no outcome yet, the message is assumed to be that recovery's failure. Each recovery is matched with only one
-   failure, so identical messages still get a letter each.
+3. By likeness, for consumers that drop the token: if a letter with the same contents has been sent for recovery and has
+   no outcome yet, the message is assumed to be that recovery's failure. Each recovery is matched with only one failure,
+   so identical messages still get a letter each.
 
-`Matcher.match` then applies the first row that fits. An *occurrence* is one stored failure of a letter.
+`Matcher.match` then applies the first row that fits.
 
 | Situation                                                            | Effect                          |
 |----------------------------------------------------------------------|---------------------------------|

@@ -9,7 +9,7 @@ existing letter. A `Match` says which letter the message belongs to. `Match.toke
 recovery of that letter. `Match.counterpart` is set if the other side has already reported the same failure.
 
 The messages come from other systems, so texts are truncated, and recovery tokens in errors and warnings are masked.
-Each error also gets a *fingerprint*, a hash by which letters with the same error are grouped.
+Each error also gets a fingerprint.
 """
 
 import json

@@ -1,9 +1,8 @@
 """Pair the worker's report and the broker's report of the same failed Celery task, so that it counts once.
 
-When a worker rejects a task into a dead-letter queue, the failure is seen from two *sides*: the Celery connector sees
-it in the worker, and a broker's connector finds it in the queue. Each report is a *sighting*. Either sighting can come
-first, and either can be the only one. A letter therefore remembers, in `origin["sightings"]`, the sightings that the
-other side has not reported yet.
+When a worker rejects a task into a dead-letter queue, the failure has two sightings: the Celery connector sees it in
+the worker, and a broker's connector finds it in the queue. Either sighting can come first, and either can be the only
+one. A letter therefore remembers, in `origin["sightings"]`, the sightings that the other side has not reported yet.
 
 The same JSON holds the `DeliveryCount` of each message. `evidence.py` uses these counts to decide whether a delivery
 that nobody reported may have done the work.

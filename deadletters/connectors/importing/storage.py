@@ -6,9 +6,9 @@ the locks, writes the rows, and then runs the follow-up steps, such as updating 
 A message is looked up by its *source ID*, which is its ID in the source, converted to a UUID. If a different message
 already has that ID, the letter is stored under a *fallback ID*, which also depends on the message's digest.
 
-`connector.kind` decides which letters a connector may change. A *trusted* connector is a broker's dead-letter queue, or
-a worker with access to the database. A trusted worker may also change a broker's letter for the same Celery task, and
-vice versa. Sources that report over HTTP or through files are untrusted, and change only their own letters.
+`connector.kind` decides which letters a connector may change. A trusted worker (see `SourceKind`) may also change a
+broker's letter for the same Celery task, and vice versa. Sources that report over HTTP or through files are untrusted,
+and change only their own letters.
 """
 
 import json

@@ -1,8 +1,7 @@
 """Add and remove remote sources, and rotate and revoke their tokens.
 
-A remote source is a service whose workers report to the dashboard over HTTP, and authenticate with a token. Anyone who
-has the token can receive the unmasked payloads of that source's recoveries. A new token is therefore returned only
-once, and is never stored, logged or audited.
+Anyone who has a remote source's token can receive the unmasked payloads of that source's recoveries. A new token is
+therefore returned only once, and is never stored, logged or audited.
 
 Each function that makes a change takes the acting `user`, and a `reason` for the audit log. It raises
 `PermissionDenied` if the user may not manage the source, and `ObjectDoesNotExist` for an unknown source or token.

@@ -5,8 +5,6 @@ Error texts are untrusted, so all parsing takes linear time. Nothing here uses t
 Terms:
 
 - Fingerprint: The hash of an error that selects its group.
-- Chain: An exception and the exceptions that caused it, outermost first.
-- Application frame: A stack frame in the user's own code, rather than in a library.
 - Pattern: An error message with placeholders for its variable data, such as "order <number> not found".
 - `hide`: A function argument that removes the secrets of the letter's payload from a text.
 """

@@ -3,7 +3,7 @@
 Three formats are understood:
 
 - Python's own, which prints the outermost exception last.
-- The format of the built-in queues, whose worker loop (the drainer) stores the outermost exception first.
+- The format of the built-in queues, whose drainer stores the outermost exception first.
 - Java's.
 
 Any other text is returned as a plain message.

@@ -4,8 +4,6 @@ Terms:
 
 - Masked view: The contents of a letter with its secrets masked. Pages, the API and the search index use this view.
 - Secrets: The masked values of one message. They must also be hidden wherever its errors quote them.
-- Parameters: A text such as "user, password", with the names of a task's positional arguments. Masking needs the names
-  to recognize secret arguments. See `common.calls`.
 - Decoder: A function that converts a body that is not JSON, such as Protocol Buffers, into JSON for display.
 - Worker view: The JSON form of a body, as reported by the worker that consumed it. It is used for formats that the
   dashboard cannot decode, such as pickle.

@@ -1,7 +1,7 @@
 """Let a user edit a JSON payload without seeing its secrets.
 
-`mask_secrets` produces a *draft*, in which each secret is replaced by a numbered mask (`MASK` followed by "#1"). After
-the edit, `restore_secrets` puts the original values back. Exact digits, key order and duplicate keys are preserved.
+`mask_secrets` produces a draft, whose masks are `MASK` followed by a number, such as "#1". After the edit,
+`restore_secrets` puts the original values back. Exact digits, key order and duplicate keys are preserved.
 
 An edit must not reveal a secret. A value is often masked only *by position*, for example because its key is "password".
 Moving its mask to the key "comment" would expose it. `restore_secrets` therefore masks the edited payload again, and

@@ -1,7 +1,7 @@
 """Read a letter's contents from the database, and mask them for pages, the API, exports and the search index.
 
 There are two stages. `with_contents` or `read_letters` loads only the start of each large column, into attributes such
-as `payload_start`. `mask_letter` then wraps the letter in a `MaskedLetter`, the letter's *masked view*. Only recovery,
+as `payload_start`. `mask_letter` then wraps the letter in a `MaskedLetter`, the letter's masked view. Only recovery,
 editing and the audited reveal action use the unmasked contents.
 
 A letter stores its payload in the jsonb column `envelope`, or as bytes in `envelope_raw`. Editing replaces that payload

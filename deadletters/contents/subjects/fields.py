@@ -1,7 +1,7 @@
 """Help a user to write a subject rule: list a letter's fields, suggest likely IDs, and preview a rule's results.
 
-A field is identified by its JMESPath expression, such as `body.lines[].sku`. A *document* is a letter's masked
-contents, as returned by `expressions.read_document`.
+A field is identified by its JMESPath expression, such as `body.lines[].sku`. Documents come from
+`expressions.read_document`.
 """
 
 import json

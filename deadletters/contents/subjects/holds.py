@@ -41,8 +41,8 @@ IS_PROTECTED = Q(IS_LEGALLY_HELD) | Q(IS_POSSIBLY_HELD)
 def purge_unless_held(letter_ids: Sequence[UUID], *, unblock_streams: bool = False) -> dict[UUID, str]:
     """Delete letters, except those that must be kept, for example because of a legal hold.
 
-    The caller must lock the letters, check permissions and write the audit entries. A letter that blocks a stream (a
-    sequence of ordered messages) is deleted only with `unblock_streams`.
+    The caller must lock the letters, check permissions and write the audit entries. A letter that blocks a stream is
+    deleted only with `unblock_streams`.
 
     Returns:
         The outcome for each letter id: "purged", or the reason for skipping the letter, which is "recovering",
@@ -92,8 +92,8 @@ def purge_erased(letter_ids: Sequence[UUID], sent_at: Mapping[UUID, datetime] | 
     erasures = {pk: erasure for pk, erasure in matches.items() if erased.is_verifiable(erasure)}
     if not erasures:
         return
-    # Each failure (occurrence) may have queued a *hook*: a "dead_letter:…" message for the application's handlers. A
-    # hook quotes the failure, so it must be deleted too. Get the hooks' ids while the occurrences still exist.
+    # Each occurrence may have queued a hook message. That message quotes the failure, so it must be deleted too. Get
+    # the messages' ids while the occurrences still exist.
     occurrences = Occurrence.objects.filter(dead_letter__in=erasures)
     hook_id = Func("dead_letter_id", "number", function="deadletters_hook_id", output_field=UUIDField())
     hooks = list(occurrences.values_list("dead_letter_id", hook_id))

@@ -5,7 +5,7 @@ and handles the rest: letters that SQL functions created, letters on which the r
 all letters after a rule has changed.
 
 `LetterSearchEntry.subjects_version` records which version of the rules last ran on a letter (see `subjects.sql`). A
-letter with any other version is *unseen*. The scan looks for unseen letters, so it needs no stored position.
+letter with any other version is unseen. The scan looks for unseen letters, so it needs no stored position.
 """
 
 import json

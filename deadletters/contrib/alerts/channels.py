@@ -1,4 +1,4 @@
-"""Send notifications to channels, which are the named Apprise URLs in the setting ALERT_CHANNELS.
+"""Send notifications to channels.
 
 Normally, `enqueue` stores a notification in the outbox, and a worker delivers it through `AlertTransport`, with
 retries. `send` bypasses the outbox. A notification quotes error messages, which are untrusted, so `neutralize` disables
@@ -124,7 +124,7 @@ def is_valid_url(url: str) -> bool:
 
 
 def is_pager(channel: str) -> bool:
-    """Return True if a channel is a pager: a service such as PagerDuty, which opens and resolves incidents by a key."""
+    """Return True if a channel is a pager."""
     url = alerts_conf().alert_channels.get(channel)
     return url is not None and bool(_get_key_option(url))
 

@@ -7,19 +7,8 @@ now, and `services` drops the findings that have already been reported. The *Inc
 A rule with a `source` considers only the letters, runs and workers of that source. A rule with a `message_type`
 considers only the letters whose type starts with that text, even if their group or run has other types too.
 
-Terms:
-
-- A *fingerprint* is a hash of a letter's error. A letter has no foreign key to its group. Instead, `GroupFingerprint`
-  maps each fingerprint, with the version of the hash algorithm, to a group. A group can have several fingerprints.
-- `GroupCount` stores the number of letters (`n`) by fingerprint, source and status. `SourceCount` has them by source.
-- An *open* letter has the status `PENDING`.
-- A *policy's run* (`RecoveryRun.has_gate`) is a recovery run that a recovery policy has started automatically.
-- A *retry after a deploy* (`RunKind.BUILD_RETRY`) is a run that sends letters again because new code may have fixed
-  their error. A letter's `retried_on_generations` lists the builds on which it was retried.
-- A *run item* (`RecoveryItem`) tracks one letter in a run.
-- A *record* is a worker's report of a failure. It waits in the worker's *spool*, a local buffer, until it is sent.
-- A `Reception` row records whether a source's workers have been able to reach the dashboard. The row `DATABASE` covers
-  all workers and connectors that write to the database directly.
+`GroupCount` stores the number of letters (`n`) by fingerprint, source and status, and `SourceCount` by source. The
+`Reception` row `DATABASE` covers all workers and connectors that write to the database directly.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,8 +1,7 @@
 """Turn the findings of an alert rule into notifications.
 
-A `Finding` is one thing that a check reports. `summarize` merges findings that would flood a chat, and
-`build_notification` writes the text. A title begins with an *action*, which tells the reader whether to act, as in
-"Action needed. Incident started: KeyError in shop.PlaceOrder".
+`summarize` merges findings that would flood a chat, and `build_notification` writes the text. A title begins with an
+*action*, which tells the reader whether to act, as in "Action needed. Incident started: KeyError in shop.PlaceOrder".
 """
 
 from collections import Counter, defaultdict
@@ -55,7 +54,7 @@ class Finding:
         sample: An example of the error message.
         path, more_paths: The URL paths of the dashboard pages to link to.
         sources: The `source_table` values of the affected letters.
-        lanes: The affected message types, destinations or perspectives, masked.
+        lanes: The affected lanes, masked.
         topic: A plural noun phrase. `summarize` merges many findings of one topic, as in "12 incidents started".
         counts: The number of letters for each label, such as "recovered" or "held".
         retry_at: When the next retry is due, if known. Shown only with the actions `RETRYING` and `PAUSED`.

@@ -3,12 +3,6 @@
 An `AlertRule` says when and where to notify, and an `Alert` records a notification that a rule has sent. A rule of the
 kind `INCIDENT` also tracks each wave of an error as an `Incident`, whose affected messages are `IncidentMessage` rows.
 The code that checks the rules is in `deadletters.contrib.alerts`.
-
-Terms:
-
-- A *lane* is the kind of work that is failing: one message type, task, outbox destination or perspective.
-- An *emergency* is an incident that is serious enough to call the on-call operator.
-- A *page* is that call (as in "pager").
 """
 
 from datetime import datetime, timedelta
@@ -185,7 +179,7 @@ class Incident(models.Model):
 
     Attributes:
         source: The `source_table` of the incident's letters.
-        lane: The message type, task, destination or perspective that fails. Not masked.
+        lane: The lane that fails. Not masked.
         fingerprint: The fingerprint of the first failure. Empty if the lane is unreachable, or no worker processes it.
         error_title: The name of the error. It is stored here because a message that is still queued may have no group.
         last_failed_at: When the incident's newest message began to fail. None if all its messages were already letters

@@ -12,5 +12,4 @@ schema.
 Terms:
 
 - An *operation* (`base.Operation`) is one HTTP method of one endpoint, with its permissions, input and response.
-- A *shape* (`deadletters.reports.shapes.Shape`) declares a JSON object, like a read-only serializer.
 """

@@ -5,12 +5,6 @@ permissions, and passes the parsed query string as `filters` or the validated bo
 methods appear in the OpenAPI schema, so they address the API's users.
 
 Unless an operation sets `needs_view=False`, the user needs the view permission in addition to its `permissions`.
-
-Terms:
-
-- A *group* is the set of letters that failed with the same error. A hash of that error is the letters' *fingerprint*.
-- A letter's *disposition* is what an operator has requested for it, such as `hold` or `give_up`.
-- A *receipt* is a consumer's confirmation that it has processed a recovered message.
 """
 
 from dataclasses import dataclass, field

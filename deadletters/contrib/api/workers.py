@@ -1,8 +1,8 @@
 """The API endpoints that the workers of other services (remote sources) call. See `docs/reference/protocol.md`.
 
-- `Records` receives a worker's *records*, which are its reports of failures, receipts and other events.
+- `Records` receives a worker's records.
 - `Claims` leases recoveries to a worker, which sends them to its own broker. The worker then reports in an
-  *acknowledgement* record whether it has sent each one. A *receipt* follows when the message has been processed.
+  acknowledgement record whether it has sent each one. A receipt follows when the message has been processed.
 - `Heartbeats` receives a worker's status, and tells the worker whether to claim.
 - `Checks` lets a service test its connection to the dashboard.
 
@@ -272,7 +272,6 @@ class Heartbeat(serializers.Serializer):
     brokers = ListField(child=CharField(), required=False)
     visibility_timeout = IntegerField(required=False, help_text="Seconds until the broker redelivers a lost message.")
     routes = DictField(child=CharField(), required=False, help_text="The queue to which each task is routed.")
-    # The spool is the local directory in which a worker's records wait until the dashboard has stored them.
     spool_id = CharField(required=False, allow_blank=True)
     spooled = IntegerField(required=False)
     refused = IntegerField(required=False)

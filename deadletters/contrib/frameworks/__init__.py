@@ -7,7 +7,7 @@ invented itself. `docs/reference/formats.md` lists the supported formats.
 Terms:
     Report: The error, message type and original queue that a framework recorded in a failed message.
     Envelope: A message whose body wraps the message that failed, usually together with its error.
-    Recovery token: The random value that is sent with a recovered message. It links the message to its letter.
+    Custom format: A team's own dead-letter format. See `custom`.
 """
 
 from collections.abc import Mapping

@@ -4,7 +4,7 @@ Some consumers catch an error and publish the failed message to a dead-letter qu
 options describe the result:
 
 - `header_names` names the headers in which the consumer put the error and the original queue.
-- `envelope_reader` is the team's function that unwraps an *envelope*: a body that contains the original message.
+- `envelope_reader` is the team's function that unwraps an envelope.
 
 In this module, a *record* is a message as it was found in the dead-letter queue. A connector passes each record to
 `CustomFormat.read`, builds an `ImportedMessage` from the resulting `Reading`, and passes that to `Reading.complete`.

@@ -1,12 +1,12 @@
 """Import Kafka's dead-letter topics, and redeliver their records to the consumer groups in which they failed.
 
-A recovery normally goes to a *replay topic*, which only the failed consumer group reads. The `topics` option lists each
-group with its original topic and its replay topic (see `consumers`).
+A recovery normally goes to a replay topic. The `topics` option lists each group with its original topic and its replay
+topic (see `consumers`).
 
 A recovered record that fails again arrives at a new offset, so it looks like a new failure. Each recovery therefore
 carries the three `_OWN_HEADERS`, with which `_link_to_letter` matches the new failure to the existing letter.
 
-A *custom format* is a team's own dead-letter format, which `frameworks.custom` parses into a `Reading`.
+`frameworks.custom` parses a custom format into a `Reading`.
 """
 
 import json

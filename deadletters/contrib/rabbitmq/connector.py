@@ -1,8 +1,7 @@
 """Import RabbitMQ dead-letter queues, and redeliver their messages to the queues where they failed.
 
 Importing (`fetch`) takes messages, lets the caller store them, and only then acknowledges them. Much of the code guards
-against RabbitMQ's *delivery limit*: a quorum queue counts each time that a message is returned unacknowledged, and
-discards the message at the limit. There are two precautions:
+against RabbitMQ's delivery limit, at which a quorum queue discards a message. There are two precautions:
 
 - The import takes messages one at a time with `basic.get`. With a consumer's prefetch, it could get more messages than
   fit in a batch, and would have to return the rest.
@@ -14,8 +13,8 @@ keeps the original routing keys where possible, because they may be needed to de
 
 Three objects describe an imported message:
 
-- `Reading`: the original message, extracted from a team's *custom format* for dead letters. For example, the body may
-  be an *envelope* that wraps the original. The options `header_names` and `envelope_reader` describe that format.
+- `Reading`: the original message, extracted from a team's custom format for dead letters. For example, the body may be
+  an envelope that wraps the original. The options `header_names` and `envelope_reader` describe that format.
 - `Diagnosis`: the error, queue and routing keys that the message's headers record.
 - `Route`: the candidates for the letter's destination. The queue where the message failed comes first, then the queue
   from the `destinations` option, and then a guess.

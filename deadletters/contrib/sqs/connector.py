@@ -1,7 +1,7 @@
 """Import Amazon SQS dead-letter queues, and redeliver their messages to the queues where they failed.
 
-`fetch` receives messages, and deletes them from SQS once they are stored. Normally a queue's *redrive policy* has moved
-them to the dead-letter queue, and SQS names the *source queue* that they came from. If SQS does not name it,
+`fetch` receives messages, and deletes them from SQS once they are stored. Normally a queue's redrive policy has moved
+them to the dead-letter queue, and SQS names the source queue that they came from. If SQS does not name it,
 `_find_route` infers it.
 
 `redeliver` sends a message with a recovery token as an extra attribute. If the message fails again, the token links the

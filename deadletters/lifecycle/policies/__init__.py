@@ -6,7 +6,8 @@ policies of a new database.
 
 Terms:
 
-- A policy's *selectors* are the fields by which it matches letters, such as the source and the message type.
+- A policy's *selectors* (`RecoveryPolicy.SELECTORS`) are the fields by which it matches letters, such as the source and
+  the error class. A letter's *facts* (`LetterFacts`) are the values that the selectors are compared with.
 - A policy's *scope* (`queries.PolicyScope`) is a subset of its selectors. Searching by the scope finds the letters that
   the policy may match.
 """

@@ -3,8 +3,8 @@
 The rules are SQL functions in `decide.sql` and `policies.sql`, which this module calls. `decide` only reads the
 decisions, and `apply_policies` saves their effects on the letters.
 
-The scheduler does not send a due letter itself. It adds the letter to a *policy's run*, which is shared by the letters
-of one group and source. That run's *gate* keeps the letters waiting until a trial letter has succeeded.
+The scheduler does not send a due letter itself. It adds the letter to a policy's run, where the letter waits at the
+gate.
 """
 
 import json

@@ -4,9 +4,8 @@ There can be very many, so the `scan_*` functions return them in batches, newest
 queries return every row that they read, with a column `is_match`, instead of filtering in the WHERE clause. This limits
 the work for each batch, and lets the cursor advance even if no row matches.
 
-A *group* collects the letters with the same error. A letter belongs to a group through its *fingerprint*, a hash of
-its error, and one group can have several fingerprints. When an operator holds a group, the hold is copied to each
-letter's `operator_disposition`, and the letter's `held_by_group` records the group's ID.
+When an operator holds a group, the hold is copied to each letter's `operator_disposition`, and the letter's
+`held_by_group` records the group's ID.
 """
 
 from collections.abc import Sequence

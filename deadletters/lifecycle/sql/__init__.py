@@ -13,33 +13,17 @@ Arguments start with `p_`, and local variables with `v_`. `docs/sql.md` has more
 
 Terms:
 
-- A letter's *source* (`source_table`) is the queue table or connector that it came from. An *imported* letter comes
-  from a connector or another service, and is the only kind that has an `origin`.
 - A letter's *snapshot* is `DeadLetter.source_row`: a JSON copy of its message's columns, from which a recovery rebuilds
-  the message.
-- An *occurrence* is one failure of a letter. It also records the recovery that followed that failure.
-- A *fingerprint* is a hash of a letter's error. It selects the letter's *group*.
-- An *item* is one letter in one recovery run. A *canary* is an item that the run sends first, as a test.
-- A *token* records one recovery whose message goes to another system. A *receipt* is that system's report of success.
-- A *cycle* numbers a message's stays in its queue. Each recovery starts a new cycle.
-- A *disposition* is an operator's decision about a letter, such as a hold or "Retry now".
-- A *build* is a deployed version of a service. Columns and arguments call it a `generation`.
-- A *drainer* is the loop in a worker that leases queued messages and runs their handlers.
-- A *stream* is a sequence of messages that must run in order. A letter can *block* its stream, so that the later
-  messages wait. `wh_streams.held_by` is the blocking letter.
-- A *perspective* is a read model that is built from events. Its queue is in `wh_perspective_events`.
-- An *ETA* is the time for which the sender has scheduled a task.
-- `row_version` counts a letter's changes. Pages and runs compare it to notice that their copy is stale.
+  the message. A run's snapshot is unrelated.
 
 Placeholders:
 
 - `{{work}}` is a queue table: `wh_inbox`, `wh_outbox` or `wh_perspective_events`. A file that contains it is rendered
   once for each table. `{{id}}` is the table's primary key. For its row `w`, `{{queue}}` is the queue's name, and
-  `{{lane}}` is the message type, destination or perspective. `{{in_queue}}` selects the rows of the queue `p_queue`.
+  `{{lane}}` is its lane. `{{in_queue}}` selects the rows of the queue `p_queue`.
 - `{{by_key}}` and `{{planned}}` are a function's planner settings. Both turn off sequential scans and JIT compilation.
   `{{by_key}}` caches one plan, which suits lookups by key. `{{planned}}` plans every call anew.
-- `{{RecoveryStatus.HELD}}` and the like are the numbers of enum members. Users see `PENDING` as *open*,
-  `PERMANENTLY_FAILED` as *given up*, and `REDELIVERED` as *unconfirmed*.
+- `{{RecoveryStatus.HELD}}` and the like are the numbers of enum members.
 - `{{envelope}}`, `{{metadata}}`, `{{snapshot}}` and the like compute a letter's columns from the message row `g`.
   For a perspective, `{{from_event}}` joins the stored event.
 - Most others are Python constants of the same name, such as `{{max_wait}}` for `MAX_WAIT` in `lifecycle/rules.py`.
@@ -154,8 +138,7 @@ CONSTANTS = {
     **QUEUE_CONSTANTS,
     **name_constants(RecoveryStatus, Disposition),
     "wait_key": WAIT_KEY_SQL,
-    # The *facts* are the columns by which a policy matches a letter. `facts` lists them as arguments for
-    # `jsonb_build_object`, and `fact_columns` as column definitions.
+    # `facts` lists a letter's facts as arguments for `jsonb_build_object`, and `fact_columns` as column definitions.
     "facts": ", ".join(f"'{name}', p_letter.{name}" for name in LetterFacts._fields),
     "fact_columns": ", ".join(map(_define_column, LetterFacts._fields)),
     "default_outage_minutes": str(rules.DEFAULT_OUTAGE_MINUTES),

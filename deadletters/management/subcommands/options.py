@@ -103,10 +103,7 @@ def get_selection_filter(options: Namespace) -> LetterFilter | None:
 
 
 def add_plan_options(parser: ArgumentParser) -> None:
-    """Add an option for each setting of a `Plan`, which controls how fast a recovery run sends and when it stops.
-
-    A *canary* is a letter that the run sends first, as a trial.
-    """
+    """Add an option for each setting of a `Plan`, which controls how fast a recovery run sends and when it stops."""
     default = Plan()
     group = parser.add_argument_group("recovery plan")
     group.add_argument("--canary", type=int, help=f"letters to try first; 0 for none (default: {default.canary})")

@@ -181,7 +181,7 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
 
     run_id = services.prepare(user=context.user, scope=scope, reason=options.comment, destination=options.to or "")
     with explain_interrupt(f"Nothing was sent. Discard the prepared run with `dead_letters runs stop {run_id}`."):
-        # The snapshot is the run's list of letters. Once it is complete, the run is READY to be started.
+        # Once the snapshot is complete, the run is READY to be started.
         run = wait_for_snapshot(context, run_id)
         if run.state != RunState.READY:
             write_run(context, run_id)

@@ -1,8 +1,7 @@
 """The `retire` subcommand, which ends a subscription whose code has been removed.
 
-The database records which event types each perspective (a read model built from events) subscribes to, and which
-message types have a dead-letter hook. Such a subscription outlives its code until an operator retires it. See
-`deadletters.triage.queues.subscriptions`.
+The database records which event types each perspective subscribes to, and which message types have a dead-letter hook.
+Such a subscription outlives its code until an operator retires it. See `deadletters.triage.queues.subscriptions`.
 """
 
 from typing import Any

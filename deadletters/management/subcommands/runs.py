@@ -1,7 +1,6 @@
 """The `runs` subcommands, which inspect and control recovery runs.
 
-A run recovers a set of letters, and an *item* is one letter in a run. `totals` always means the number of a run's items
-in each state. A *canary* is a letter that a run sends first as a trial, and a `Wait` says why a run is not advancing.
+`totals` always means the number of a run's items in each state. A `Wait` says why a run is not advancing.
 """
 
 from argparse import ArgumentParser

@@ -1,6 +1,6 @@
 """The `sources` subcommands, for managing remote sources from a script.
 
-A remote source is a service whose workers report their failures over HTTP. They authenticate with the source's token.
+The workers of a remote source authenticate with its token.
 """
 
 from typing import Any

@@ -28,7 +28,7 @@ _OUTCOMES: dict[int, str] = {RecoveryStatus.RECOVERED: "recovered", RecoveryStat
 
 
 def wait_for_snapshot(context: Context, run_id: UUID) -> RecoveryRun:
-    """Wait until a new run has selected its letters (its *snapshot*), and return the run.
+    """Wait until a new run has selected its letters, and return the run.
 
     This process selects the letters itself, unless a worker is already doing so. After a timeout, the returned run is
     still in the state PREPARING.
@@ -88,8 +88,8 @@ def wait_for_letter(context: Context, letter_id: UUID, prior_failures: int) -> i
             break
     result = {"dead_letter_id": str(letter_id), "outcome": outcome}
     line = f"{letter_id}  {outcome.replace('_', ' ')}"
-    # Add the reason if the recovery was skipped, or if it could not be sent or run (`refusal`). An *occurrence* is one
-    # numbered failure of the letter, and records the outcome of the recovery that followed that failure.
+    # Add the reason if the recovery was skipped, or if it could not be sent or run (`refusal`). The occurrence records
+    # the outcome of the recovery.
     skipped = letter.occurrences.filter(number=letter.occurrence_count, outcome=RecoveryOutcome.SKIPPED)
     if reason := skipped.values_list("skip_reason", flat=True).first():
         result |= {"outcome": "skipped", "reason": reason}

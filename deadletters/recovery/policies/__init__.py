@@ -10,14 +10,12 @@ list, and `preview` describes its effect. `known` finds the task names and error
 
 Terms:
 
-- A policy's *selectors* are the fields that a letter must match (`RecoveryPolicy.SELECTORS`), such as its source, task
-  and error class. An empty selector matches any value, except as noted under *cause*.
-- A letter's *cause* says why it was dead-lettered, such as `attempts_exhausted` or `terminal`. An automatic policy
-  without a cause matches only the `ORDINARY_CAUSES`, which exclude terminal errors and crashes.
-- A *failure* (`LetterFacts`) is the set of a letter's values that the selectors are compared with.
 - A policy is *automatic* unless its mode is `MANUAL`. It *can send* if it is automatic, or retries after a deploy.
 - The *repeat mode* (`PolicyMode.REPEAT`) also recovers tasks that may have done their work, for example before a crash.
 - A *global* policy has no source, and so covers every source.
 - The *default* policies are installed with the database. They always come last.
 - A policy is *hidden* if earlier policies match all of its letters, so that it never applies.
+
+An empty selector matches any value, with one exception: an automatic policy without a cause matches only the
+`ORDINARY_CAUSES`, which exclude terminal errors and crashes.
 """

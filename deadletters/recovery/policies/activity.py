@@ -16,8 +16,7 @@ MAX_SENDS = 1_000
 MAX_LETTERS = 2_000
 """Only this many of the newest open letters are counted, for all policies together."""
 
-# Counts the recent recoveries of each policy by outcome. An occurrence is one failure of a letter, and also records the
-# recovery that followed. The parameters are the period and `MAX_SENDS`.
+# Counts the recent recoveries of each policy by outcome. The parameters are the period and `MAX_SENDS`.
 _SENDS_SQL = """
 SELECT p.id, o.outcome, count(*) AS sends
   FROM deadletters_recovery_policies p

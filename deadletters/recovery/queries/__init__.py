@@ -1,4 +1,4 @@
-"""Read-only queries for recovery runs. `deadletters.recovery` defines the terms, such as *item* and *canary*.
+"""Read-only queries for recovery runs.
 
 - `runs` lists runs and their items, and counts their outcomes. Start here.
 - `preview`, `risks` and `notes` describe the letters of a run before an operator starts it.

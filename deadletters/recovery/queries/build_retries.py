@@ -1,10 +1,9 @@
 """Find the letters to retry after a deploy, and summarise past retries.
 
-A *build retry* is a run that retries the letters of one group on a newly deployed build, which may have fixed their
-error. `lifecycle/sql/recovery/build_retries.sql` has the rules that decide which letters are eligible.
+`lifecycle/sql/recovery/build_retries.sql` has the rules that decide which letters are eligible.
 
-A *build* is one deployed version of some code. The models call it a *generation*. A build belongs either to this Django
-project or to one source of letters, such as a connected service. The source "" stands for this project.
+A build belongs either to this Django project or to one source of letters, such as a connected service. The source ""
+stands for this project.
 """
 
 from collections import Counter

@@ -1,8 +1,7 @@
 """Count and summarise the letters that a run would send, for the preview that an operator reads before starting it.
 
-A run has one *item* for each letter, which is *waiting* until it is sent. To bound their cost, most queries cover only
-the first `MAX_ITEMS` waiting items. `query_items` provides those items by putting `WITH items AS (...)` in front of a
-query. A query that needs more CTEs therefore starts with a comma.
+To bound their cost, most queries cover only the first `MAX_ITEMS` waiting items. `query_items` provides those items by
+putting `WITH items AS (...)` in front of a query. A query that needs more CTEs therefore starts with a comma.
 
 The `*_SQL` constants are fragments of queries. In them, `l` is the letter's row in `wh_dead_letters`.
 """
@@ -36,14 +35,13 @@ WITH items AS MATERIALIZED (
 DESTINATION_SQL = """
 coalesce((SELECT nullif(destination, '') FROM deadletters_recovery_runs WHERE run_id = %(run)s), l.destination)
 """
-# The letter's *signature*: its source, its task and the parameter names that the task had when it failed.
 SIGNATURE_SQL = "jsonb_build_array(source_table, message_type, metadata -> 'parameters')::text"
 # True if the letter's destination delivers all its messages in order, even those without a stream. Celery tasks are
 # excluded. The parameter `ordered_sources` is the result of `list_ordered_sources`.
 KEEPS_ORDER_SQL = """
 l.source_table = ANY (%(ordered_sources)s) AND l.origin ->> 'message_format' IS DISTINCT FROM 'celery'
 """
-# True if the letter *may not return*. This means that a failed recovery might not be reported as a dead letter.
+# True if the letter may not return (`WarningCode.MAY_NOT_RETURN`).
 MAY_NOT_RETURN_SQL = """(l.warnings @> '[{"code": "may_not_return"}]') IS TRUE"""
 # The worker's explanation, if it refused the letter's last recovery because the task's parameters have changed.
 # Otherwise NULL. The CASE also gives NULL for these letters:
@@ -136,8 +134,8 @@ class Order:
         streams: The number of streams (ordered sequences of messages) that the letters belong to.
         unordered: The number of letters that can be processed in any order. They have no stream, and their destination
             does not keep messages in order.
-        has_early_canaries: True if a trial letter (a canary) may be sent ahead of older letters, to a destination that
-            keeps messages in order.
+        has_early_canaries: True if a canary may be sent ahead of older letters, to a destination that keeps messages in
+            order.
     """
 
     streams: int
@@ -259,9 +257,8 @@ def count_identical_calls(run_id: UUID) -> IdenticalCalls:
 def find_refused_signatures(run_id: UUID) -> Sequence[Row]:
     """Group the run's letters by signature, and return the signatures that have a letter which a worker has refused.
 
-    A *signature* is a source, a task, and the parameter names that the task had when the letter failed. A worker can
-    refuse a recovery if those parameters have since changed. For the signatures returned here, the operator can choose
-    to pass the arguments by name or by position.
+    A worker can refuse a recovery if the task's parameters have changed since the letter failed. For the signatures
+    returned here, the operator can choose to pass the arguments by name or by position.
 
     Returns:
         Up to `MAX_SIGNATURES` rows, most letters first, with these fields:
@@ -290,7 +287,7 @@ def find_refused_signatures(run_id: UUID) -> Sequence[Row]:
 
 def count_unsendable(run_id: UUID) -> Unsendable:
     """Count the letters that would be skipped if the run started now."""
-    # The CASE finds each letter's *rejection*: the reason why it cannot be recovered, or NULL if there is none.
+    # The CASE finds each letter's rejection, or NULL if there is none.
     #
     # 1. A letter that was changed or deleted after the run selected it is 'changed'.
     # 2. `deadletters_get_rejection` is called only if the letter could be rejected, which means one of these:

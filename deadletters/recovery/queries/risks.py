@@ -223,8 +223,6 @@ def find_task_risks(run_id: UUID) -> dict[str, Affected]:
 def find_warnings(run_id: UUID) -> dict[str, Affected]:
     """Return the distinct warnings of the run's letters, and the number of letters that they affect.
 
-    An operator has to acknowledge most warnings. A *notice* is a warning that needs no acknowledgement.
-
     Returns:
         A dictionary with one of these two keys:
 
@@ -353,7 +351,7 @@ def find_unreachable(type_counts: Sequence[TypeCount]) -> Affected:
 
 
 def _count_by_lane(type_counts: Iterable[TypeCount]) -> Counter[_Lane]:
-    """Count the letters by the queue and the lane (message type, destination or perspective) of their recovery.
+    """Count the letters by the queue and the lane of their recovery.
 
     A letter that a connector has imported is recovered through the outbox, with that connector as the destination. A
     message that this project received from a broker (the source `BROKER`) is recovered through the inbox.
@@ -362,7 +360,6 @@ def _count_by_lane(type_counts: Iterable[TypeCount]) -> Counter[_Lane]:
     counts: Counter[_Lane] = Counter()
     for row in type_counts:
         if connector := connectors.get(row.source):
-            # A remote connector is another service, whose workers fetch their recoveries over HTTP.
             prefix = REMOTE_PREFIX if isinstance(connector, RemoteConnector) else CONNECTOR_PREFIX
             lane = _Lane(OUTBOX, prefix + row.source)
         elif row.source in (INBOX, BROKER):

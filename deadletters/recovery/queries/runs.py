@@ -1,7 +1,6 @@
 """List recovery runs and their items, and count the items' outcomes.
 
-An *item* is one letter in a run. A run's *scope* describes the letters that it was created for, for example by a
-filter. The run selects those letters once, before it starts, and records that time as `snapshot_at`.
+A run selects the letters of its scope once, before it starts, and records that time as `snapshot_at`.
 """
 
 import json
@@ -175,7 +174,7 @@ def list_group_runs(group_id: UUID, all_ids: list[UUID] | None = None) -> Sequen
 def list_waiting_runs(group_id: UUID, source: str | None, now: datetime) -> Sequence[RunRow]:
     """Return the newest automatic runs that recovery policies have started for a group, optionally for one source.
 
-    These runs keep their letters waiting until a trial letter (a canary) has succeeded.
+    These runs keep their letters waiting until a canary has succeeded.
 
     If there are unfinished runs, only those are returned. Otherwise the result has the runs that ended within the last
     `ENDED_WAIT_AGE`.

@@ -2,9 +2,6 @@
 
 Each `Shape` works like a serializer (see `deadletters.reports.shapes`). A string or function passed to a field says
 where its value comes from. By default, that is the attribute with the field's name. `help_text` appears in the schema.
-
-A *run* recovers a set of letters (see `deadletters.recovery`). An *item* is one letter in a run, a *canary* is a letter
-that is sent first as a trial, and the *window* is the number of letters that may await a result at once.
 """
 
 from typing import Any

@@ -1,7 +1,7 @@
 """Decide when a session ends, and make users set up a second factor if the settings require one.
 
 A session ends at a fixed time after sign-in, after `IDLE_MINUTES` without activity, or when the user's second factors
-change. To detect such a change, the session stores the user's *factor version*, a counter of those changes.
+change. To detect such a change, the session stores the user's factor version.
 """
 
 import time

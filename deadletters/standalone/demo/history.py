@@ -6,9 +6,7 @@ are still retrying. `INCIDENTS` and the constants after it describe the failures
 The errors come from the demo's real handlers and tasks. The letters are dead-lettered and recovered by the same SQL
 functions as in production. Those functions accept the current time as an argument, so the history can be backdated.
 
-An *incident* here is a series of failures with one cause. A *group* (`FailureGroup`) collects the letters with the same
-error, as identified by a hash called the *fingerprint*. A *build* is a deployed version of the shop, which the tables
-and settings call a *generation*.
+An *incident* here is a series of failures with one cause.
 """
 
 import json

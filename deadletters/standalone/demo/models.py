@@ -1,4 +1,4 @@
-"""The demo shop's tables. Two are maintained by *perspectives*: handlers that update a table from stored events."""
+"""The demo shop's tables. Two are maintained by perspectives."""
 
 from django.db import models
 

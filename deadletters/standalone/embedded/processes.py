@@ -1,7 +1,7 @@
-"""Start and stop child processes, so that none outlives the process that started it (the *launcher*).
+"""Start and stop child processes, so that none outlives the launcher.
 
 If the launcher is killed, Linux signals its children through `PR_SET_PDEATHSIG`. On other systems, the `watchdog`
-process does that. A child that survives anyway is an *orphan*, which the next launcher finds and stops.
+process does that. If a child survives anyway, the next launcher finds and stops that orphan.
 """
 
 import ctypes

@@ -1,6 +1,6 @@
 """Lock a data directory, and start and stop its embedded PostgreSQL and Valkey servers together.
 
-A *launcher*, such as `deadletters run`, takes `lock_data_dir`, calls `create_services`, and starts the result.
+A launcher, such as `deadletters run`, takes `lock_data_dir`, calls `create_services`, and starts the result.
 """
 
 import fcntl

@@ -11,22 +11,19 @@ Start with `services`, which changes a group's triage. The other modules are:
 
 Terms:
 
-- A *fingerprint* is the hash of an error that selects its group. Its *version* identifies the algorithm (see
-  `contents.errors.fingerprints`). A group has several fingerprints after a merge, or after the algorithm has changed.
+- A fingerprint's *version* identifies its algorithm (see `contents.errors.fingerprints`). A group has several
+  fingerprints after a merge, or after the algorithm has changed.
 - When letters get a new fingerprint, the old fingerprint is its *predecessor*, and the new one is a *successor*.
 - A fingerprint's *site* is a second hash, which leaves out the failing line. Fingerprints with the same site stand for
   the same error in the same function, and their groups are *siblings*.
 - A group's *triage* is its state, owner, ticket, runbook, hold and mute. A hold or mute *covers* a list of sources, or
   every source if the list is None. A group is *closed* if it is resolved or marked as fixed.
-- A *hold* stops the automatic recovery of a group's letters until an operator *releases* the group. A held group has a
-  `held_at` time, and its `operator_disposition` is `HOLD_INDEFINITELY`. A *legal hold* is unrelated: it keeps letters
-  from being purged.
-- A *build* is one deployed version of the failing code. Models and columns call it a `generation`.
+- A group's hold applies to its letters until an operator *releases* the group. A held group has a `held_at` time, and
+  its `operator_disposition` is `HOLD_INDEFINITELY`.
 - A group's *sample* is the letter from which its title and description are derived.
 - An *alias* (`GroupAlias`) points from the ID of a group that no longer exists to the group that replaced it.
 - A *delta* is a pending change to a count, which a trigger inserts when letters change. The *roll-up* is the periodic
   job that adds the deltas to the stored counts.
-- A letter is *unfinished* if it is open, held or recovering.
 - A *share* (`queries.unfinished.Share`) is the part of a group's unfinished letters that has one `DecisionKind`. A
   group has up to three shares: the letters that need attention, those that are being recovered, and those that are
   suspended (held, muted or paused).

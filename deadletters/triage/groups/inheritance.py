@@ -1,8 +1,8 @@
 """Choose the group for a fingerprint that replaces an older one, so that holds, owners and notes are not lost.
 
-When the fingerprint rules change, the letters of one old fingerprint can get several new fingerprints, its
-*successors*. The first successor takes over the old group, with its URL. Each further successor gets a copy of the
-group. But if a user has merged other groups into the old group, all successors stay in that group.
+When the fingerprint rules change, the letters of one old fingerprint can get several successors. The first successor
+takes over the old group, with its URL. Each further successor gets a copy of the group. But if a user has merged other
+groups into the old group, all successors stay in that group.
 
 Start reading at `inherit`. Call these functions in a transaction, after `regrouping.lock_grouping`.
 """

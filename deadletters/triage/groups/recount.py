@@ -1,7 +1,7 @@
 """Repair the stored counts after rows were loaded or deleted without firing the triggers that count them.
 
-Normally, triggers record each change as a *delta* row, and the periodic roll-up adds the deltas to the stored counts
-(see `lifecycle/sql/triage/counts.sql`). The statements here compare the counts with the actual rows, and write the
+Normally, triggers record each change as a delta row, and the periodic roll-up adds the deltas to the stored counts (see
+`lifecycle/sql/triage/counts.sql`). The statements here compare the counts with the actual rows, and write the
 difference.
 """
 

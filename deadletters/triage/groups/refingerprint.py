@@ -9,8 +9,7 @@ steps. Each step has a time limit, and the next call continues the work.
    fingerprint, usually of the version `SQL_VERSION`. This step computes the final one, of the version `VERSION`.
 3. `parse_errors` stores the error class and code, by which policies select letters.
 4. `check_new_fingerprints` looks for older groups of the same error, and passes their triage on to each new group. It
-   finds them by the fingerprint's *site*, a hash that leaves out the failing line. This step also stores the site, so a
-   fingerprint without a site is *unchecked*.
+   finds them by the fingerprint's site. This step also stores the site, so a fingerprint without a site is *unchecked*.
 
 `inheritance` chooses the group that a new fingerprint gets. While a letter may still inherit a group's hold, no policy
 recovers it (see `awaits_group` in `restrictions.sql`).
@@ -304,7 +303,7 @@ def _move_letters(letters: Sequence[DeadLetter], old_key: FingerprintKey, new: F
     moved = DeadLetter.objects.filter(pk__in=letter_ids)
     new_fields = {"error_fingerprint": new.value, "error_fingerprint_version": new.version}
     moved.update(**new_fields, fingerprint_checked_at=Now())
-    # An `Occurrence` records one failure of a letter. `new` was computed from the latest, so update only that one.
+    # `new` was computed from the letter's latest occurrence, so update only that one.
     latest_occurrences = Occurrence.objects.filter(
         dead_letter__in=letter_ids, number=F("dead_letter__occurrence_count")
     )

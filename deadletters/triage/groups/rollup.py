@@ -1,13 +1,12 @@
 """Keep the letter counts of groups and subjects up to date, and create the groups of new fingerprints.
 
-A *subject* is something that letters are about, such as a customer or an order. The work has three stages:
+The work has three stages:
 
-1. When letters change, triggers insert *deltas* (pending changes to a count). Writers therefore never wait for a shared
-   counter row.
+1. When letters change, triggers insert deltas. Writers therefore never wait for a shared counter row.
 2. `roll_up` runs periodically. It adds the deltas to the stored counts, and creates an untitled group for each new
    fingerprint. Its SQL is in `lifecycle/sql/triage/counts.sql`.
-3. `describe_new_groups` *describes* each untitled group: it derives the title and the other display texts from one of
-   the group's letters, the *sample letter*.
+3. `describe_new_groups` *describes* each untitled group: it derives the title and the other display texts from the
+   group's sample letter.
 """
 
 import time

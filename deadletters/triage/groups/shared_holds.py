@@ -1,8 +1,8 @@
 """Keep an error held when a deploy edits its failing line, which gives the error a new fingerprint and a new group.
 
-The old and the new fingerprint have the same `site`, a hash that leaves out the failing line. Groups with the same site
-are *siblings*. A sibling that is held only because another group is held is a *follower* of that other group,
-its *holder*. A follower lists its holders in `held_with`, and is released when the last of them is released.
+The old and the new fingerprint have the same `site`, so their groups are siblings. A sibling that is held only because
+another group is held is a *follower* of that other group, its *holder*. A follower lists its holders in `held_with`,
+and is released when the last of them is released.
 
 A sibling does not always come from an edit. Another line of the same function may raise the same error, and at its
 first failure the two cases cannot be told apart. So there are two rules:
@@ -65,8 +65,6 @@ def hold_with(group: FailureGroup, holder: FailureGroup, actor: log.Actor) -> No
 
 def update_followers(group: FailureGroup, actor: log.Actor) -> None:
     """Hold or release the groups that share the hold of `group`, after that hold has changed.
-
-    A *follower* is a group that is held only because a sibling (the same error in the same function) is held.
 
     - If `group` is held, its followers are held for the same sources. A recent sibling becomes a follower if it seems
       to come from an edit of the failing line.

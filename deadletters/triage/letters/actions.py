@@ -28,8 +28,8 @@ _STATUS_NAMES = {status: name for name, status in STATUSES.items()}
 class Action:
     """The rules and labels of one action on a letter.
 
-    An action with `values` or `fields` is a *triage action*, which `services.change_letter` applies. Every other
-    action, such as Recover or Purge, has a service of its own.
+    An action with `values` or `fields` is a triage action, which `services.change_letter` applies. Every other action,
+    such as Recover or Purge, has a service of its own.
 
     Attributes:
         name: The action's name in forms, the API and the CLI.

@@ -1,6 +1,6 @@
 """Derive the texts that describe a failure group, such as its title, from the error of one of its letters.
 
-That letter is the group's *sample*. Its error is masked first, and the resulting `FIELDS` are stored on the group,
+That letter is the group's sample. Its error is masked first, and the resulting `FIELDS` are stored on the group,
 together with the version of the masking rules (`rules_version`). When the rules change, the fields become stale, and
 must be derived again before they are shown.
 
@@ -49,7 +49,7 @@ def refresh(group: FailureGroup, *, in_request: bool = False) -> None:
         describe(group, in_request=in_request)
     elif group.rules_version != get_view_version():
         # The sample letter may have failed with another error since, and then belongs to another group. In that case,
-        # use an earlier failure of the letter (an occurrence) that belongs to this group.
+        # use an earlier occurrence of the letter that belongs to this group.
         fingerprint = {"fingerprint": OuterRef("error_fingerprint"), "version": OuterRef("error_fingerprint_version")}
         is_in_group = Exists(group.fingerprints.filter(**fingerprint))
         columns = (ERROR_START if in_request else _WHOLE_ERROR, "cause", "failure_reason")

@@ -1,7 +1,7 @@
 """Build the search index: masked copies of the text of letters, groups, subjects and notes.
 
 Searches read these copies instead of the originals, so that a search cannot reveal a secret. The copies are stored in
-the rows of four models: `LetterSearchEntry` (one *entry* for each letter), `FailureGroup`, `SubjectCount` and `Note`.
+the rows of four models: `LetterSearchEntry` (one entry for each letter), `FailureGroup`, `SubjectCount` and `Note`.
 
 Each row records the version of the masking rules that produced it, as `rules_version`. A row is *stale* if that is not
 the current version, and searches then ignore it. A row can be stale for two reasons:

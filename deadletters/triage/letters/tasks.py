@@ -8,8 +8,6 @@ Celery has two message formats (https://docs.celeryq.dev/en/stable/internals/pro
 
 - In protocol 2, the task's fields are headers, and the body is `[args, kwargs, workflow]`.
 - In protocol 1, the body is one dictionary with all fields.
-
-A *signature* is Celery's serialized call of another task, such as the next task in a chain.
 """
 
 from collections.abc import Iterator

@@ -3,8 +3,8 @@
 `prepare` selects the messages and returns a preview for the user to confirm. Each call of `apply` then processes one
 batch. Between requests, the `Selection` travels in a signed token, and nothing is stored on the server.
 
-A selection lists its messages by *position* (sequence number in the queue), because positions compress better than IDs.
-Messages that are sent after `prepare` are not in that list, and so are left out.
+A selection lists its messages by position, because positions compress better than IDs. Messages that are sent after
+`prepare` are not in that list, and so are left out.
 
 Batches go from the last position to the first. In the opposite order, removing the first message of a stream could let
 its later messages run before the next batch has removed them.
@@ -377,8 +377,8 @@ def _load_batch(queue: Queue, positions: Sequence[int], selected_at: datetime) -
 
 def _is_decided_since(selected_at: datetime) -> Q:
     """Match the letters that an operator has released, reopened or sent again since the selection."""
-    # `current_item_id` links a letter to the bulk recovery (the *run*) that is sending it. An operator has sent the
-    # letter if its run is manual, or if it has no run.
+    # `current_item_id` links a letter to the run that is sending it. An operator has sent the letter if its run is
+    # manual, or if it has no run.
     automatic_items = RecoveryItem.objects.filter(pk=OuterRef("current_item_id")).exclude(run__kind=RunKind.MANUAL)
     is_sent_by_operator = Q(~Exists(automatic_items), recovery_status=RECOVERING, last_recovery_at__gt=selected_at)
     # `decided_at` covers the other decisions, such as releasing or reopening the letter.
@@ -422,7 +422,7 @@ def _find_new_stops(selection: Selection, locked: Collection[UUID]) -> set[UUID]
 
 
 def _authorize(user: Any, action: str, source: str, lanes: Collection[str | None]) -> Actor:
-    """Check the action's permission for each lane (message type, destination or perspective), and return the actor."""
+    """Check the action's permission for each lane, and return the actor."""
     for lane in lanes:
         authorize(user, PERMISSIONS[action], sources=get_affected_sources(source, lane or None))
     return authorize_ignoring_limits(user, PERMISSIONS[action])

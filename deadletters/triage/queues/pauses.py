@@ -1,8 +1,8 @@
 """Pause and resume processing, and retry unreachable destinations. Each action is authorized and audited.
 
-The *scope* of a pause is either a whole source (the inbox, the outbox or the perspectives) or one of its *lanes*: a
-message type, a destination or a perspective. `value` names the lane, and is "" for a whole source. Several users can
-each have a pause of the same scope, and processing resumes only when all of these pauses have ended.
+The *scope* of a pause is either a whole source or one of its lanes. `value` names the lane, and is "" for a whole
+source. Several users can each have a pause of the same scope, and processing resumes only when all of these pauses have
+ended.
 """
 
 from collections.abc import Iterable
@@ -56,8 +56,8 @@ class ResumeResult(NamedTuple):
 def get_affected_sources(source: str, destination: str | None) -> list[str] | None:
     """Return the sources that a user's permission must cover to act on queued messages, or None for every source.
 
-    A permission can be limited to some sources of letters, which are the queue tables and the connectors. Usually it
-    must cover just `source`, but the outbox has two exceptions:
+    A permission can be limited to some sources of letters. Usually it must cover just `source`, but the outbox has two
+    exceptions:
 
     - The recovery of a connector's letter needs the permission for that connector's source.
     - Any other reserved destination, and the outbox as a whole, need the permission for every source.

@@ -1,7 +1,7 @@
 """Operator actions on queued messages and blocked streams. Each is authorized and audited in one transaction.
 
-`source` is the table of a message's queue. A message that has a `dead_letter_id` is a *recovery*, which sends that
-letter again. Locks are taken in this order: letters, streams, messages.
+`source` is the table of a message's queue. A message that has a `dead_letter_id` is the recovery of that letter. Locks
+are taken in this order: letters, streams, messages.
 """
 
 from collections.abc import Collection, Iterable

@@ -1,8 +1,8 @@
 """Retire a perspective or a dead-letter hook whose code has been removed.
 
-A *subscription* is a database record which says that a perspective receives an event type, or that a hook is called for
-the dead letters of a message type. The record outlives the code, so work is still queued for it. A subscription is
-*missing* if neither this process nor any live worker has its code. Only a missing subscription can be retired.
+The subscription of a perspective or hook is stored in the database. That record outlives the code, so work is still
+queued for it. A subscription is *missing* if neither this process nor any live worker has its code. Only a missing
+subscription can be retired.
 """
 
 from typing import Any

@@ -1,7 +1,7 @@
 """Base classes for the forms of operator actions. Render them with `deadletters/components/form.html`.
 
-The target of an action can change between loading a page and submitting its form. Such a submission is a *conflict*:
-the form is shown again with status 409 and the user's input, so that the user can review the change and resubmit.
+The target of an action can change between loading a page and submitting its form. Such a submission is a conflict: the
+form is shown again with status 409 and the user's input, so that the user can review the change and resubmit.
 """
 
 from collections.abc import Mapping, Sequence

@@ -1,4 +1,4 @@
-"""Skip rendering for a poll (a page's periodic htmx refresh) if the page's data has not changed.
+"""Skip rendering for a poll if the page's data has not changed.
 
 This works like an ETag. The response to a poll has the header X-Version, of the form "<digest>-<Unix time>".
 `polling.js` sends that value back with the next poll. If the digest is still current and the time is recent, the

@@ -93,7 +93,7 @@ def _render_chart(request: HttpRequest, group: FailureGroup) -> HttpResponse:
 @require_safe
 @allow_params()
 def by_fingerprint(_request: HttpRequest, fingerprint: str) -> HttpResponse:
-    """Redirect to the group of the errors that have this fingerprint (the hash by which errors are grouped)."""
+    """Redirect to the group of the errors that have this fingerprint."""
     if "\x00" in fingerprint:  # PostgreSQL rejects text that contains a NUL character.
         raise Http404
     group = lookup.get_by_fingerprint(fingerprint.lower())

@@ -3,8 +3,8 @@
 Each action on a group's own page is a subclass of `GroupActionForm`. `BulkTriageForm` and `MergeForm` act on the groups
 that are selected in the list.
 
-Every form submits the `row_version` that the user saw, so that an action is rejected as *stale* if the group has
-changed in the meantime.
+Every form submits the `row_version` that the user saw, so that an action is rejected as stale if the group has changed
+in the meantime.
 
 Two fields of a group have names that differ from the page's: `operator_disposition` stores whether the group is held,
 and `fixed_in_generation` is the build in which its error was fixed.

@@ -4,7 +4,7 @@
 an action to the selected groups. Merging needs a confirmation, so it has its own view, `merge`.
 
 A selection includes the `row_version` that the user saw for each group. If a group has changed since then, the
-selection is *stale*, and the whole action is rejected with 409.
+selection is stale, and the whole action is rejected with 409.
 """
 
 import re
@@ -84,8 +84,6 @@ def group_list(request: HttpRequest) -> HttpResponse:
             visits.record_visit(request.session)
             context["suggestions"] = listing.get_suggestions()
         page = listing.get_page(filters, now=now, previous_visit=visits.get_previous_visit(request.session))
-        # A *share* is a part of a group's unfinished letters: those that need attention, are being recovered, or are
-        # suspended. `add_shares` gives each row its most urgent share.
         context["page"] = replace(page, rows=group_rows.add_shares(page.rows, now=now, source=filters.source_table))
     query = filters.query(after=str(filters.after or ""))
     page_url = f"{request.path}?{query}" if query else request.path

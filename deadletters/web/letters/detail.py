@@ -9,8 +9,6 @@ and the next letter.
 Names in this module:
 
 - `contents` is the letter's payload, headers and error, with secrets masked.
-- An `occurrence` is one failure of the letter. A failed recovery adds another.
-- A `generation` is a build of the code that failed.
 - `wait` says why the letter is waiting for recovery, and until when.
 """
 
@@ -340,8 +338,8 @@ def _get_actions_context(
     request: HttpRequest, letter: DeadLetter, contents: MaskedLetter, wait: LetterWait | None
 ) -> dict[str, Any]:
     """Return the template context for the actions and shell commands that the page offers."""
-    # An imported letter (one with an `origin`) may have a payload that is not JSON. If a decoder has converted that
-    # payload for display, it cannot be edited.
+    # An imported letter may have a payload that is not JSON. If a decoder has converted that payload for display, it
+    # cannot be edited.
     is_decoded = letter.origin is not None and contents.payload.is_decoded
     return {
         "actions": ACTIONS,

@@ -1,7 +1,6 @@
 """The page on which an operator retires missing subscriptions.
 
-A subscription connects a perspective to the events that it reads. It is *missing* if it is stored in the database, but
-the running code no longer has it. See `queues.perspectives.missing`.
+`queues.perspectives.missing` finds the stored subscriptions that the running code no longer has.
 """
 
 from http import HTTPStatus

@@ -3,8 +3,7 @@
 Each page keeps itself up to date by polling its own URL with htmx. For a poll, `_render` returns only the part of the
 page that changes.
 
-In this module, a *source* is one of the built-in queues, and its *depth* is its number of messages. A *lane* is the
-part of a queue that has one message type, destination or perspective.
+A source's *depth* is its number of messages.
 """
 
 from collections.abc import Sequence

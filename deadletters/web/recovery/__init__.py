@@ -1,8 +1,8 @@
-"""The pages of recovery runs. A run recovers many letters, and has one *item* for each letter.
+"""The pages of recovery runs.
 
 Start with `actions`: `create` prepares a run, and `start` confirms it. In between, the run's page (`detail`) shows the
 *review*, which consists of a preview of the letters and the start form. After the start, it shows the *progress*. The
 modules `review` and `progress` build the template context of each.
 
-`deadletters.recovery` has the services behind these pages, and defines the other terms, such as *canary*.
+`deadletters.recovery` has the services behind these pages.
 """

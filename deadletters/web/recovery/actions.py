@@ -1,7 +1,7 @@
 """The views that create, start, pause, resume and stop a recovery run.
 
-Recovering many letters takes two steps. `create` prepares a run and redirects to its *review*, the page that previews
-the letters. The user confirms there, which calls `start`. `change_state` handles the run's other buttons.
+Recovering many letters takes two steps. `create` prepares a run and redirects to its review. The user confirms there,
+which calls `start`. `change_state` handles the run's other buttons.
 """
 
 from http import HTTPStatus

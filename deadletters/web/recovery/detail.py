@@ -1,7 +1,7 @@
 """The page of one recovery run.
 
-Until the run is started, the page shows its *review*: a preview of the letters, their notes and the start form.
-Afterwards it shows the run's progress. The modules `review` and `progress` build the template context.
+Until the run is started, the page shows its review. Afterwards it shows the run's progress. The modules `review` and
+`progress` build the template context.
 """
 
 from http import HTTPStatus

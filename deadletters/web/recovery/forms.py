@@ -1,7 +1,7 @@
 """Forms that start and control a recovery run, set its JSON Patch, and pause or resume recovery and the queues.
 
 `StartForm` produces the run's `Plan`, which says how fast the run sends letters and when it stops.
-`deadletters.recovery.plan` documents each option. A *canary* is a letter that the run sends first, as a trial.
+`deadletters.recovery.plan` documents each option.
 """
 
 from collections.abc import Mapping

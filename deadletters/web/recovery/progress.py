@@ -1,14 +1,10 @@
 """Build the template context that shows a run's progress: its counts, its items and their results.
 
-An *item* is one letter in the run. The page polls for changes, so the context is built in two steps. `load_status`
-makes the few queries that tell whether anything has changed, and `get_run_context` loads the rest.
+The page polls for changes, so the context is built in two steps. `load_status` makes the few queries that tell whether
+anything has changed, and `get_run_context` loads the rest.
 
-Terms:
-
-- A *waiting* item has not been sent yet. An item *in flight* has been sent, and has no outcome yet.
-- A *wait* is the reason why the run as a whole is not sending, such as a pause of all recovery.
-- A *build* is a deployed version of the code. A *build retry* is a run that retries letters after a deploy, and
-  `run.generation` is the name of the deployed build.
+A *wait* is the reason why the run as a whole is not sending, such as a pause of all recovery. In a build retry,
+`run.generation` is the name of the deployed build.
 """
 
 from datetime import datetime

@@ -71,9 +71,9 @@ def get_review_context(
         "notes": notes,
         "group_notes": notes.on_groups if notes else None,
         "growth": growth_by_run.get(str(run.pk)),
-        # The names of the run's sources that do not report successes. Of several identical calls (the same task with
-        # the same arguments), the run can send only the newest, but that option does not work in these sources. The
-        # value is a function, so that the query runs only if the template needs it.
+        # The names of the run's sources that do not report successes. Of several identical calls, the run can send only
+        # the newest, but that option does not work in these sources. The value is a function, so that the query runs
+        # only if the template needs it.
         "unconfirmed_sources": cache(lambda: services.describe_unconfirmed_calls(run)),
     }
     if with_preview or letter_count <= MAX_INLINE_PREVIEW:

@@ -1,4 +1,4 @@
-"""The pages about subjects. A subject is the thing that a message is about, such as order 42.
+"""The pages about subjects.
 
 Start with `detail`, the page of one subject.
 """

@@ -21,7 +21,7 @@ from deadletters.web.common.lists import bind_filter_form, render_list
 from deadletters.web.common.polling import skip_unchanged
 
 MAX_UNSEEN = 10_000
-"""The page counts up to this many *unseen* letters. The current subject rules have not yet been applied to those."""
+"""The page counts up to this many unseen letters."""
 
 
 def _get_poll_state(_request: HttpRequest) -> object:

@@ -107,7 +107,7 @@ def _print_failures() -> None:
 def _tick_until_stopped(stop: threading.Event) -> None:
     """Start the periodic jobs that are due, every `TICK_SECONDS`, until `stop` is set.
 
-    In production, Celery beat triggers this work by sending a task, the *tick*, to a worker.
+    In production, Celery beat triggers this work by sending the tick to a worker.
     """
     while not stop.is_set():
         try:

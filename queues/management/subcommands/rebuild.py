@@ -1,8 +1,8 @@
 """`manage.py queues rebuild PERSPECTIVE`: apply the stored events to a perspective again.
 
-A whole rebuild empties the read model, and queues all of its events again as a *catch-up*. The command then applies
-those events alongside any running workers, and shows a progress bar. If the command is interrupted, the workers finish
-the catch-up. With `--stream`, each named stream is instead rebuilt in one transaction.
+A whole rebuild empties the read model, and queues all of its events again as a catch-up. The command then applies those
+events alongside any running workers, and shows a progress bar. If the command is interrupted, the workers finish the
+catch-up. With `--stream`, each named stream is instead rebuilt in one transaction.
 
 The project supplies the functions that empty its read model, as options of `@projects`. `reset` deletes all the data,
 and `rewind` deletes the data of one stream. A projection can have either, both or neither.

@@ -9,7 +9,6 @@ Start reading at `check`. A check of one alert rule has three steps:
 
 Terms:
 
-- A *lane* is one message type, task, destination or perspective of a source.
 - An *incident* (`Incident`) is one wave of an error in one lane. Each alert rule has its own incidents. A message can
   join an incident while it is still being retried. It stays in the incident as a dead letter, until it is *finished*:
   for example, recovered, given up or deleted.
@@ -25,8 +24,11 @@ Terms:
 - A handler *has its own backoff* if it sets its retry delays with `backoff`. Such a handler expects other
   people's endpoints to fail, so all its HTTP and connection errors count as outages.
 - A *cohort* is the set of an incident's messages that have the same error and state.
-- A *verdict* is the severity that a check decides for an incident: none, retrying, needs attention or *emergency*.
+- A *verdict* is the severity that a check decides for an incident: none, retrying, needs attention or emergency.
+- An *emergency* is an incident that is serious enough to page the on-call operator.
 - A *page* is the open `Alert` about an emergency, not a web page. Several incidents can share one page.
 - The *quiet period* (INCIDENT_QUIET_SECONDS) is the time without new failures after which the same error can start a
   new incident.
+
+Incidents extend the lanes of `queues` to the other sources, in which each task or message type counts as a lane.
 """

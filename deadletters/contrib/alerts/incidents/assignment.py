@@ -9,8 +9,8 @@ An `IncidentMessage` row links a message to its incident. The rows come about in
 Each alert rule keeps at most one assigned row for a message. A queued message stays in its incident when it becomes a
 letter, so it cannot page an operator twice. It moves only if its error changes category (`rules.leaves_incident`).
 
-Not every noted letter is a new failure. An *earlier letter* existed already, and has now been held or has failed a
-recovery. Unless it already belongs to an incident, it goes to a separate incident that has only earlier letters.
+Not every noted letter is a new failure. Unless an earlier letter already belongs to an incident, it goes to a separate
+incident that has only earlier letters.
 
 The caller must lock the alert rule.
 """
@@ -59,10 +59,10 @@ NOT_DRAINED_TITLE = "Overdue messages"
 # `n.failed_at` is set for a new failure, and is NULL for an earlier letter. The computed columns are:
 #
 # - logged_failing_since: when the message began to fail, according to the delivery log. It is NULL for an imported
-#   letter (one with an `origin`), and for a letter that already has a `known` row.
+#   letter, and for a letter that already has a `known` row.
 # - regressed_at: when the group was marked as regressed. It is NULL if the letter failed before the regression began,
 #   or before the last upgrade that regrouped errors (`upgraded_at`).
-# - awaits_roll_up: the group is resolved, but has changes in `deadletters_group_deltas` that the *roll-up* job has not
+# - awaits_roll_up: the group is resolved, but has changes in `deadletters_group_deltas` that the roll-up job has not
 #   applied yet. That job may mark the group as regressed.
 # - failed_again_after_deploy: an automatic retry after a deploy has failed with the same error as before.
 # - is_removed_without_block: an operator has dead-lettered the message by hand. The letter blocks no stream, and the

@@ -1,7 +1,7 @@
 """Decide which change of an incident, if any, to announce in chat. Every function is pure.
 
 `facts.incident` has the severity that the last check stored, and the `Verdict` has the severity that this check has
-decided. `find_event` compares the two. A cohort of messages is *open* if it is unfinished, and neither held nor muted.
+decided. `find_event` compares the two.
 """
 
 from enum import StrEnum

@@ -83,8 +83,7 @@ def check_incidents(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[F
     The caller must lock the rule, and send the findings in the same transaction, so that a crash loses none of them.
 
     Args:
-        is_pager: The channel is a service such as PagerDuty, which opens and resolves pages by their keys. It is
-            notified only about emergencies.
+        is_pager: The channel is a pager, and so is notified only about emergencies.
     """
     context = Context(rule=rule, now=now, quiet_period=timedelta(seconds=alerts_conf().incident_quiet_seconds))
     all_facts = _read_facts(context)

@@ -1,8 +1,7 @@
 """The data classes that describe the current state of an incident. Nothing in this module queries the database.
 
 `reading` and `lanes` build them, and `rules` decides the incident's severity from them. `IncidentFacts` has the
-`Cohort`s into which the incident's messages are divided, and the `LaneFacts` of its lane (its message type, task,
-destination or perspective).
+`Cohort`s into which the incident's messages are divided, and the `LaneFacts` of its lane.
 """
 
 from collections import Counter

@@ -1,8 +1,8 @@
 """Find the failing and overdue messages in the built-in queues, before they become dead letters.
 
-A *lane* is one message type, task, destination or perspective of a source. `find_lanes` summarizes the next messages of
-each lane in one queue. `read_lane_facts` adds the latest success, deploy and pause, and also works for the lanes of
-other sources. Successes come from `TaskCount`, which counts the outcomes of each lane by the hour.
+`find_lanes` summarizes the next messages of each lane in one queue. `read_lane_facts` adds the latest success, deploy
+and pause, and also works for the lanes of other sources. Successes come from `TaskCount`, which counts the outcomes of
+each lane by the hour.
 """
 
 from collections import defaultdict

@@ -1,9 +1,8 @@
 """Read the current state of an incident's messages from the queues and the dead letters.
 
-A SQL function in `sql/incident_messages.sql` returns one row for each *cohort*: the messages that have
-the same error and state. This module turns each row into a `Cohort`. It adds the category of the current error, the
-hold or mute of the error's group, and the reason why the letters wait. That reason is a `Decision`, such as "a recovery
-is scheduled" or "held".
+A SQL function in `sql/incident_messages.sql` returns one row for each cohort. This module turns each
+row into a `Cohort`. It adds the category of the current error, the hold or mute of the error's group, and the reason
+why the letters wait. That reason is a `Decision`, such as "a recovery is scheduled" or "held".
 """
 
 from collections.abc import Collection, Sequence

@@ -11,11 +11,6 @@ An incident becomes an emergency for one of five reasons (`Emergency`):
 Start reading at `decide`. The functions from `is_quiet` onwards answer three related questions: whether a failure
 continues an incident, whether a letter leaves its incident, and which page an emergency joins. Every function is pure.
 
-A *lane* is one message type, task, destination or perspective. A *cohort* is the set of an incident's messages that
-have the same error and state. A handler *has its own backoff* if it sets its retry delays with `backoff`, which means
-that it expects long outages. A cohort is *open* if it is unfinished, and neither held nor muted. An incident without
-`has_own_failures` only tracks letters that existed already, and have now been held or have failed a recovery.
-
 `docs/how-to/alerts.md` describes these rules for operators.
 """
 

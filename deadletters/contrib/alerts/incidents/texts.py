@@ -3,8 +3,7 @@
 `describe_changes` writes the findings for chat. `describe_page` and `describe_resolution` write the findings that open
 and resolve the page of an emergency. `_describe` assembles a finding, and most other helpers supply some of its lines.
 
-A *lane* is one message type, task, destination or perspective. A *cohort* is the set of an incident's messages that
-have the same error and state. An *erasure* removes a subject's personal data, also from stored notifications.
+An erasure also removes a subject's personal data from stored notifications.
 """
 
 from collections import Counter, defaultdict

@@ -1,5 +1,5 @@
--- Read the current state of the messages of an incident (one wave of an error), so that alerts/incidents/reading.py can
--- decide whether to alert. Each message is either still queued in {{work}}, or has become a letter, or has finished.
+-- Read the current state of the messages of an incident, so that alerts/incidents/reading.py can decide whether to
+-- alert. Each message is either still queued in {{work}}, or has become a letter, or has finished.
 --
 -- {{work}} is a queue table, and the functions exist once for each such table. They take no locks. docs/sql.md
 -- explains the other placeholders and the planner workarounds.
@@ -16,7 +16,7 @@ BEGIN
 END $$;
 
 -- Reads the next p_limit messages of the incident p_incident, after the row p_after of deadletters_incident_messages.
--- Returns one row for each *cohort*: the messages that have the same state and error. The states are:
+-- Returns one row for each cohort. The states are:
 --     'failing': an unfinished letter, or a queued message that keeps failing or cannot reach its destination.
 --     'awaiting_retry': a queued message has failed, but it is too early to tell whether its retries will fail too.
 --     'waiting': unfinished, but not failing at the moment. For example, the handler has raised Delay.

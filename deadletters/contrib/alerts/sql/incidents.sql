@@ -1,4 +1,4 @@
--- Triggers that tell the alert rules for incidents which letters to look at. An *incident* is one wave of an error.
+-- Triggers that tell the alert rules for incidents which letters to look at.
 --
 -- The triggers add a row to deadletters_incident_messages for each rule that covers a new or changed letter, and
 -- alerts/incidents reads those rows later. A row's failed_at is set for a new failure, and is NULL for any other

@@ -1,5 +1,5 @@
--- Finding the lanes of {{work}} whose messages fail or wait for a worker. A lane is the messages of one type
--- (inbox), destination (outbox) or perspective. incidents/lanes.py decides which lanes to report.
+-- Finding the lanes of {{work}} whose messages fail or wait for a worker. incidents/lanes.py decides which lanes
+-- to report.
 --
 -- A queue can have millions of messages, so the first function takes a sample, and the second summarizes that sample.
 -- docs/sql.md explains the terms, the placeholders and the planner workarounds, such as "version > 0".

@@ -2,13 +2,7 @@
 -- to their source (deadletters_emit_redeliveries). recovery/receipts.sql records the outcome of such a recovery.
 --
 -- Terms:
---   - An *imported letter* has an `origin`, a JSON object that says where it came from. Its source_table is the name of
---     its connector.
 --   - A *report* is a connector's description of one failure.
---   - A *token* (RecoveryToken) identifies one recovery. The message carries it, so that a later failure can be matched
---     with the letter. To *reopen* a letter is to record such a failure on it.
---   - A *remote source* is another service whose workers report and fetch recoveries over HTTP.
---   - A *sighting* is one of two reports of the same failure, one from a Celery worker and one from its broker.
 --   - A message is *dequeued* once it has left its queue for good, so that the broker will not deliver it again.
 --
 -- These keys of `origin` are used here:
@@ -282,8 +276,8 @@ BEGIN
 END $$;
 
 -- Records the second report of failures that are already stored. A Celery task that is rejected into a dead-letter
--- queue is reported twice, by the worker and by the broker's connector, in either order. Each report is a *sighting*;
--- see connectors/importing/sightings.py.
+-- queue is reported twice, by the worker and by the broker's connector, in either order. See
+-- connectors/importing/sightings.py.
 --
 -- A worker's report replaces the stored error, because a broker knows no traceback. The policies are then applied
 -- again, which is the only way in which the letter's status can change here.
@@ -453,7 +447,7 @@ LANGUAGE sql AS $$
                 l.stream_id,
                 CASE WHEN l.origin ->> 'side' IS DISTINCT FROM 'worker' THEN md5(item.run_id || l.destination)::uuid END) END,
            l.cycle + 1,
-           -- max_attempts: a canary (a run's test letter) gets one attempt, unless its source is remote.
+           -- max_attempts: a canary gets one attempt, unless its source is remote.
            CASE WHEN item.is_canary AND remote.name IS NULL THEN 1 ELSE 3 END,
            coalesce(task.eta, p_now), coalesce(task.eta, p_now), l.dead_letter_id, s.item_id,
            -- only_generation

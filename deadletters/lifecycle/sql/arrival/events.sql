@@ -1,5 +1,4 @@
--- Handle the letters of perspectives (read models that are built from events). Such a letter stands for an event that
--- the perspective has not applied.
+-- Handle the letters of perspectives. Such a letter stands for an event that the perspective has not applied.
 --
 -- Two triggers record those events in queues_dead_events (queues.models.DeadEvent). They ignore a perspective name of
 -- more than 200 characters, which comes from another system and has no queue. The first trigger is off while a fixture
@@ -66,9 +65,9 @@ END $$;
 
 -- Repositions up to p_limit unrecovered letters of the perspective p_key in its queue, along with their stream blocks.
 --
--- This is a step of a *catch-up*, which queues the stored events that a perspective lacks. A letter's event must run in
--- order with those events, so the letter gets the stream and the position that the catch-up would have given its event.
--- queues_reorder_events does the same for the events that are still queued.
+-- This is a step of a catch-up. A letter's event must run in order with the catch-up's events, so the letter gets the
+-- stream and the position that the catch-up would have given its event. queues_reorder_events does the same for the
+-- events that are still queued.
 --
 -- Returns true if more letters may remain.
 -- Locks: the letters in id order, then their streams. The caller has locked the perspective.

@@ -1,7 +1,7 @@
 -- Give a fingerprint to letters that are written without one, for example by another system's SQL.
 --
--- A *fingerprint* is the hash of an error that selects the letter's group. SQL computes versions 1 and 2, and Python
--- the later versions; see contents/errors/fingerprints.py. Nothing here takes locks.
+-- SQL computes versions 1 and 2, and Python the later versions; see contents/errors/fingerprints.py. Nothing here takes
+-- locks.
 
 -- Returns the version 1 fingerprint of an error text. It must not change, because Whizbang (a .NET library) computes
 -- the same value.

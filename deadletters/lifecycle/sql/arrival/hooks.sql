@@ -1,5 +1,5 @@
--- Queue the messages that call dead-letter hooks. A *hook* is a project's function that runs when a message of a given
--- type becomes a dead letter. The table queues_dead_letter_subscriptions lists the types that have a hook.
+-- Queue the messages that call dead-letter hooks. The table queues_dead_letter_subscriptions lists the types that have
+-- a hook.
 
 -- Queues an inbox message of type `dead_letter:<message type>` for each letter whose type has a dead-letter hook.
 --

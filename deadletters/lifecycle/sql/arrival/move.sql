@@ -9,7 +9,7 @@
 --   - A message has a dead_letter_id only if a recovery has queued it. That is the letter being recovered.
 --   - A letter has an `origin` only if it was imported from another system.
 --
--- ../__init__.py explains the terms, the placeholders, the lock order and the planner workarounds.
+-- ../__init__.py explains the placeholders, the lock order and the planner workarounds.
 -- A connection may cache a plan while the tables are empty, and a plain join would then read a whole table for each
 -- move. So every row is looked up by its key: either with "= ANY (array)" or with "LATERAL (... LIMIT 1)".
 

@@ -4,11 +4,8 @@
 --   - deadletters_record_failures finishes new and reopened letters, wherever they come from. The functions above it
 --     are mostly its steps.
 --
--- An *occurrence* is one failure of a letter. Occurrences are numbered from 1, and each also records the recovery that
--- followed it. To *reopen* a letter is to record another failure on it. An *item* is a letter's row in a recovery run.
---
--- ../__init__.py explains the other terms, the placeholders, the lock order and the planner workarounds. A function
--- takes no locks unless its comment lists them.
+-- ../__init__.py explains the placeholders, the lock order and the planner workarounds. A function takes no locks
+-- unless its comment lists them.
 
 -- Appends a message's stored error to p_error, unless the stored error is empty or the same.
 CREATE FUNCTION deadletters_join_errors(p_error text, p_stored_error text) RETURNS text
@@ -69,8 +66,8 @@ END $$;
 -- every letter of a large batch.
 --
 -- A new letter is inserted with its first recovery already scheduled, so it usually needs no change. To check that:
---   1. Divide the new letters into sets that get the same decision: those with the same fingerprint, ETA and *wait
---      key*. That key joins the other columns that affect a decision. Each reopened letter is a set of its own.
+--   1. Divide the new letters into sets that get the same decision: those with the same fingerprint, ETA and wait key.
+--      Each reopened letter is a set of its own.
 --   2. Decide only the first letter of each set. If that letter would change, return the whole set.
 -- A set of one letter is returned without a check.
 CREATE FUNCTION deadletters_find_undecided(p_failures jsonb, p_now timestamptz) RETURNS uuid[]

@@ -1,6 +1,6 @@
 -- Store the subjects of letters, such as the order or customer that a letter affects.
 --
--- A subject either is named in the failure's failure_detail, or is found in the letter by a *subject rule*. In
+-- A subject either is named in the failure's failure_detail, or is found in the letter by a subject rule. In
 -- deadletters_subjects, the first kind has a position below RULE_POSITION (models/subjects.py), and the second kind has
 -- a higher one.
 --
@@ -108,8 +108,7 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
      WHERE s.number <= 1000 AND s.subject ->> 'type' IS NOT NULL AND s.subject ->> 'id' IS NOT NULL
 $$;
 
--- Returns true if a subject is under a *legal hold*, which protects the subject's letters from deletion. Takes no
--- locks.
+-- Returns true if a subject is under a legal hold. Takes no locks.
 CREATE FUNCTION deadletters_is_subject_held(p_type text, p_id text) RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT EXISTS (SELECT FROM deadletters_legal_holds h
                     WHERE h.lifted_at IS NULL AND h.subject_type = p_type AND h.subject_id = p_id)

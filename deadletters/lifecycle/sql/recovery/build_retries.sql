@@ -1,8 +1,6 @@
 -- Select the letters to retry after a deploy, and register this project's builds.
 --
--- A *build* is a deployed version of a service, and has a row in deadletters_generations (see rules/builds.sql). A
--- *build retry* is a run that retries the letters of one group on a new build, which may have fixed their error. It
--- first sends a few test letters, called *canaries*.
+-- Each build has a row in deadletters_generations (see rules/builds.sql).
 --
 -- Start reading at deadletters_build_retry_candidates. Only deadletters_register_generations takes locks.
 
@@ -116,8 +114,8 @@ CREATE FUNCTION deadletters_build_retry_candidates(
                         AND NOT EXISTS (SELECT FROM deadletters_occurrences e
                                          WHERE e.dead_letter_id = l.dead_letter_id AND e.generation = p_build
                                            AND e.failure_reason NOT IN ({{outage_reasons}}))
-                        -- A *restriction* is a hold, warning or other bar to automatic recovery. A deploy overrides
-                        -- only 'exhausted', which means that the policy's limit has been reached.
+                        -- A deploy overrides only the restriction 'exhausted', which means that the policy's limit has
+                        -- been reached.
                         AND (SELECT nullif(r.restriction, 'exhausted')
                                FROM deadletters_get_restriction(l.dead_letter_id, p_now, p_policies) r) IS NULL END
              LIMIT 1)

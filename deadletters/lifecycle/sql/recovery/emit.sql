@@ -1,12 +1,12 @@
 -- Put the messages of dead letters back into {{work}}, find them there, and remove them if a recovery is cancelled.
 --
--- ../__init__.py explains the terms, the placeholders, the lock order and the planner workarounds.
+-- ../__init__.py explains the placeholders, the lock order and the planner workarounds.
 -- "LATERAL (... LIMIT 1)" looks up each row by key. With outdated statistics, a plain join could read the whole table.
 
 -- Inserts the messages of dead letters into {{work}}, at their original positions and in a new delivery cycle.
 --
--- A letter without a source_row (written by another system) gets the column defaults and a new position.
--- A canary (a run's test letter) gets a single attempt, so that the run learns the outcome without waiting for retries.
+-- A letter without a source_row (written by another system) gets the column defaults and a new position. A canary gets
+-- a single attempt, so that the run learns the outcome without waiting for retries.
 --
 -- p_messages: array of {dead_letter_id, item_id, message_id, original_id, source}. Only those whose source is {{work}}
 --     are used. See deadletters_check_requests. The caller has locked the letters.

@@ -1,12 +1,11 @@
--- Choose which workers of a remote source (another service that connects over HTTP) poll for recoveries. Only a few of
--- them poll, and those are the *pollers*. See connectors/remote/pace.py. Start reading at deadletters_renew_poller.
+-- Choose which workers of a remote source poll for recoveries. See connectors/remote/pace.py. Start reading at
+-- deadletters_renew_poller.
 --
--- A *pool* is a set of workers that can stand in for each other, such as those with the same queue, brokers and build.
 -- The oldest and the newest workers of a pool poll, because scaling down tends to keep the oldest, and a deploy keeps
 -- the newest. Only these workers have rows in deadletters_pollers.
 --
 -- Each worker decides from the rows of the others and writes only its own, so requests never wait for each other. If
--- too many workers join a pool at once, those in the middle leave with their next *claim* (a request for recoveries).
+-- too many workers join a pool at once, those in the middle leave with their next claim.
 
 -- Returns the id of the pool that p_parts describe, such as a source and a queue.
 CREATE FUNCTION deadletters_pool_id(VARIADIC p_parts text[]) RETURNS bigint LANGUAGE sql STABLE AS $$

@@ -1,14 +1,7 @@
 -- Track the recoveries whose messages go to another system, and record their outcomes.
 --
--- Terms:
---   - A *token* (RecoveryToken, which describes the columns) records one such recovery, and travels with its message.
---   - A *receipt* is a consumer's confirmation that it has processed the message. See deadletters_confirm.
---   - A *refusal* means that the message could not be sent, or that its consumer would not run it. See
---     deadletters_refuse.
---   - A *cycle* numbers a message's stays in its queue. A token has the letter's cycle + 1, and the letter's own cycle
---     catches up when the message is known to have left the outbox.
---   - An *occurrence* is one failure of a letter, and an *item* is a letter's row in a run. Both record the outcome of
---     a recovery.
+-- A token has its letter's cycle + 1. The letter's own cycle catches up when the message is known to have left the
+-- outbox. Both the letter's occurrence and its item record the outcome of a recovery.
 --
 -- A recovery to another system usually takes these steps:
 --   1. deadletters_issue_tokens: the message is in the outbox. The letter is RECOVERING, with no redelivered_at.

@@ -1,8 +1,8 @@
 -- Recover dead letters, in this order: lock them, check them, queue their messages and mark them as recovering. Once a
 -- handler has succeeded, deadletters_settle_recovered marks its letter as recovered.
 --
--- Start reading at deadletters_recover_batch. An *item* is a letter's row in a run, and an *occurrence* is one failure
--- of a letter. ../__init__.py explains the other terms, the placeholders, the lock order and the planner workarounds.
+-- Start reading at deadletters_recover_batch. ../__init__.py explains the placeholders, the lock order and the planner
+-- workarounds.
 
 -- Returns dead letters to their queues, at their original positions and with their attempts reset. Deduplication
 -- does not apply. An edited payload is sent under the message id of its version.

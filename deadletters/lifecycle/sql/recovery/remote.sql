@@ -1,9 +1,8 @@
--- Let the workers of a *remote source* (another service that connects over HTTP) claim its recoveries. See
--- connectors/remote/claims.py.
+-- Let the workers of a remote source claim its recoveries. See connectors/remote/claims.py.
 --
--- Each such recovery is a row in wh_outbox, without a stream, and with a destination that the drainers skip. A *claim*
--- is a worker's request for recoveries, which leases those rows: lease_token is the id of the claim, and instance_id is
--- the id of the worker. The worker publishes the messages to its broker, and then acknowledges them.
+-- Each such recovery is a row in wh_outbox, without a stream, and with a destination that the drainers skip. A claim
+-- leases those rows: lease_token is the id of the claim, and instance_id is the id of the worker. The worker publishes
+-- the messages to its broker, and then acknowledges them.
 
 -- Starts the claim p_claim of the worker p_worker. It first waits for the worker's other claims, so that a repeated
 -- request finds the recoveries that the first request has leased.

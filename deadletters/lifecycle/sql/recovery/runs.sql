@@ -1,8 +1,7 @@
--- Send the items of recovery runs and record their outcomes. A *run* recovers a set of letters, and an *item* is one
--- letter in one run. Start reading at deadletters_send_recovery_items.
+-- Send the items of recovery runs and record their outcomes. Start reading at deadletters_send_recovery_items.
 --
--- ../__init__.py explains the other terms, the placeholders, the lock order and the planner workarounds. A function
--- takes no locks unless its comment says so.
+-- ../__init__.py explains the placeholders, the lock order and the planner workarounds. A function takes no locks
+-- unless its comment says so.
 
 -- Records the outcomes of sent items. An item that has already ended keeps its state, unless that state is only
 -- 'timed_out' or 'redelivered' (sent, but unconfirmed).

@@ -1,7 +1,7 @@
 -- Find and lock the letters that the scheduler (recovery/scheduler.py) has to act on: those whose next_recovery_at has
 -- passed, and those that were waiting for a handler that now exists.
 --
--- ../__init__.py explains the terms, the placeholders, the lock order and the planner workarounds.
+-- ../__init__.py explains the placeholders, the lock order and the planner workarounds.
 
 -- Locks and returns up to p_limit open letters that are due for a check, most overdue first. Skips locked letters,
 -- and those whose recovery is paused.

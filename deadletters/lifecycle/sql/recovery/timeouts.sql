@@ -9,12 +9,6 @@
 --     deadletters_time_out_receipts       The consumer has not confirmed the message with a receipt.
 --
 -- These functions leave any letter that another transaction has locked for their next call.
---
--- Terms:
---   - An *item* is a letter's row in a run. It is 'waiting' until the run sends it, and 'sent' until it has an outcome.
---   - An *occurrence* is one failure of a letter, and records the outcome of the recovery that followed.
---   - A *token* records a recovery that goes to another system.
---   - To *withdraw* a recovery is to remove its message from the queue. See withdraw.sql.
 
 -- Withdraws up to p_limit sent items whose stream is blocked by another letter, usually one that has just failed again.
 -- The items end in the state 'skipped'. See deadletters_withdraw_unsent.
@@ -132,8 +126,8 @@ END $$;
 CREATE FUNCTION deadletters_hold_timed_out(p_letters uuid[], p_now timestamptz, p_reason text DEFAULT 'message_lost')
 RETURNS integer LANGUAGE sql AS $$
     -- An imported letter (origin) may have been sent although no send is recorded (redelivered_at). A drainer may have
-    -- crashed just after handing the message to a connector. So mark the token as sent. The letter's cycle (its number
-    -- of deliveries) does not include this send yet, so the token has the next cycle.
+    -- crashed just after handing the message to a connector. So mark the token as sent. The letter's cycle does not
+    -- include this send yet, so the token has the next cycle.
     UPDATE deadletters_recovery_tokens SET sent_at = p_now
      WHERE id = ANY (ARRAY(
            SELECT t.id FROM wh_dead_letters l, deadletters_get_token(l.dead_letter_id, l.cycle + 1) t

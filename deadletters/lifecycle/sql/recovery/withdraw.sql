@@ -3,9 +3,6 @@
 -- Two lifecycle events are involved. 'cancel' only marks a letter whose recovery is no longer wanted. 'withdraw'
 -- follows once the message has been removed from its queue, and makes the letter open or held again.
 --
--- An *item* is a letter's row in a run, an *occurrence* is one failure of a letter, and a *token* records a recovery
--- that goes to another system. A *cycle* is the number of a message's delivery, which each recovery increments.
---
 -- The caller must lock the letters that a function changes, except where the function's "Locks" lists the letters.
 
 -- Returns the queued message of a letter's recovery, from whichever queue has it, or no row. Takes no locks.

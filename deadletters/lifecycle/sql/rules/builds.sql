@@ -1,5 +1,5 @@
--- Answer questions about builds (deployed versions of a service): whether a build has been deployed or replaced, and
--- whether it includes the fix for a group.
+-- Answer questions about builds: whether a build has been deployed or replaced, and whether it includes the fix for a
+-- group.
 --
 -- The table deadletters_generations has one row for each source, service and build name. Its source '' stands for this
 -- project's own workers. A name alone is ambiguous, because two sources can both call a build "1.2". The names '' and

@@ -5,22 +5,15 @@
 --     2. Compute its schedule.           5. Replace the decision if recovery is paused.
 --     3. Choose the decision.            6. Explain the decision, or list the changes to save.
 --
--- Terms (deadletters/recovery/__init__.py has more):
---   - The *scheduler* is the periodic job that finds the open letters whose next_recovery_at has passed.
---   - A *run* sends a set of letters. The due letters of one group and source share a *policy's run*.
---   - The *gate* of a policy's run keeps its letters waiting until their error has cleared. While the gate is closed,
---     the run sends only one test letter (a *canary*) a minute.
---   - A letter *joins the gate* when the scheduler adds it to its policy's run. The column due_since records that time.
---   - A letter is *manual* if no policy sends it on a schedule. Its max_recoveries is NULL.
---   - A *duplicate* is a letter that a run has skipped because a newer letter makes an identical call. The duplicate
---     waits for the outcome of that call.
---   - MAX_WAIT (lifecycle/rules.py) is one day. A letter that still waits that long after due_since is held.
+-- due_since records when a letter joined the gate of its policy's run. A letter that still waits MAX_WAIT (one day; see
+-- lifecycle/rules.py) after that time is held. A letter is *manual* if no policy sends it on a schedule. Its
+-- max_recoveries is then NULL.
 --
 -- The column next_recovery_at always says when the scheduler checks the letter next, and NULL means never. Step 4
 -- computes the time, which has one of three meanings:
 --
---     A. The due time. The letter waits for the end of its delay, or for its task's ETA (the time for which the sender
---        scheduled the task). At that time, the scheduler adds the letter to its policy's run.
+--     A. The due time. The letter waits for the end of its delay, or for its task's ETA. At that time, the scheduler
+--        adds the letter to its policy's run.
 --     B. The gate deadline, which is exactly due_since + MAX_WAIT. The letter is already due and has joined the gate,
 --        so the run may send it at any moment. If the letter still waits at the deadline, the scheduler holds it.
 --     C. A time to look again. The letter waits for something else:

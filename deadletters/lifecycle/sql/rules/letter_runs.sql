@@ -1,7 +1,6 @@
--- Find the run that will send a letter. A *run* recovers a set of letters, and has one *item* for each letter.
+-- Find the run that will send a letter.
 --
--- A *policy's run* sends the due letters of one group and source. Its *gate* keeps them waiting until their error has
--- cleared (see recovery/gate.py). Other runs are started by an operator or a deploy, and have a fixed set of letters.
+-- A policy's run gains letters as they become due (see recovery/gate.py). Other runs have a fixed set of letters.
 --
 -- These functions take no locks.
 
@@ -27,8 +26,8 @@ BEGIN
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter LIMIT 1) l
      -- Keep the runs that would still send the letter when its turn comes.
      WHERE CASE
-           -- The run is done with the item. The exception is a *duplicate*: a letter that the run has skipped because a
-           -- newer letter makes the same call. A duplicate still waits for the outcome of that call.
+           -- The run is done with the item. The exception is a duplicate, which still waits for the outcome of the
+           -- newer letter's call.
            WHEN i.state <> 'waiting' AND i.reason <> 'duplicate' THEN false
            -- An operator's run sends the letter unless rejections.sql has a reason against it, such as a new hold.
            WHEN r.kind = 'manual' THEN (

@@ -50,9 +50,8 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
                 ELSE 'attempts_exhausted' END
 $$;
 
--- Returns the *facts* of a letter: a JSON object of the columns by which its policy is chosen (LetterFacts in
--- models/letters.py). error_class and error_code are '' if the error has none, and null if the error has not been
--- parsed.
+-- Returns the facts of a letter as a JSON object (LetterFacts in models/letters.py). error_class and error_code are ''
+-- if the error has none, and null if the error has not been parsed.
 --
 -- Call this function directly on a row of wh_dead_letters. For the row of a subquery, PostgreSQL would copy the
 -- payload.
@@ -63,7 +62,7 @@ $$;
 -- Returns the first policy that matches a failure, or no row.
 --
 -- Three rules go beyond the policy's selectors:
---   - An automatic policy without a cause matches only the *ordinary* causes, 'attempts_exhausted' and 'imported'.
+--   - An automatic policy without a cause matches only the ordinary causes, 'attempts_exhausted' and 'imported'.
 --     Letters with another cause would fail again, or crash a worker.
 --   - A task whose worker was lost has raised no error. For such a task, a policy with the mode 'repeat' ignores its
 --     error selectors.
@@ -139,9 +138,8 @@ RETURNS TABLE (
                            OR (p.mode = 'manual' AND p.is_default)) AS awaits_handler) sends
 $$;
 
--- Returns the names of a letter's linked tasks that have no automatic policy. A *linked task* is one that the letter's
--- task starts, such as the next step of a chain. To find its policy, the query asks: if this letter had that task's
--- name and no error, which policy would match?
+-- Returns the names of a letter's linked tasks that have no automatic policy. To find a linked task's policy, the query
+-- asks: if this letter had that task's name and no error, which policy would match?
 --
 -- The name '*' (UNKNOWN_TASK in client/messaging/messages.py) could be any task, so it is returned if any task might be
 -- manual. Task names cannot be listed, but a pattern matches itself, so each policy's pattern serves as a sample name.

@@ -1,13 +1,7 @@
 -- Track a recovery that is under way: what it is doing, when its message is due, and when it times out. The functions
 -- cover three subjects: ETAs, the progress and deadline of a recovery, and the retries that consumers report.
 --
--- Terms:
---   - A *token* (RecoveryToken) records one recovery that goes to another system.
---   - A *receipt* is a consumer's report that the recovery has succeeded.
---   - An *item* is a letter's row in a run.
---   - An *ETA* is the time before which Celery does not run a task. The timeouts of a recovery start only at its ETA.
---
--- A function takes no locks unless its comment lists them.
+-- The timeouts of a recovery start only at its ETA. A function takes no locks unless its comment lists them.
 
 -- Returns the ETA of a letter's Celery message if that ETA is valid and after p_now, and otherwise NULL. A time without
 -- a zone is UTC. The ETA of a Celery retry is ignored, because it is only a backoff, which a recovery resets.

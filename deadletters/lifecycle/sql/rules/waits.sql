@@ -1,8 +1,7 @@
 -- Choose a sample of a group's unfinished letters that covers every reason for waiting. A group can be too large to
 -- decide each letter, and a random sample would miss rare reasons. See triage/groups/queries/waits.py.
 --
--- A letter's *wait key* (WAIT_KEY_SQL in models/letters.py) joins the columns that determine its decision. A *bucket*
--- is the set of letters with the same fingerprint and wait key. The sample has letters from every bucket.
+-- The sample has letters from every bucket (see WAIT_KEY_SQL in models/letters.py).
 --
 -- Both functions must read the partial index wh_dead_letters_waits, which is the only one that is ordered by the wait
 -- key:

@@ -12,10 +12,9 @@
 --     code, text: the warning, as the letter's source reported it. Only the dashboard writes the other keys.
 --     since: when the letter gained the warning, or when its wait last began.
 --     delivery, failed_at: the delivery that the warning is about. See connectors/importing/evidence.py.
---     has_receipts: the letter's source sends *receipts*, which report that a recovery has succeeded.
+--     has_receipts: the letter's source sends receipts.
 --
--- The other warnings are derived from the letter's history, mostly from its tokens. A *token* (RecoveryToken) records
--- one recovery that went to another system: when the message was sent, and its outcome.
+-- The other warnings are derived from the letter's history, mostly from its tokens.
 --
 -- These functions take no locks.
 

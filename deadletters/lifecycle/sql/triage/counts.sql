@@ -1,10 +1,7 @@
--- Keep exact counts of letters for each group and subject, without making writers wait for each other. A *subject* is
--- something that a message is about, such as an order.
+-- Keep exact counts of letters for each group and subject, without making writers wait for each other.
 --
--- 1. Triggers insert *deltas* in the writer's transaction. A delta is a row that says how much to add to a count, so no
---    two writers update the same row.
--- 2. A periodic job, the *roll-up*, adds the deltas to the counts and deletes them. It also creates and updates the
---    groups.
+-- 1. Triggers insert deltas in the writer's transaction, so no two writers update the same row.
+-- 2. The roll-up adds the deltas to the counts and deletes them. It also creates and updates the groups.
 -- 3. Readers sum the counts and the pending deltas in one statement, as the views at the end do.
 --
 -- In a group's delta, n is the change in the number of letters, and occurrence_count is the change in the number of

@@ -1,9 +1,8 @@
--- Permanently delete (*purge*) letters. The function deadletters_purge does the work. The views before it find the
--- letters that a *legal hold* protects from deletion. A legal hold covers one letter, one group, or one *subject*
--- (something that a message is about, such as an order). In this file, "held" always means under a legal hold.
+-- Purge letters. The function deadletters_purge does the work. The views before it find the letters that a legal hold
+-- protects from deletion. In this file, "held" always means under a legal hold.
 
--- The fingerprints (error hashes) of the groups under a legal hold. If a held group has been merged into another, its
--- *alias* row names that other group, and the hold covers all of that group's fingerprints.
+-- The fingerprints of the groups under a legal hold. If a held group has been merged into another, its alias row names
+-- that other group, and the hold covers all of that group's fingerprints.
 CREATE VIEW deadletters_held_fingerprints AS
     SELECT f.fingerprint, f.version FROM deadletters_legal_holds h
       LEFT JOIN deadletters_group_aliases a ON a.alias = h.group_id
@@ -18,8 +17,7 @@ CREATE VIEW deadletters_legally_held AS
     SELECT l.dead_letter_id FROM wh_dead_letters l
       JOIN deadletters_held_fingerprints f ON f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version
     UNION ALL
-    -- An occurrence is one failure of a letter. It has a replaced_fingerprint if a second report of that failure has
-    -- replaced its error.
+    -- An occurrence has a replaced_fingerprint if a second report of that failure has replaced its error.
     SELECT o.dead_letter_id FROM deadletters_occurrences o
       JOIN deadletters_held_fingerprints f ON f.fingerprint IN (o.error_fingerprint, o.replaced_fingerprint)
     UNION ALL
@@ -29,9 +27,9 @@ CREATE VIEW deadletters_legally_held AS
 
 -- The letters that are not yet known to be under a legal hold, but may turn out to be. They must not be purged yet.
 CREATE VIEW deadletters_possibly_held AS
-    -- *Subject rules* find a letter's subjects, and subjects_version says which version of the rules last read the
-    -- letter. Here the current rules have not read it yet, or have not stored all of its subjects (see subjects.sql).
-    -- A missing subject could be of a type that has a legal hold.
+    -- subjects_version says which version of the subject rules last read the letter. Here the current rules have not
+    -- read it yet, or have not stored all of its subjects (see subjects.sql). A missing subject could be of a type that
+    -- has a legal hold.
     SELECT e.dead_letter_id FROM deadletters_search_entries e
      WHERE e.subjects_version <> (
            SELECT deadletters_rules_version(max(s.digest), max(s.subject_types)) FROM deadletters_subject_settings s)

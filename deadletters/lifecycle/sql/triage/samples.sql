@@ -1,7 +1,7 @@
 -- Replace the sample of a failure group after the sample letter has been deleted (purged).
 --
--- A group copies its title and example error from one of its letters, the *sample letter*. That text must not outlive
--- the letter. Start reading at deadletters_replace_samples.
+-- A group copies its title and example error from its sample letter. That text must not outlive the letter. Start
+-- reading at deadletters_replace_samples.
 
 -- Returns the text that replaces the sample of a group that has no letters left.
 CREATE FUNCTION deadletters_purged_sample() RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
@@ -23,12 +23,11 @@ $$;
 -- Replaces the sample of each group in p_groups whose sample letter no longer exists. The new sample is the group's
 -- newest letter, or neutral text if it has no letters.
 --
--- A group that has been merged into another leaves an *alias* row, whose `snapshot` is a JSON copy of the old group. If
+-- A group that has been merged into another leaves an alias row, whose `snapshot` is a JSON copy of the old group. If
 -- the copy's sample letter is deleted, the copy gets the neutral text, and never a new sample.
 --
 -- Locks: the groups and their aliases. It skips locked ones, because other writers lock groups before letters, and
--- waiting could deadlock. The skipped rows are handled later, by the *roll-up* (the periodic job in counts.sql) or by
--- the cleanup task.
+-- waiting could deadlock. The skipped rows are handled later, by the roll-up (counts.sql) or by the cleanup task.
 CREATE FUNCTION deadletters_replace_samples(p_groups uuid[]) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     -- 1. The groups. s is the new sample letter, and is all NULL if the group has no letters.
@@ -48,7 +47,7 @@ BEGIN
            pattern = '', sample_message = ''
       FROM outdated o
       LEFT JOIN LATERAL (
-           -- Find the newest letter of each of the group's fingerprints (error hashes), and choose one of them.
+           -- Find the newest letter of each of the group's fingerprints, and choose one of them.
            SELECT l.* FROM deadletters_group_fingerprints f
             CROSS JOIN LATERAL (
                   SELECT l.dead_letter_id, l.message_type, l.dead_lettered_at FROM wh_dead_letters l

@@ -1,14 +1,14 @@
 -- Triggers that keep the search data of letters, groups and notes up to date.
 --
--- Search reads a masked copy of each letter, which is its *search entry* in deadletters_search_entries. The masked
--- copy of a group or note is its column search_text. These triggers only clear a copy when its original changes. Python
--- code in triage/letters/search then masks the original again.
+-- Search reads a masked copy of each letter, which is its search entry in deadletters_search_entries. The masked copy
+-- of a group or note is its column search_text. These triggers only clear a copy when its original changes. Python code
+-- in triage/letters/search then masks the original again.
 --
 -- Lock order: a letter, then its search entry.
 
 -- Trigger: creates an empty search entry for each new letter, or clears an existing one.
 --
--- The entry also records, in subjects_version, which version of the *subject rules* has searched the letter for its
+-- The entry also records, in subjects_version, which version of the subject rules has searched the letter for its
 -- subjects. Setting it to '0' makes the rules read the letter again. The value '' stays, because it means that no rule
 -- has read the letter yet. See arrival/subjects.sql.
 CREATE FUNCTION deadletters_add_search_entries() RETURNS trigger LANGUAGE plpgsql AS $$

@@ -4,11 +4,11 @@
 --     'set_aside':    an operator has held, muted or paused them.
 --
 -- deadletters_decide gives that answer for single letters. These functions derive it from the *counters* in counts.sql
--- instead, without deciding any letter. A counter is the number (n) of letters that have the same fingerprint (error
--- hash), source, status, operator's decision and is_scheduled (whether an automatic recovery is planned).
+-- instead, without deciding any letter. A counter is the number (n) of letters that have the same fingerprint, source,
+-- status, disposition and is_scheduled (whether an automatic recovery is planned).
 --
--- A run recovers letters, and has one *item* for each. There are three types of run:
---   - A *policy's run* (has_gate) sends the letters of one group and source as they become due.
+-- There are three types of run:
+--   - A policy's run (has_gate) sends the letters of one group and source as they become due.
 --   - An *operator's run* has a fixed set of letters.
 --   - A *deploy's run* (kind 'build_retry') also has a fixed set, which it retries on a new build.
 --

@@ -1,4 +1,4 @@
-"""The demo shop's *perspectives*: handlers, declared with `@projects`, that update a table from stored events.
+"""The demo shop's projections.
 
 The `reset` function of a perspective empties its table before the perspective is rebuilt.
 """

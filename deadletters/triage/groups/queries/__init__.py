@@ -2,6 +2,5 @@
 
 Start with `listing`, which selects a page of groups, and `group_rows`, which adds the figures of each group.
 
-A `source` argument is a source's name as stored in `DeadLetter.source_table`. None normally means all
-sources. The parent package defines the other terms, such as *delta*, *roll-up* and *share*.
+A `source` argument is a source's name as stored in `DeadLetter.source_table`. None normally means all sources.
 """

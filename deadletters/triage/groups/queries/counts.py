@@ -1,8 +1,8 @@
 """Exact counts of the letters and failures in groups.
 
-A count has two parts: the stored total, and the pending changes (*deltas*) that the periodic roll-up has not yet added
-to it. Each function reads both in one statement, so a concurrent roll-up cannot cause a letter to be missed or counted
-twice. The views `deadletters_group_counters` and `deadletters_group_totals` include both parts.
+A count has two parts: the stored total, and the deltas that the periodic roll-up has not yet added to it. Each function
+reads both in one statement, so a concurrent roll-up cannot cause a letter to be missed or counted twice. The views
+`deadletters_group_counters` and `deadletters_group_totals` include both parts.
 
 In the SQL, `n` is a number of letters and `occurrence_count` is a number of failures. A letter can fail several times.
 

@@ -201,9 +201,9 @@ def count_by_hour(group_ids: Sequence[UUID], *, now: datetime, source: str | Non
 def add_shares(rows: Sequence[GroupRow], *, now: datetime, source: str | None) -> Sequence[GroupRow]:
     """Return the rows with `share` set to the most urgent part of each group's unfinished letters.
 
-    The parts (*shares*), most urgent first, are the letters that need attention, those that are being recovered, and
-    those that are suspended (held, muted or paused). `share` stays None if a group has no unfinished letters, or if the
-    query fails or times out.
+    The shares, most urgent first, are the letters that need attention, those that are being recovered, and those that
+    are suspended (held, muted or paused). `share` stays None if a group has no unfinished letters, or if the query
+    fails or times out.
     """
     group_ids = [row.group.pk for row in rows]
     shares = load_section("shares", lambda: count_shares(group_ids, source=source, now=now)).value or {}

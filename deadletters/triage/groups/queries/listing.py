@@ -4,8 +4,8 @@
 rows of one page. There are three ways to rank:
 
 - By time, with a plain query on the groups.
-- By a count, in `rank_by_count`. The count stored on a group lags behind, so the query adds the pending changes
-  (*deltas*) that the periodic roll-up has not applied yet.
+- By a count, in `rank_by_count`. The count stored on a group lags behind, so the query adds the deltas that the
+  periodic roll-up has not applied yet.
 - Within one source, in `rank_in_source`. A group stores the times and counts of all its sources combined, so the query
   computes them for the one source.
 """

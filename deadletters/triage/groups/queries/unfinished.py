@@ -1,7 +1,6 @@
 """Count the unfinished (open, held or recovering) letters of groups, by who has to act next.
 
-A group's unfinished letters are divided into up to three *shares*, one for each `DecisionKind`: the letters that need
-attention, those that are being recovered, and those that are suspended (held, muted or paused).
+A group's unfinished letters are divided into up to three shares, one for each `DecisionKind`.
 
 The SQL is in `lifecycle/sql/triage/unfinished.sql`. To learn why the letters wait, use the `waits` module.
 """

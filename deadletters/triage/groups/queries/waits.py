@@ -1,9 +1,8 @@
 """Explain why the unfinished (open, held or recovering) letters of groups wait, and count the letters by reason.
 
 A group can have a million letters, so only a sample is examined. A random sample would miss the one letter that needs
-an operator among many that policies will recover. So an index sorts the letters into *buckets*: the letters of a bucket
-have the same values in the columns that determine why a letter waits (`WAIT_KEY_SQL`). The sample has the newest
-letters and the oldest letter of every bucket. `lifecycle/sql/rules/waits.sql` selects them.
+an operator among many that policies will recover. So an index sorts the letters into buckets (`WAIT_KEY_SQL`). The
+sample has the newest letters and the oldest letter of every bucket. `lifecycle/sql/rules/waits.sql` selects them.
 """
 
 from collections import defaultdict
@@ -43,7 +42,7 @@ class GroupWait:
         letters: The number of such letters that were found.
         is_lower_bound: The real number may be higher than `letters`, because only a sample was examined.
         until: The earliest known time at which a letter stops waiting, or None. For letters in a recovery run, this is
-            when the run starts, or sends its next canary (a single letter, as a trial).
+            when the run starts, or sends its next canary.
         letter_id: The newest of the letters.
         dead_lettered_at: The `DeadLetter.dead_lettered_at` of the newest letter.
         run_id: A run in which some of the letters wait, or None.

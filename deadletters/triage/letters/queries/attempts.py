@@ -1,7 +1,7 @@
 """Count how often a letter's task has run, over all its failures and recoveries.
 
 The built-in queues count attempts exactly. Other systems often report only some of them, so the count for an imported
-letter (one with an `origin`) can be a lower bound. That depends on the `SourceReason` given for each failure.
+letter can be a lower bound. That depends on the `SourceReason` given for each failure.
 """
 
 from collections.abc import Sequence

@@ -1,8 +1,8 @@
 """Count the letters that match a filter, and how many of them can be recovered.
 
 Filters on only status, source and disposition are answered exactly from two *counter tables*: `SourceCount` has the
-totals, and `GroupDelta` has the recent changes that a periodic job (the roll-up) has not yet added to them. For any
-other filter, the letters themselves are counted, up to a cap.
+totals, and `GroupDelta` has the recent changes that the roll-up has not yet added to them. For any other filter, the
+letters themselves are counted, up to a cap.
 """
 
 from collections import Counter, defaultdict

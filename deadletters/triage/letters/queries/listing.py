@@ -1,7 +1,7 @@
 """Turn a `LetterFilter` into querysets, counts and pages of letters.
 
 `get_page` serves the letter list, and `select_for_action` selects the letters for a bulk action. A filter consists of
-*terms*, such as `status:open`. Two kinds of term search the contents of letters:
+terms, such as `status:open`. Two kinds of term search the contents of letters:
 
 - The *text search* is the term `q`. If `q` is a UUID, `filters.exact_id` has its value.
 - The *payload search* is the terms `payload`, `attribute` and `searchable`. They make `filters.reads_payloads` true.

@@ -1,8 +1,7 @@
 """Describe a letter's position in its stream, and the messages before and after it.
 
-A stream is a sequence of messages that are processed in order, so a dead letter can block the later ones. In the inbox
-and the outbox, messages are ordered by their queue position. A perspective processes stored events instead, which are
-ordered by their version.
+In the inbox and the outbox, messages are ordered by their queue position. A perspective processes stored events
+instead, which are ordered by their version.
 """
 
 from collections.abc import Sequence

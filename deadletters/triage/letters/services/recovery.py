@@ -3,7 +3,7 @@
 These services check and audit the request. `lifecycle.transitions.recover` queues the message. To recover many letters,
 see `deadletters.recovery`.
 
-A letter can have *warnings*, which say why recovering it is risky. For example, its work may already have been done.
+A letter can have warnings, for example because its work may already have been done.
 
 A deploy can change a Celery task's parameters, so that a letter's stored arguments no longer fit. The worker then
 refuses the recovery (`SIGNATURE_CHANGED`). The operator can recover the letter again with a *call choice*, `by_name` or
@@ -158,7 +158,7 @@ def _send(letter: DeadLetter, actor: Actor, *, acknowledge_warnings: bool) -> tu
     warnings = [] if letter.unrecoverable_reason else get_masked_warnings(letter)
     if warnings and not acknowledge_warnings and letter.needs_acknowledgement():
         return RecoverResult.HAS_WARNINGS, warnings
-    # Reject the letter while a bulk recovery (a *run*) is sending another letter with the same task and arguments.
+    # Reject the letter while a run is sending another letter with the same task and arguments.
     if transitions.is_call_in_run(letter.pk):
         return RecoverResult.SAME_CALL_RUNNING, warnings
     result = transitions.recover(letter.pk, actor.name)

@@ -3,8 +3,7 @@
 `change_letter` validates a request for one letter against the rules in `letters.actions`. `save_values` then writes the
 new column values and handles their consequences, such as cancelling a recovery or unblocking a stream.
 
-Most actions set two columns: the letter's status (`recovery_status`), and its *disposition* (`operator_disposition`),
-which is the operator's decision and overrides the recovery policies.
+Most actions set two columns: the letter's status (`recovery_status`), and its disposition (`operator_disposition`).
 
     Action            Status      Disposition
     Hold              held        HOLD_INDEFINITELY

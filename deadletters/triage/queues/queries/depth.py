@@ -30,9 +30,8 @@ STATES_BY_RANGE = {
 Every range lists "paused", because `Depth.paused` counts the messages that a pause covers in any state.
 """
 
-# `get_depth` fills in the placeholders: `table` is the source's table. `lane` is its column for the message type,
-# destination or perspective. `queue` is a message's queue name in `wh_streams`. `same_queue` keeps a search for earlier
-# messages within that queue.
+# `get_depth` fills in the placeholders: `table` is the source's table. `lane` is its lane column. `queue` is a
+# message's queue name in `wh_streams`. `same_queue` keeps a search for earlier messages within that queue.
 #
 # The steps of the query:
 # - ranges: the three ranges of due times. The extra microsecond makes "due" include the time `now` itself.
@@ -42,7 +41,7 @@ Every range lists "paused", because `Depth.paused` counts the messages that a pa
 #     - a message without a stream,
 #     - in a blocked stream, the recovery of the letter that blocks it (`held_by`),
 #     - in any other stream, the first queued message.
-# - paused_lanes: the message types, destinations or perspectives that a pause covers.
+# - paused_lanes: the lanes that a pause covers.
 # - unavailable: the unreachable destinations, or the perspectives that are not running.
 # - states: the counts by range and state. The CASE must agree with the Python function `with_state`, which explains it.
 #   `oldest_due_at` covers the messages that wait only for one of our workers. They are due and `is_next`, and their

@@ -1,7 +1,7 @@
 """Predict the side effects of running or dead-lettering queued messages, for the page that confirms the action.
 
 Dead-lettering a message calls the dead-letter hook of its type, if there is one. Both actions also affect the later
-messages of the same stream, which run in order: these either become free to run, or are *blocked* by the new letter.
+messages of the same stream, which run in order: these either become free to run, or are blocked by the new letter.
 
 Start reading at `get_effects`. Its input is rows from `select_facts`.
 """
@@ -130,8 +130,8 @@ class Effects:
 def select_facts(source: str, messages: QuerySet[Any], *columns: str) -> QuerySet[Any, Any]:
     """Return `messages` as named tuples, with the fields that this module's functions need and any extra `columns`.
 
-    Two fields are computed. `lane` is the message type, destination or perspective, depending on the source.
-    `letter_type` is the `message_type` that the message's dead letter would have.
+    Two fields are computed: `lane`, and `letter_type`, which is the `message_type` that the message's dead letter would
+    have.
     """
     event_type = Subquery(StoredEvent.objects.filter(pk=OuterRef("event_id")).values("event_type"))
     letter_type = event_type if source == PERSPECTIVES else F("message_type")

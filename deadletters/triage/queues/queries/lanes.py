@@ -1,4 +1,4 @@
-"""Count the queued and retrying messages of each *lane*: a message type, a destination or a perspective.
+"""Count the queued and retrying messages of each lane.
 
 `list_lanes` describes every lane of one queue table. `get_retrying` finds the lanes with the most retrying messages in
 several tables. In the SQL, `_render` replaces `table` and `lane` with a source's table and its lane column.
@@ -63,7 +63,7 @@ SELECT lanes.key, due.count AS waiting, due.first AS oldest_due_at, later.count 
 
 @dataclass(frozen=True, kw_only=True)
 class Lane:
-    """The message counts of one lane: a message type, a destination or a perspective.
+    """The message counts of one lane.
 
     Attributes:
         key: The lane's value in the queue table, or None for outbox messages without a destination.
@@ -100,7 +100,7 @@ class Lane:
 
 @dataclass(frozen=True, kw_only=True)
 class Retrying:
-    """A summary of the messages that are retrying, by lane (message type, destination or perspective).
+    """A summary of the messages that are retrying, by lane.
 
     Attributes:
         lanes: The lanes with the most retrying messages.
@@ -126,7 +126,7 @@ def is_any_retrying() -> bool:
 def get_retrying(sources: Sequence[str], *, now: datetime, limit: int) -> Retrying:
     """Count the retrying messages in `sources`, and describe the `limit` lanes that have the most of them.
 
-    Each returned lane (message type, destination or perspective) has its name, its pause and its `latest` message.
+    Each returned lane has its name, its pause and its `latest` message.
     """
     rows = _count_retrying(sources, limit)
     lanes = []

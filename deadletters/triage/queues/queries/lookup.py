@@ -58,7 +58,7 @@ def find_messages(text: str, limit: int) -> Lookup:
 
 
 def _match_keys(source: str, text: str) -> Q:
-    """Match the messages whose ID, event ID, stream or lane (message type, destination or perspective) is `text`."""
+    """Match the messages whose ID, event ID, stream or lane is `text`."""
     condition = match_streams(source, find_stream_ids(text)) | Q(**{LANE_FIELDS[Source(source)]: text})
     key = parse_uuid(text)
     if not key:

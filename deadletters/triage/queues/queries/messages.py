@@ -5,8 +5,6 @@ A list is built in three steps, which `get_page` combines:
 1. `with_state` selects the rows of a queue table (the `source`), and computes the state of each message.
 2. `build_messages` turns the rows into `QueuedMessage` objects, which look the same for all three tables.
 3. `add_contents` adds each message's subjects, stream name and an excerpt of its payload.
-
-A *lane* is a message type in the inbox, a destination in the outbox, or a perspective.
 """
 
 from collections import defaultdict

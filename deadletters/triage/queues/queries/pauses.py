@@ -1,8 +1,7 @@
 """Queries for active pauses.
 
-A pause covers either a whole source (a queue table) or one of its *lanes*: a message type, a destination or a
-perspective. The pause's `value` names the lane, and is "" for a whole source. A pause of the whole outbox does not
-cover urgent destinations.
+A pause covers either a whole source or one of its lanes. The pause's `value` names the lane, and is "" for a whole
+source. A pause of the whole outbox does not cover urgent destinations.
 
 These queries must agree with `queues/sql/pauses.sql`, which decides which messages the workers may claim.
 """
@@ -17,7 +16,7 @@ from queues.core import destinations
 from queues.models import PauseKind, Source, SourcePause
 
 LANE_FIELDS = {Source.INBOX: "message_type", Source.OUTBOX: "destination", Source.PERSPECTIVE: "perspective_name"}
-"""The field that holds each source's lane: the message type, destination or perspective."""
+"""The field that holds each source's lane."""
 
 LANE_KINDS = {
     Source.INBOX: PauseKind.TYPE,
@@ -69,7 +68,7 @@ def is_paused(source: str, now: datetime) -> Q:
 
 
 def get_for_lanes(source: str, lanes: Set[str], now: datetime) -> Mapping[str, SourcePause]:
-    """Map each paused lane (message type, destination or perspective) among `lanes` to a pause that covers it.
+    """Map each paused lane among `lanes` to a pause that covers it.
 
     If both the whole source and the lane are paused, the pause of the source is returned. `lanes` may contain None, for
     outbox messages without a destination.
@@ -87,7 +86,7 @@ def get_for_lanes(source: str, lanes: Set[str], now: datetime) -> Mapping[str, S
 
 
 def exclude_paused(source: str, lanes: Set[str], now: datetime) -> Set[str]:
-    """Return the `lanes` (message types, destinations or perspectives) that no pause covers."""
+    """Return the `lanes` that no pause covers."""
     return lanes - set(get_for_lanes(source, lanes, now))
 
 

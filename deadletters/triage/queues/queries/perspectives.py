@@ -1,4 +1,4 @@
-"""Describe the perspectives (read models that are built from events) and their queued events, for pages and metrics."""
+"""Describe the perspectives and their queued events, for pages and metrics."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
