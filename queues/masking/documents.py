@@ -50,9 +50,6 @@ from deadletters.common.json_text import (
 from deadletters.common.text import join_pointer, make_storable
 from queues.masking.text import MASK, MAX_STEPS, TOO_COMPLEX, Budget, find_secret_keys, is_secret_item, mask_text
 
-WALKER_VERSION = 7
-"""Increase this when this module or `quoted` starts to mask differently, so that stored results are not reused."""
-
 # The maximum number of values that are read from a document. JSON inside its strings gets the same allowance again.
 MAX_VALUES = 50_000
 # The maximum number of characters that are examined in a document, over all its keys and values.

@@ -12,9 +12,8 @@ import re
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from hashlib import sha256
-from pathlib import Path
 from typing import Any, NamedTuple
 
 from django.conf import settings
@@ -22,11 +21,11 @@ from django.conf import settings
 from deadletters.common.text import MASK as MASK
 from deadletters.common.text import truncation_marker
 from deadletters.common.tokens import SOURCE_TOKEN_PATTERN, TOKEN_PATTERN
-from queues.masking import secrets
 from queues.masking.secrets.formats import Span, count_triggers, find_at_cuts, find_by_syntax, find_keys
 from queues.masking.secrets.names import Names, fold_case
 from queues.masking.secrets.text import COMMON_FIELDS, NAME_FIELDS, VALUE_FIELDS, find_by_name
 from queues.masking.secrets.values import is_secret_value
+from queues.masking.source_code import get_code_hash
 
 MAX_TEXT_LENGTH = 1_000_000
 """The part of a text beyond this number of characters is hidden."""
@@ -64,13 +63,6 @@ _URL_WITH_SECRET = re.compile(r'://[^\s"]{0,200}?(?:@|hook|/bot|\?)')
 _NAME_START = re.compile(r"[\w. -]++")  # Matches reversed text, to find where a name starts.
 _LONG_WORD = re.compile(r"(?<![\w.+-])[\w.+-]{1000,}+")
 
-# A hash of the source code of the rules. It is computed on import, because an upgrade can replace the files while this
-# process still runs the old rules.
-_SOURCE_HASH = sha256(
-    b"".join(path.read_bytes() for path in [Path(__file__), *sorted(Path(secrets.__file__).parent.glob("*.py"))])
-    + f"{TOKEN_PATTERN.pattern}{SOURCE_TOKEN_PATTERN.pattern}".encode()
-).hexdigest()
-
 
 class _BudgetExceeded(Exception):
     pass
@@ -101,15 +93,19 @@ class _Rules:
     Attributes:
         names: The built-in secret field names, adjusted by MASK_KEYS and MASK_EXEMPT_KEYS.
         patterns: The regular expressions of MASK_PATTERNS.
-        version: A hash of these settings and of the source code of the built-in rules.
     """
 
     def __init__(self, keys: Sequence[str], exempt_keys: Sequence[str], patterns: Sequence[str]) -> None:
         self.names = Names(keys, exempt_keys)
         self.patterns = [re.compile(pattern) for pattern in patterns]
         pattern_sources = sorted((regex.pattern, regex.flags) for regex in self.patterns)
-        options = (sorted(keys), sorted(exempt_keys), pattern_sources)
-        self.version = sha256(f"{_SOURCE_HASH}{options}".encode()).hexdigest()[:12]
+        self._options = (sorted(keys), sorted(exempt_keys), pattern_sources)
+
+    @cached_property
+    def version(self) -> str:
+        """A hash of the settings and of the masking code."""
+        inputs = (get_code_hash(), TOKEN_PATTERN.pattern, SOURCE_TOKEN_PATTERN.pattern, self._options)
+        return sha256(repr(inputs).encode()).hexdigest()[:12]
 
 
 _compile_rules = lru_cache(maxsize=8)(_Rules)

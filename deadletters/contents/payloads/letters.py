@@ -45,7 +45,7 @@ from deadletters.common.failures.reasons import SourceReason
 from deadletters.contents.payloads.decoders import describe_decoders
 from deadletters.contents.payloads.masked import MAX_PAYLOAD_BYTES, MAX_SEARCHED_BYTES, mask_payload
 from deadletters.models import DeadLetter, DeadLetterPayload
-from queues.masking.documents import WALKER_VERSION, MaskedJSON, mask_json
+from queues.masking.documents import MaskedJSON, mask_json
 from queues.masking.quoted import UNKNOWN_SECRETS, Secrets, iter_texts
 from queues.masking.text import Budget, get_rules_version, mask_and_truncate
 
@@ -237,7 +237,7 @@ def get_view_version() -> str:
 
 @cache
 def _hash_versions(rules: str, decoders: str) -> str:
-    return sha256(f"{VERSION} {WALKER_VERSION} {rules} {decoders}".encode()).hexdigest()[:12]
+    return sha256(f"{VERSION} {rules} {decoders}".encode()).hexdigest()[:12]
 
 
 def with_contents(letters: QuerySet[DeadLetter], max_length: int = MAX_PAYLOAD_BYTES) -> QuerySet[DeadLetter]:
