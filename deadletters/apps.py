@@ -14,33 +14,40 @@ class DeadLettersConfig(AppConfig):
 
     def ready(self) -> None:
         """Connect the dashboard to `migrate`, `loaddata`, Celery's workers and the `queues` app."""
-        from deadletters import bootstrap, checks, fixtures, periodic_work, tasks  # noqa: F401 - registers checks and tasks
+        from deadletters import bootstrap, checks, fixtures, tasks  # noqa: F401 - registers checks and tasks
         from deadletters.client.connecting import connect_by_default
         from deadletters.connectors.transport import ConnectorTransport
         from deadletters.lifecycle import pauses, sql
         from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
-        from deadletters.recovery import disabling, pausing
         from queues.core.dead_letters import CONNECTOR_PREFIX
         from queues.maintenance import periodic
         from queues.setup import definitions, migrating
         from queues.transports import routes
         from queues.workers import schedule
 
-        periodic.register(self.label, periodic_work.list_jobs)
+        periodic.register(self.label, "deadletters.periodic_work.list_jobs")
         schedule.register(RECOVERY_SCHEDULE)  # Celery beat sends `tasks.recover_due`.
         definitions.register(self.label, sql.render_definitions)  # `migrate` installs these SQL functions.
         pre_migrate.connect(bootstrap.before_migrate, sender=self)
         post_migrate.connect(bootstrap.after_migrate, sender=self)
         migrating.before_removal.connect(bootstrap.delete_auth_groups, sender=self)
         if apps.is_installed("django_celery_beat"):
+            from deadletters.recovery import disabling
+
             # Notice when an administrator disables the recovery schedule. django-celery-beat saves its `PeriodicTasks`
             # row after every change to a schedule, even after a bulk action.
             post_save.connect(disabling.after_schedule_change, sender="django_celery_beat.PeriodicTasks")
         # If a recovery attempt fails while recovery is paused, remove its message from the queue instead of retrying.
-        pauses.recoveries_returned.connect(pausing.withdraw_returned)
+        pauses.recoveries_returned.connect(_withdraw_returned)
         connect_by_default(_open_celery_connector)  # Captures the failed tasks of this project's Celery workers.
         fixtures.connect_receivers()
         routes.reserve_prefix(CONNECTOR_PREFIX, ConnectorTransport())  # Sends the recoveries of imported letters.
+
+
+def _withdraw_returned(**arguments: Any) -> None:
+    from deadletters.recovery import pausing  # Too slow to import when Django starts.
+
+    pausing.withdraw_returned(**arguments)
 
 
 def _open_celery_connector(app: Celery) -> Any:

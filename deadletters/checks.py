@@ -19,14 +19,13 @@ from django.urls import NoReverseMatch, URLResolver, get_resolver, reverse
 
 from deadletters.base.display import links
 from deadletters.conf import conf
+from deadletters.connectors import celery
 from deadletters.connectors.base import ConnectorError
 from deadletters.connectors.brokers import BrokerConnector
-from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.registry import get_connectors
 from deadletters.contents.payloads.decoders import check_decoders
 from deadletters.contents.subjects.rules import list_configured_rules
-from deadletters.web.common.http import get_login_url
-from deadletters.web.common.routing import has_middleware, is_reachable, resolve_path
+from deadletters.web.common.routing import get_login_url, has_middleware, is_reachable, resolve_path
 
 REQUIRED_APPS = ("django.contrib.auth", "django.contrib.messages", "django.contrib.postgres", "django_htmx")
 REQUIRED_MIDDLEWARE = (
@@ -84,7 +83,7 @@ def check_celery_spool(**_: Any) -> list[CheckMessage]:
     return [
         checks.Warning(warning, id="deadletters.W006")
         for connector in get_connectors().values()
-        if isinstance(connector, CeleryConnector)
+        if isinstance(connector, celery.CeleryConnector)
         for warning in connector.capture.find_warnings()
     ]
 

@@ -20,7 +20,6 @@ from django.db.models.signals import pre_save
 from deadletters import models
 from deadletters.base.permissions import GROUPS
 from deadletters.bootstrap import create_auth_groups
-from deadletters.triage.groups.recount import correct_counts
 from queues.models import CounterDelta, CounterTotal, InboxMessage, OutboxMessage, PerspectiveEvent
 from queues.routers import list_app_labels
 from queues.setup import fixtures
@@ -165,6 +164,8 @@ def _recount() -> None:
 
     Every loaded row schedules a call of this function. The first call recounts, and the later calls do nothing.
     """
+    from deadletters.triage.groups.recount import correct_counts  # Too slow to import when Django starts.
+
     connection = connections[DEFAULT_DB_ALIAS]
     if connection in _connections_to_recount:
         _connections_to_recount.remove(connection)

@@ -1,10 +1,12 @@
-"""The dashboard's Celery tasks. All state is in the database, so each task is safe to repeat or interrupt."""
+"""The dashboard's Celery tasks. All state is in the database, so each task is safe to repeat or interrupt.
+
+Every process imports this module, so the tasks import `periodic_work`, and with it the recovery, only when they run.
+"""
 
 from contextlib import suppress
 
 from celery import Task
 
-from deadletters import periodic_work
 from deadletters.base.wakeups import DISPATCHER, SCHEDULER
 from queues.maintenance import poller
 from queues.tasks import queues_task
@@ -18,15 +20,19 @@ def recover_due(task: Task) -> None:
 
     The task's arrival does not prove that the recovery is due, because tasks can be late or pile up in the broker.
     """
-    poller.poll_or_merge(task, first=periodic_work.RECOVERY_JOB)
+    from deadletters.periodic_work import RECOVERY_JOB
+
+    poller.poll_or_merge(task, first=RECOVERY_JOB)
 
 
 @queues_task(name=DISPATCHER.task)
 def dispatch_runs(task: Task) -> None:
     """Send the next letters of the active recovery runs. The task queues itself again while work remains."""
+    from deadletters.periodic_work import advance_runs
+
     # If this process has no free database connection, the periodic job "dispatch runs" advances the runs later.
     with suppress(NoFreeConnection), connect_for_periodic_work():
-        if periodic_work.advance_runs():
+        if advance_runs():
             wakeups.send(DISPATCHER)
     if not task.request.called_directly:
         # Celery beat's tasks check for due messages and periodic jobs, but they can get stuck in the broker behind many

@@ -23,7 +23,7 @@ class QueuesConfig(AppConfig):
 
     def ready(self) -> None:
         # Importing `tasks` registers the Celery tasks, and importing `checks` registers the system checks.
-        from queues import db, sql, tasks
+        from queues import db, sql, tasks  # noqa: F401
         from queues.conf import conf
         from queues.maintenance import periodic
         from queues.setup import bootstrap, checks, definitions, fixtures, migrating  # noqa: F401
@@ -37,7 +37,7 @@ class QueuesConfig(AppConfig):
             task_backend.discover()
         # `migrate` installs this app's SQL functions, views and triggers from the registered definitions.
         definitions.register(self.label, sql.render_definitions)
-        periodic.register(self.label, tasks.list_jobs)
+        periodic.register(self.label, "queues.tasks.list_jobs")
         connection_created.connect(db.on_connection_created)
         pre_migrate.connect(migrating.before_migrate, sender=self)
         post_migrate.connect(bootstrap.after_migrate, sender=self)

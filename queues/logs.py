@@ -11,8 +11,8 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from functools import partial
 from typing import Any
 
-import structlog
 from django.db import connection, transaction
+from django.utils.functional import SimpleLazyObject
 from psycopg.pq import TransactionStatus
 
 from deadletters.common.log_records import is_own_logging
@@ -28,8 +28,15 @@ def get_logger(name: str) -> Any:
     An exception is passed on as masked text, under the key "exception". A renderer that received the exception object
     could print the local variables of its frames, which are not masked.
     """
+    return SimpleLazyObject(partial(_create_logger, name))
+
+
+def _create_logger(name: str) -> Any:
+    import structlog  # Too slow to import when Django starts.
+
+    output = _Output(name, structlog.get_logger(name), structlog.is_configured)
     processors: list[Any] = [structlog.processors.format_exc_info, mask_event, _disable_exc_info]
-    return structlog.wrap_logger(_Output(name), processors, structlog.stdlib.BoundLogger)
+    return structlog.wrap_logger(output, processors, structlog.stdlib.BoundLogger)
 
 
 @contextmanager
@@ -67,9 +74,10 @@ class _Output:
     Unconfigured, structlog prints to standard output and would bypass the project's LOGGING setting.
     """
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, structured: Any, is_configured: Callable[[], bool]) -> None:
         self.name = name
-        self.structured = structlog.get_logger(name)
+        self.structured = structured
+        self.is_configured = is_configured
 
     def __getattr__(self, method: str) -> Callable[..., None]:
         if method not in ("debug", "info", "warning", "error", "exception", "critical"):
@@ -78,7 +86,7 @@ class _Output:
 
     def write(self, method: str, /, event: str, **values: Any) -> None:
         with own_logging():
-            if structlog.is_configured():
+            if self.is_configured():
                 getattr(self.structured, method)(event, **values)
                 return
             values.pop("exc_info", None)

@@ -25,7 +25,8 @@ from django.db.models import Exists, Q
 from queues import drainer
 from queues.conf import conf
 from queues.drainer.threads import get_threads
-from queues.maintenance import deduplication, main_process, merging, poller, polling, runner, stranded, ticks
+from queues.logs import get_logger
+from queues.maintenance import deduplication, main_process, merging, periodic, poller, polling, runner, stranded, ticks
 from queues.maintenance.periodic import PeriodicJob
 from queues.models import CounterDelta
 from queues.perspectives import subscriptions
@@ -33,6 +34,8 @@ from queues.setup import readiness
 from queues.store import counters, partitions
 from queues.workers import heartbeat, schedule, shutdown, wakeups
 from queues.workers.connections import connect_for_short_queries
+
+log = get_logger(__name__)
 
 TIME_LIMIT = 7 * 24 * 3600
 """One week, so that the project's Celery time limits never apply. Handlers and periodic jobs have their own limits."""
@@ -137,6 +140,12 @@ def run_due(task: Task) -> None:
 def check_database(**_: Any) -> None:
     """Check the database before the worker receives its first task."""
     _is_waiting.value = not readiness.is_ready()
+
+
+@celeryd_after_setup.connect
+def load_jobs(**_: Any) -> None:
+    """Import the periodic jobs and the logging library once, before the pool forks and threads start."""
+    log.debug("periodic_jobs_loaded", count=len(periodic.get_periodic_jobs()))
 
 
 @worker_ready.connect

@@ -28,13 +28,13 @@ from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.urls import NoReverseMatch, URLPattern
 from django.views.decorators.csrf import csrf_exempt, csrf_protect
 
+from deadletters.admin import features
 from deadletters.admin.forms import OptimisticLockForm, serialize_row
 from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange, UnreadableBody
 from deadletters.base.requests import FORM_TYPES, check_body
 from deadletters.base.source_permissions import explain_refusal, get_allowed_sources
-from deadletters.triage.letters.services import ChangeSet
 from queues.admin import base as queues_admin
 
 
@@ -93,9 +93,10 @@ class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
         """
         form_class = super().get_form(request, obj, change, **kwargs)
         form_class.base_fields = deepcopy(form_class.base_fields)  # Declared fields are shared between requests.
+        labels, help_texts = self.get_labels(), self.get_help_texts()
         for name, field in form_class.base_fields.items():
-            field.label = self.labels.get(name, field.label)
-            field.help_text = self.help_texts.get(name, field.help_text)
+            field.label = labels.get(name, field.label)
+            field.help_text = help_texts.get(name, field.help_text)
         return form_class
 
     def get_sources(self, obj: Any) -> Sequence[str] | None:
@@ -185,7 +186,7 @@ class TriageAdmin(ReadOnlyAdmin):
             heading: self.build_columns(fields) for heading, fields in self.readonly_fieldsets.items()
         }
 
-    def call_service(self, obj: Any, **kwargs: Any) -> ChangeSet:
+    def call_service(self, obj: Any, **kwargs: Any) -> "features.letter_services.ChangeSet":
         """Call the model's triage service. `kwargs` are `user`, `changes`, `reason` and `row_version`."""
         raise NotImplementedError
 

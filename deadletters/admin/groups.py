@@ -11,6 +11,7 @@ from django.contrib import admin
 from django.db.models import Q
 from django.utils import timezone
 
+from deadletters.admin import features
 from deadletters.admin.base import TriageAdmin
 from deadletters.admin.columns import (
     MAX_RELATED_ROWS,
@@ -25,10 +26,7 @@ from deadletters.models import (
     RecoveryStatus,
 )
 from deadletters.triage.groups.queries import counts
-from deadletters.triage.groups.services import change_group
-from deadletters.triage.letters.descriptions import described
 from deadletters.triage.letters.forms import SETTABLE_STATES, GroupTriageForm
-from deadletters.triage.letters.services import ChangeSet
 from queues.admin.base import table
 from queues.models import Source
 
@@ -85,7 +83,8 @@ class FailureGroupAdmin(TriageAdmin):
 
     def prepare_rows(self, rows: Sequence[FailureGroup]) -> None:
         for group in rows:
-            described(group)  # Recomputes a missing or stale title and error pattern, without saving them.
+            # This recomputes a missing or stale title and error pattern, without saving them.
+            features.descriptions.described(group)
 
     def get_search_filter(self, term: str) -> Q:
         """Return a condition that matches a group by its ID or by one of its error fingerprints."""
@@ -95,8 +94,8 @@ class FailureGroupAdmin(TriageAdmin):
     def get_sources(self, obj: FailureGroup) -> list[str] | None:
         return counts.count_by_group([obj.pk])[obj.pk].sources
 
-    def call_service(self, obj: FailureGroup, **kwargs: Any) -> ChangeSet:
-        return change_group(group_id=obj.pk, **kwargs)
+    def call_service(self, obj: FailureGroup, **kwargs: Any) -> "features.letter_services.ChangeSet":
+        return features.group_services.change_group(group_id=obj.pk, **kwargs)
 
     @admin.display(description="sample letter")
     def sample(self, group: FailureGroup) -> str:

@@ -13,6 +13,7 @@ from django.db.models import Q, QuerySet
 from django.http import HttpRequest
 from django.template.loader import render_to_string
 
+from deadletters.admin import features
 from deadletters.admin.base import TriageAdmin
 from deadletters.admin.columns import (
     MAX_RELATED_ROWS,
@@ -27,7 +28,6 @@ from deadletters.base.filters import SubjectFilter
 from deadletters.base.labels import get_label
 from deadletters.base.permissions import VIEW
 from deadletters.contents.payloads.secrets import get_masked_warnings
-from deadletters.contents.subjects.listing import find_exact
 from deadletters.contents.subjects.queries import count_by_subject
 from deadletters.models import DeadLetter, DeadLetterSubject, RecoveryStatus
 from deadletters.models.letters import EARLIEST_TIME
@@ -35,8 +35,6 @@ from deadletters.triage.letters.actions import TRIAGE_ACTIONS
 from deadletters.triage.letters.forms import LetterTriageForm
 from deadletters.triage.letters.queries.delivery_log import has_log_entries
 from deadletters.triage.letters.queries.released import find_released_messages
-from deadletters.triage.letters.queries.rows import with_subjects
-from deadletters.triage.letters.services import ChangeSet, change_letter
 from queues.admin.base import EMPTY, table
 from queues.admin.columns import build_column, format_error, format_name, format_time
 from queues.admin.texts import HELP_TEXTS, LABELS
@@ -137,7 +135,7 @@ class DeadLetterAdmin(TriageAdmin):
     def get_search_filter(self, term: str) -> Q:
         """Return a condition that matches letters by `search_fields` or by a subject, such as "order 1042"."""
         condition = super().get_search_filter(term)
-        subject_keys = [subject.key for subject in find_exact(SubjectFilter(q=term))]
+        subject_keys = [subject.key for subject in features.subject_listing.find_exact(SubjectFilter(q=term))]
         if not subject_keys:
             return condition
         # With OR instead of UNION, PostgreSQL would read every letter.
@@ -146,7 +144,9 @@ class DeadLetterAdmin(TriageAdmin):
         return Q(pk__in=ids_by_subject.union(ids_by_field))
 
     def prepare_rows(self, rows: Sequence[Any]) -> None:
-        for row in with_subjects(rows):  # Also sets each letter's `error_line`, which the pages show as "Error".
+        for row in features.letter_rows.with_subjects(
+            rows
+        ):  # Also sets each letter's `error_line`, which the pages show as "Error".
             vars(row.letter)["first_subject"] = row.subject
 
     def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
@@ -185,9 +185,9 @@ class DeadLetterAdmin(TriageAdmin):
             field.help_text += render_to_string("deadletters/components/released_messages.html", context)
         return form_class
 
-    def call_service(self, obj: DeadLetter, **kwargs: Any) -> ChangeSet:
+    def call_service(self, obj: DeadLetter, **kwargs: Any) -> "features.letter_services.ChangeSet":
         action = kwargs["changes"].pop("action", "")
-        return change_letter(dead_letter_id=obj.pk, action=action, **kwargs)
+        return features.letter_services.change_letter(dead_letter_id=obj.pk, action=action, **kwargs)
 
     @admin.display(description="subject")
     def subject(self, letter: Any) -> str | None:

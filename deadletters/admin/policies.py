@@ -19,6 +19,7 @@ from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.utils import timezone
 
+from deadletters.admin import features
 from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.columns import comment
 from deadletters.admin.forms import OptimisticLockForm
@@ -28,11 +29,7 @@ from deadletters.base.source_permissions import describe_sources
 from deadletters.common.text import truncate
 from deadletters.lifecycle.transitions import Cancellation
 from deadletters.models import DeadLetter, LegalHold, RecoveryPolicy
-from deadletters.recovery.policies import services as policies
-from deadletters.recovery.policies.forms import FIELDS, STALE_MESSAGE, PolicyForm, describe_reason
-from deadletters.recovery.policies.preview import describe_deletion, format_error
 from deadletters.recovery.queries.build_retries import get_deploy_retries
-from deadletters.triage.queues import pauses as pause_services
 from queues.admin.base import MAX_LINE
 from queues.masking.text import mask_and_truncate, mask_subject
 from queues.models import Source, SourcePause
@@ -47,7 +44,6 @@ class RecoveryPolicyAdmin(AuditedAdmin):
 
     required_permissions = (permissions.RECOVER,)  # Changing a policy can start the recovery of existing letters.
     has_sources = True
-    form = PolicyForm
     ordering = ("is_default", "position", "id")
     sortable_by = ()  # The first matching policy applies, so the list must keep this order.
     list_display = (
@@ -61,17 +57,28 @@ class RecoveryPolicyAdmin(AuditedAdmin):
         "failure_reason": "Only letters with this category of error.",
     }
 
+    @property
+    def form(self) -> Any:  # type: ignore[override]
+        return features.policy_forms.PolicyForm
+
     @admin.display(description="source")
     def source_name(self, policy: RecoveryPolicy) -> str | None:
         return describe_sources([policy.source]) if policy.source else None
 
     @admin.display(description="error")
     def error(self, policy: RecoveryPolicy) -> str | None:
-        return mask_and_truncate(format_error(policy.error_class, policy.error_code), MAX_LINE) or None
+        return (
+            mask_and_truncate(features.policy_preview.format_error(policy.error_class, policy.error_code), MAX_LINE)
+            or None
+        )
 
     @admin.display(description="reason")
     def reason(self, policy: RecoveryPolicy) -> str | None:
-        return None if policy.failure_reason is None else describe_reason(policy.source, policy.failure_reason)
+        return (
+            None
+            if policy.failure_reason is None
+            else features.policy_forms.describe_reason(policy.source, policy.failure_reason)
+        )
 
     @admin.display(description="after a deploy")
     def deploy_retry(self, policy: RecoveryPolicy) -> str:
@@ -82,8 +89,11 @@ class RecoveryPolicyAdmin(AuditedAdmin):
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         if obj and self.has_change_permission(request, obj):
-            return [*FIELDS, "version"]  # With the hidden field `version`, the service detects a concurrent change.
-        return list(FIELDS)
+            return [
+                *features.policy_forms.FIELDS,
+                "version",
+            ]  # With the hidden field `version`, the service detects a concurrent change.
+        return list(features.policy_forms.FIELDS)
 
     def get_changeform_initial_data(self, request: HttpRequest) -> dict[str, Any]:
         return {}  # Ignore initial values in the URL, so that a link cannot preselect automatic recovery.
@@ -92,7 +102,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
         try:
             return super().changeform_view(request, *args, **kwargs)
         except StaleChange:
-            self.message_user(request, STALE_MESSAGE, messages.ERROR)
+            self.message_user(request, features.policy_forms.STALE_MESSAGE, messages.ERROR)
             return HttpResponseRedirect(request.get_full_path())
 
     def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
@@ -104,7 +114,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
         form = context["adminform"].form
         if form.is_bound and not form.errors:
             before = RecoveryPolicy.objects.filter(pk=form.instance.pk).first()
-            policies.authorize_save(request.user, before, form.instance)
+            features.policy_services.authorize_save(request.user, before, form.instance)
         # Compute the preview from the real values now. The superclass replaces `form.instance` with a masked copy.
         context["preview"] = form.preview
         return super().render_change_form(request, context, *args, **kwargs)
@@ -114,22 +124,28 @@ class RecoveryPolicyAdmin(AuditedAdmin):
     ) -> HttpResponse:
         """Add the effects of deleting the policy to the confirmation page."""
         policy = self.get_object(request, unquote(object_id)) if request.method == "GET" else None
-        effects = describe_deletion(policy) if policy and self.has_delete_permission(request, policy) else []
+        effects = (
+            features.policy_preview.describe_deletion(policy)
+            if policy and self.has_delete_permission(request, policy)
+            else []
+        )
         return super().delete_view(request, object_id, {**(extra_context or {}), "effects": effects})
 
     def save_model(self, request: HttpRequest, obj: Any, form: Any, change: Any) -> None:
-        cancellation = policies.save_policy(obj, user=request.user, version=form.cleaned_data["version"])
+        cancellation = features.policy_services.save_policy(
+            obj, user=request.user, version=form.cleaned_data["version"]
+        )
         self._report_cancellation(request, cancellation)
 
     def delete_model(self, request: HttpRequest, obj: Any) -> None:
-        self._report_cancellation(request, policies.delete_policy(obj.pk, user=request.user))
+        self._report_cancellation(request, features.policy_services.delete_policy(obj.pk, user=request.user))
 
     def delete_queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         cancellation = Cancellation()
         # Unlike the superclass, do not lock the rows. `delete_policy()` takes one lock that covers all policies, and
         # that lock must come before any row lock.
         for policy in queryset:
-            cancellation |= policies.delete_policy(policy.pk, user=request.user)
+            cancellation |= features.policy_services.delete_policy(policy.pk, user=request.user)
         self._report_cancellation(request, cancellation)
 
     def _report_cancellation(self, request: HttpRequest, cancellation: Cancellation) -> None:
@@ -163,12 +179,14 @@ class PauseForm(OptimisticLockForm):
         # A type or destination that the queue does not know is probably a typo. Check this only for a new pause.
         allow_unknown = bool(self.instance.pk or cleaned.get("allow_unknown"))
         try:
-            pause_services.check_pause(**target, until=until, allow_unknown=allow_unknown)
+            features.pause_services.check_pause(**target, until=until, allow_unknown=allow_unknown)
         except ValidationError as exc:
             add_service_error(self, exc)
             return
         is_new = self.instance.pk is None
-        if is_new and pause_services.has_paused(self.username, source=target["source"], value=target["value"] or ""):
+        if is_new and features.pause_services.has_paused(
+            self.username, source=target["source"], value=target["value"] or ""
+        ):
             raise ValidationError("You have already paused this.", code="unique")
 
 
@@ -206,20 +224,22 @@ class SourcePauseAdmin(AuditedAdmin):
         return form
 
     def get_sources(self, obj: SourcePause) -> list[str] | None:
-        return pause_services.get_affected_sources(obj.source, obj.value.strip())
+        return features.pause_services.get_affected_sources(obj.source, obj.value.strip())
 
     def save_model(self, request: HttpRequest, obj: Any, form: Any, change: Any) -> None:
         if change:
-            pause_services.change_pause(pause_id=obj.pk, user=request.user, reason=obj.reason, until=obj.until)
+            features.pause_services.change_pause(pause_id=obj.pk, user=request.user, reason=obj.reason, until=obj.until)
             return
         values = {name: getattr(obj, name) for name in (*self.immutable_fields, "reason", "until")}
-        pause = pause_services.pause(**values, user=request.user, allow_unknown=form.cleaned_data["allow_unknown"])
+        pause = features.pause_services.pause(
+            **values, user=request.user, allow_unknown=form.cleaned_data["allow_unknown"]
+        )
         obj.pk = pause.pk
         obj.refresh_from_db()
 
     def delete_model(self, request: HttpRequest, obj: Any) -> None:
         with suppress(SourcePause.DoesNotExist):  # Another user has already resumed it.
-            pause_services.resume(pause_id=obj.pk, user=request.user)
+            features.pause_services.resume(pause_id=obj.pk, user=request.user)
 
 
 class LegalHoldForm(OptimisticLockForm):

@@ -7,12 +7,10 @@ from django import forms
 from django.contrib import admin
 from django.http import HttpRequest
 
+from deadletters.admin import features
 from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.forms import OptimisticLockForm
-from deadletters.contents.subjects.fields import preview_rule
-from deadletters.contents.subjects.holds import relies_on_rules
 from deadletters.models import SubjectRule
-from deadletters.triage.letters.queries.sources import get_source_choices
 
 PREVIEW_BUTTON = "_preview"
 """Name of the "Preview" submit button."""
@@ -36,19 +34,19 @@ class SubjectRuleForm(OptimisticLockForm):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         if isinstance(field := self.fields.get("source"), forms.ChoiceField):  # A read-only page has no fields.
-            field.choices = get_source_choices(self.instance.source)
+            field.choices = features.sources.get_source_choices(self.instance.source)
 
     def clean(self) -> None:
         super().clean()
         # The instance still has its stored values.
         is_changed = bool(self.instance.pk and set(self.changed_data) - {"row_digest"})
-        if is_changed and relies_on_rules(self.instance.subject_type):
+        if is_changed and features.subject_holds.relies_on_rules(self.instance.subject_type):
             self.add_error(None, forms.ValidationError(NEEDED_BY_HOLD, code="legal_hold"))
 
     def is_valid(self) -> bool:
         is_valid = super().is_valid()
         if is_valid and PREVIEW_BUTTON in self.data:
-            self.preview = preview_rule(self.instance)
+            self.preview = features.subject_fields.preview_rule(self.instance)
         return is_valid and PREVIEW_BUTTON not in self.data
 
 
@@ -66,5 +64,7 @@ class SubjectRuleAdmin(AuditedAdmin):
     def get_deleted_objects(self, objs: Any, request: HttpRequest) -> Any:
         """List the rules that a legal hold needs as protected, so that the admin refuses to delete them."""
         deleted, counts, missing_permissions, protected = super().get_deleted_objects(objs, request)
-        needed = [f"{rule}. {NEEDED_BY_HOLD}" for rule in objs if relies_on_rules(rule.subject_type)]
+        needed = [
+            f"{rule}. {NEEDED_BY_HOLD}" for rule in objs if features.subject_holds.relies_on_rules(rule.subject_type)
+        ]
         return deleted, counts, missing_permissions, [*protected, *needed]

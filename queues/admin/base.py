@@ -72,17 +72,16 @@ class ReadOnlyAdmin(_Admin):
     sortable_by = ()
     actions_on_top = True
 
-    def __init__(self, model: type[Model], admin_site: admin.AdminSite) -> None:
-        super().__init__(model, admin_site)
-        # On a read-only page, Django ignores the labels and help texts that the form declares, so copy them.
-        fields = self.form.base_fields.items()
-        form_labels = {name: field.label for name, field in fields if field.label}
-        form_help_texts = {name: field.help_text for name, field in fields if field.help_text}
-        self.labels = {**form_labels, **self.labels}
-        self.help_texts = {**form_help_texts, **self.help_texts}
+    def get_labels(self) -> dict[str, Any]:
+        """Return `labels`, and those that the form declares, which Django would ignore on a read-only page."""
+        return {name: field.label for name, field in self.form.base_fields.items() if field.label} | dict(self.labels)
+
+    def get_help_texts(self) -> dict[str, Any]:
+        declared = {name: field.help_text for name, field in self.form.base_fields.items() if field.help_text}
+        return declared | dict(self.help_texts)
 
     def get_form(self, request: HttpRequest, obj: Any = None, change: bool = False, **kwargs: Any) -> Any:
-        options = {"labels": self.labels, "help_texts": self.help_texts, **kwargs}
+        options = {"labels": self.get_labels(), "help_texts": self.get_help_texts(), **kwargs}
         return super().get_form(request, obj, change, **options)
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
@@ -179,13 +178,14 @@ class ReadOnlyAdmin(_Admin):
     def build_columns(self, names: Iterable[Any], limit: int = MAX_TEXT) -> list[Any]:
         """Return the admin columns for the fields in `names`.
 
-        A field becomes a display function if it is a text field or has a label in `self.labels`. That function shows
+        A field becomes a display function if it is a text field or has a label of ours. That function shows
         the label, masks secrets, and truncates text to `limit` characters. All other names are returned unchanged.
         """
+        labels = self.get_labels()
         columns = {
-            field.name: _build_column(field, self.labels.get(field.name, field.verbose_name), limit)
+            field.name: _build_column(field, labels.get(field.name, field.verbose_name), limit)
             for field in self.opts.concrete_fields
-            if _is_free_text(field) or field.name in self.labels
+            if _is_free_text(field) or field.name in labels
         }
         return [columns.get(name, name) for name in names]
 

@@ -4,12 +4,13 @@ Each `PeriodicJob` has a `DueWork` row, which stores its due time and its latest
 process checks for due jobs, how often or how late. `runner` runs the jobs that `find_due` returns.
 """
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 from django.db.models import Case, Q, When
 from django.db.models.functions import Now
+from django.utils.module_loading import import_string
 
 from queues.conf import conf
 from queues.models import DueWork
@@ -57,11 +58,14 @@ class PeriodicJob:
     is_urgent: bool = False
 
 
-_job_lists: dict[str, Callable[[], Iterable[PeriodicJob]]] = {}
+_job_lists: dict[str, str] = {}
 
 
-def register(app_label: str, list_jobs: Callable[[], Iterable[PeriodicJob]]) -> None:
-    """Have workers run an app's periodic jobs, which `list_jobs` returns. Call this in `AppConfig.ready()`."""
+def register(app_label: str, list_jobs: str) -> None:
+    """Have workers run an app's periodic jobs. Call this in `AppConfig.ready()`.
+
+    `list_jobs` is the dotted path of a function that returns the jobs, so that only their users import their code.
+    """
     _job_lists[app_label] = list_jobs
 
 
@@ -128,7 +132,8 @@ class PeriodicJobState:
 
 def get_periodic_jobs() -> list[PeriodicJob]:
     """Return the periodic jobs of all apps, in the order of `list_app_labels`."""
-    return [job for label in list_app_labels() if label in _job_lists for job in _job_lists[label]()]
+    paths = [_job_lists[label] for label in list_app_labels() if label in _job_lists]
+    return [job for path in paths for job in import_string(path)()]
 
 
 def create_rows() -> None:

@@ -10,14 +10,14 @@ class AlertsConfig(AppConfig):
 
     def ready(self) -> None:
         from deadletters import signals
-        from deadletters.contrib.alerts import checks, erasure, periodic_work, receivers, sql  # noqa: F401
+        from deadletters.contrib.alerts import checks, erasure, receivers, sql  # noqa: F401
         from deadletters.contrib.alerts.channels import AlertTransport
         from deadletters.contrib.alerts.models import ALERT_PREFIX
         from queues.maintenance import periodic
         from queues.setup import definitions
         from queues.transports import routes
 
-        periodic.register(self.label, periodic_work.list_jobs)
+        periodic.register(self.label, "deadletters.contrib.alerts.periodic_work.list_jobs")
         definitions.register(self.label, sql.render_definitions)
         routes.reserve_prefix(ALERT_PREFIX, AlertTransport(), is_urgent=True)
         post_migrate.connect(receivers.after_migrate, sender=self)

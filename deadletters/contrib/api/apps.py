@@ -9,9 +9,9 @@ class APIConfig(AppConfig):
 
     def ready(self) -> None:
         from deadletters import signals
-        from deadletters.contrib.api import erasure, periodic_work
+        from deadletters.contrib.api import erasure
         from queues.maintenance import periodic
 
-        periodic.register(self.label, periodic_work.list_jobs)
+        periodic.register(self.label, "deadletters.contrib.api.periodic_work.list_jobs")
         signals.collect_erasure_steps.connect(erasure.list_steps)
         signals.originals_erased.connect(erasure.erase_quotations)

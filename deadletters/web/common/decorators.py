@@ -29,12 +29,12 @@ from deadletters.conf import conf
 from deadletters.web.common import errors
 from deadletters.web.common.http import (
     PAGE_URL_NAMES,
-    get_login_url,
     get_referring_page,
     get_viewer_timezone,
     wants_fragment,
 )
 from deadletters.web.common.language import get_page_language, use_host_language
+from deadletters.web.common.routing import get_login_url
 from queues.logs import get_logger
 
 log = get_logger(__name__)

@@ -1,18 +1,16 @@
 """Request and response helpers shared by the views."""
 
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from datetime import UTC, tzinfo
 from functools import cache
 from typing import TypeVar
 from urllib.parse import urlsplit
 from zoneinfo import ZoneInfo, available_timezones
 
-from django.conf import global_settings, settings
 from django.contrib import messages
 from django.http import HttpRequest
 from django.shortcuts import resolve_url
-from django.urls import NoReverseMatch, ResolverMatch, reverse
+from django.urls import ResolverMatch
 from django.utils.http import url_has_allowed_host_and_scheme
 from django_htmx.middleware import HtmxDetails
 
@@ -20,7 +18,7 @@ from deadletters.base.filters import LetterFilter
 from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
 from deadletters.lifecycle.transitions import Cancellation
-from deadletters.web.common.routing import is_reachable, resolve_path
+from deadletters.web.common.routing import resolve_path
 
 T = TypeVar("T")
 
@@ -77,18 +75,6 @@ def wants_fragment(request: HttpRequest) -> bool:
     """
     htmx = HtmxDetails(request)
     return bool(htmx and not htmx.history_restore_request)
-
-
-def get_login_url() -> str:
-    """Return the URL of the login page, which is normally the LOGIN_URL setting.
-
-    A project may have kept Django's default LOGIN_URL without serving that path. The admin's login page is then used
-    instead.
-    """
-    if settings.LOGIN_URL == global_settings.LOGIN_URL and not is_reachable(global_settings.LOGIN_URL):
-        with suppress(NoReverseMatch):
-            return reverse("admin:login")
-    return resolve_url(settings.LOGIN_URL)
 
 
 def get_viewer_timezone(request: HttpRequest) -> tzinfo:

@@ -3,8 +3,9 @@
 from contextlib import suppress
 from urllib.parse import unquote
 
-from django.conf import settings
-from django.urls import Resolver404, ResolverMatch, get_script_prefix, resolve
+from django.conf import global_settings, settings
+from django.shortcuts import resolve_url
+from django.urls import NoReverseMatch, Resolver404, ResolverMatch, get_script_prefix, resolve, reverse
 from django.utils import translation
 from django.utils.module_loading import import_string
 
@@ -42,3 +43,15 @@ def is_reachable(path: str) -> bool:
 def _get_path_info(path: str) -> str:
     """Decode a path and remove its script prefix, which gives the form that `resolve()` expects."""
     return "/" + unquote(path).removeprefix(get_script_prefix()).removeprefix("/")
+
+
+def get_login_url() -> str:
+    """Return the URL of the login page, which is normally the LOGIN_URL setting.
+
+    A project may have kept Django's default LOGIN_URL without serving that path. The admin's login page is then used
+    instead.
+    """
+    if settings.LOGIN_URL == global_settings.LOGIN_URL and not is_reachable(global_settings.LOGIN_URL):
+        with suppress(NoReverseMatch):
+            return reverse("admin:login")
+    return resolve_url(settings.LOGIN_URL)

@@ -111,3 +111,11 @@ def test_pages_jobs_and_erasure_work_without_contrib(host, tmp_path):
 
     assert statuses == dict.fromkeys(statuses, 200)
     assert host.query("SELECT count(*) FROM wh_dead_letters") == [(0,)]
+
+
+def test_start_of_django_imports_neither_contrib_nor_the_services(host):
+    modules = host.evaluate("import sys; result = list(sys.modules)")
+
+    unwanted = ("contrib", "erasure", "periodic_work", "recovery.scheduler", "reports", "triage.letters.services")
+    assert "deadletters.admin" in modules
+    assert [name for name in modules if name.removeprefix("deadletters.").startswith(unwanted)] == []

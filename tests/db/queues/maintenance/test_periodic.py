@@ -26,7 +26,7 @@ def calls():
 def add_work(monkeypatch, calls):
     """Replace the periodic work. The function that is returned adds work that has been due for `minutes`."""
     works = []
-    monkeypatch.setattr(periodic, "_job_lists", {"queues": lambda: works})
+    monkeypatch.setattr(periodic, "get_periodic_jobs", lambda: works)
 
     def add(name, minutes=1, function=lambda: None, **options):
         works.append(PeriodicJob(name=name, function=lambda: calls.append(name) or function(), **options))
