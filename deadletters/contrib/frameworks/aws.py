@@ -13,8 +13,9 @@ from typing import Any
 
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.tracebacks import HEADER
-from deadletters.contrib.frameworks.json_objects import load_object, split_object
-from deadletters.contrib.frameworks.reports import Report, get_count, get_text, parse_time
+from deadletters.contents.payloads.json_objects import get_text, load_object
+from deadletters.contents.payloads.lambda_records import split_record
+from deadletters.contrib.frameworks.reports import Report, get_count, parse_time
 
 
 def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:  # noqa: ARG001 - as in every reader
@@ -52,26 +53,7 @@ def find_record(body: bytes) -> dict[str, str]:
     The field `requestPayload` is the original event. It is missing if the function failed on a batch from a stream,
     because Lambda then records only the position of the batch.
     """
-    return _split_record(body.decode(errors="replace")) if b"requestContext" in body else {}
-
-
-def get_event(text: str) -> str:
-    """Return the JSON text of the event inside a Lambda on-failure record. Return any other text unchanged."""
-    # Unlike `find_record`, always parse the text, to also recognise a record whose keys contain JSON escapes.
-    return _split_record(text).get("requestPayload", text)
-
-
-def _split_record(text: str) -> dict[str, str]:
-    """Return the JSON text of each field of an on-failure record, or {} for any other text."""
-    fields = load_object(text)
-    if fields.get("Type") == "Notification":  # SNS has wrapped the record in a notification.
-        text = get_text(fields, "Message")
-    elif fields.get("source") == "lambda" and "detail" in fields:  # EventBridge has wrapped it in an event.
-        text = split_object(text).get("detail", "")
-    context = load_object(text).get("requestContext")
-    is_lambda = ":lambda:" in get_text(context, "functionArn")
-    # `condition` says why Lambda sent the record. On-success records have the same format, with "Success".
-    return split_object(text) if is_lambda and get_text(context, "condition") not in ("", "Success") else {}
+    return split_record(body.decode(errors="replace")) if b"requestContext" in body else {}
 
 
 def read_attributes(attributes: Mapping[str, Any]) -> Failure | None:

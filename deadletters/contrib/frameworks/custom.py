@@ -26,7 +26,8 @@ from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.common.introspect import class_name
 from deadletters.common.redelivery import Redelivery, remove_failure_headers
 from deadletters.connectors.base import ConnectorError, ImportedMessage, Likeness, OriginalMessage, RawRecord
-from deadletters.contrib.frameworks.reports import get_number, get_text, parse_number, read_traceback
+from deadletters.contents.payloads.json_objects import get_text
+from deadletters.contrib.frameworks.reports import get_number, parse_number, read_traceback
 from queues.core.outcomes import Terminal
 from queues.masking.documents import mask_json
 

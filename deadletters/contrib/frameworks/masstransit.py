@@ -10,15 +10,8 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from deadletters.common.failures.failure import Failure
-from deadletters.contrib.frameworks.json_objects import load_object
-from deadletters.contrib.frameworks.reports import (
-    Report,
-    build_dotnet_failure,
-    get_count,
-    get_message_type,
-    get_text,
-    parse_time,
-)
+from deadletters.contents.payloads.json_objects import get_text, load_object
+from deadletters.contrib.frameworks.reports import Report, build_dotnet_failure, get_count, get_message_type, parse_time
 
 _TYPE_PREFIX = "urn:message:"
 

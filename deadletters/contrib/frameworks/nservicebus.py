@@ -9,7 +9,8 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
-from deadletters.contrib.frameworks.reports import Report, build_dotnet_failure, get_message_type, get_text
+from deadletters.contents.payloads.json_objects import get_text
+from deadletters.contrib.frameworks.reports import Report, build_dotnet_failure, get_message_type
 
 ID_HEADER = "NServiceBus.MessageId"
 

@@ -13,6 +13,7 @@ from typing import Any
 
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.tracebacks import HEADER
+from deadletters.contents.payloads.json_objects import get_text
 
 _TYPE_HEADERS = (
     *("MT-Fault-MessageType", "NServiceBus.EnclosedMessageTypes", "__TypeId__"),  # MassTransit, NServiceBus, Spring
@@ -62,17 +63,6 @@ def get_message_type(headers: Mapping[str, Any]) -> str:
     type_names = next(filter(None, names), "")
     first_type = type_names.partition(";")[0]
     return first_type.partition(", ")[0]
-
-
-def get_text(fields: object, name: str) -> str:
-    """Return `fields[name]` as text, decoding bytes.
-
-    Return "" if the value is missing or has another type, or if `fields` is not a mapping.
-    """
-    value = fields.get(name) if isinstance(fields, Mapping) else None
-    if isinstance(value, bytes):
-        return value.decode(errors="replace")
-    return value if isinstance(value, str) else ""
 
 
 def get_count(fields: object, name: str) -> int | None:

@@ -7,7 +7,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from deadletters.common.failures.failure import Failure
-from deadletters.contrib.frameworks.reports import Report, get_message_type, get_text
+from deadletters.contents.payloads.json_objects import get_text
+from deadletters.contrib.frameworks.reports import Report, get_message_type
 
 
 def has_failure(headers: Mapping[str, Any]) -> bool:

@@ -19,9 +19,10 @@ from typing import Any
 
 from deadletters.common.failures.failure import Failure
 from deadletters.common.redelivery import remove_failure_headers
+from deadletters.contents.payloads.json_objects import get_text
 from deadletters.contrib.frameworks import read_report
 from deadletters.contrib.frameworks.custom import Reading
-from deadletters.contrib.frameworks.reports import get_number, get_text, parse_number
+from deadletters.contrib.frameworks.reports import get_number, parse_number
 
 Pairs = Sequence[tuple[str, bytes | None]]
 

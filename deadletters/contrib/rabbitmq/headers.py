@@ -16,8 +16,9 @@ from typing import Any
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.contents.errors.fingerprints import CUSTOM_KEY
+from deadletters.contents.payloads.json_objects import get_text
 from deadletters.contrib.frameworks import Report, read_report, spring
-from deadletters.contrib.frameworks.reports import get_text, parse_time
+from deadletters.contrib.frameworks.reports import parse_time
 
 _REASONS = {
     "rejected": "A consumer rejected the message",

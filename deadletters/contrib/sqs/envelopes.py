@@ -16,9 +16,9 @@ from typing import Any
 
 from deadletters.common.redelivery import Redelivery, remove_failure_headers
 from deadletters.common.tokens import TOKEN_HEADER
+from deadletters.contents.payloads.dramatiq_messages import is_encoded_message
+from deadletters.contents.payloads.json_objects import get_text, load_object
 from deadletters.contrib.frameworks import Report, aws, dramatiq, get_message_type, nservicebus, read_report
-from deadletters.contrib.frameworks.json_objects import load_object
-from deadletters.contrib.frameworks.reports import get_text
 from queues.core.outcomes import Terminal
 
 WRAPPER = "wrapper"
@@ -152,7 +152,7 @@ def pack(message: Redelivery) -> tuple[bytes, dict[str, Any]]:
     # An edit must not turn a payload into a Base64 Dramatiq message, which could run any actor. The edit was checked
     # before it was saved, but PostgreSQL may then have reordered its JSON keys. That changes how the text decodes as
     # Base64, so check again.
-    if message.is_edited and dramatiq.is_encoded_message(body):
+    if message.is_edited and is_encoded_message(body):
         raise Terminal("The edited payload would be read as a Dramatiq message.")
     return body, kept
 

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
+from deadletters.contents.payloads.json_objects import split_object
 from deadletters.contrib.frameworks import dramatiq, get_message_type, read_report
-from deadletters.contrib.frameworks.json_objects import split_object
 from tests.support.error_texts import get_fingerprint
 from tests.support.framework_samples import DRAMATIQ, TRACEBACK, build_lambda_record
 

@@ -26,11 +26,10 @@ from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.common import typed_json
 from deadletters.common.json_text import dump_json
 from deadletters.connectors.registry import get_connectors
-from deadletters.contents.payloads import celery_tasks, editable_json
+from deadletters.contents.payloads import celery_tasks, dramatiq_messages, editable_json, lambda_records
 from deadletters.contents.payloads.editable_json import DiffLine, Secret
 from deadletters.contents.payloads.letters import mask_letter
 from deadletters.contents.subjects import scan
-from deadletters.contrib.frameworks import aws, dramatiq
 from deadletters.models import DeadLetter, DeadLetterPayload
 from deadletters.models.run_reasons import ItemReason
 from deadletters.triage.letters.actions import ACTIONS
@@ -237,14 +236,14 @@ def check_task_edit(letter: DeadLetter, before: str, after: str) -> None:
     is_for_celery = letter.is_celery_task or (connector is not None and connector.message_format == CELERY_FORMAT)
     content_type = properties.get("content_type")
     # An AWS Lambda failure record wraps the original event, and a recovery sends only that event. Check it too.
-    edits = [(before, after), (aws.get_event(before), aws.get_event(after))]
+    edits = [(before, after), (lambda_records.get_event(before), lambda_records.get_event(after))]
     for old, new in dict.fromkeys(edits):
         if not celery_tasks.is_allowed_edit(
             old, new, headers=headers, content_type=content_type, is_for_celery=is_for_celery
         ):
             problem = _("is a Celery task, of which only JSON arguments can be edited")
             raise field_error("payload", problem, code=ItemReason.NOT_TASK_ARGUMENTS)
-        if not dramatiq.is_allowed_edit(old, new):
+        if not dramatiq_messages.is_allowed_edit(old, new):
             problem = _("is a Dramatiq message, of which only args and kwargs can be edited")
             raise field_error("payload", problem, code=ItemReason.NOT_TASK_ARGUMENTS)
 

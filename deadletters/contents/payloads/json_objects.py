@@ -21,6 +21,17 @@ def load_object(text: str | bytes) -> dict[str, Any]:
     return value if isinstance(value, dict) else {}
 
 
+def get_text(fields: object, name: str) -> str:
+    """Return `fields[name]` as text, decoding bytes.
+
+    Return "" if the value is missing or has another type, or if `fields` is not a mapping.
+    """
+    value = fields.get(name) if isinstance(fields, Mapping) else None
+    if isinstance(value, bytes):
+        return value.decode(errors="replace")
+    return value if isinstance(value, str) else ""
+
+
 def split_object(text: str) -> dict[str, str]:
     """Return a JSON object as `{key: original JSON text of the value}`, or {} if the text is not a valid object."""
     if not load_object(text):
