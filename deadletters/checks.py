@@ -48,7 +48,7 @@ def check_settings(**_: Any) -> list[CheckMessage]:
     for name, connector in get_connectors().items():
         if isinstance(connector, BrokerConnector):
             try:
-                connector.custom_format.load_reader()
+                connector.check_options()
             except ConnectorError as error:
                 raise ImproperlyConfigured(f'DEADLETTERS["CONNECTORS"][{name!r}]: {error}') from error
     check_decoders()

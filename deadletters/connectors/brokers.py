@@ -6,7 +6,6 @@ from typing import Any
 
 from deadletters.base.digests import get_digest
 from deadletters.connectors.base import Connector, Route
-from deadletters.contrib.frameworks.custom import CustomFormat
 
 Destinations = Mapping[str, str | Sequence[Mapping[str, Any]]]
 
@@ -23,7 +22,6 @@ class BrokerConnector(Connector):
             patterns for `type`, `routing_key` and `headers` all match the message gives the queue. An example of a rule
             is `{"type": "billing.*", "queue": "billing"}`.
         known_queues: Further queues that an operator can choose as a destination.
-        custom_format: Reads a custom dead-letter format, as the options `header_names` and `envelope_reader` describe.
     """
 
     supports_dry_run = True
@@ -34,7 +32,6 @@ class BrokerConnector(Connector):
         queues: Sequence[str],
         destinations: Destinations | None,
         known_queues: Sequence[str],
-        custom_format: CustomFormat,
     ) -> None:
         super().__init__(name)
         if not (queues and _are_names(queues)):
@@ -45,9 +42,14 @@ class BrokerConnector(Connector):
             raise ValueError("destinations must map names in queues to the queues that their messages came from.")
         self.queues = queues
         self.known_queues = known_queues
-        self.custom_format = custom_format
         self.rules = {queue: _parse_rules(value) for queue, value in (destinations or {}).items()}
         self.rules_digest = get_digest(self.rules)
+
+    def check_options(self) -> None:
+        """Raise `ConnectorError` if an option names code of the project that cannot be loaded.
+
+        A system check calls this. The constructor cannot import that code, which may itself use the connectors.
+        """
 
     def list_queues(self) -> Collection[str]:
         return {*self.known_queues, *(rule["queue"] for rules in self.rules.values() for rule in rules)}

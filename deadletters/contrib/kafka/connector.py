@@ -145,9 +145,12 @@ class KafkaConnector(BrokerConnector):
             for consumer in consumers
             if not consumer.uses_original_topic
         }
-        custom_format = CustomFormat(header_names, envelope_reader, keep=get_application_headers)
-        super().__init__(name, list(self.consumers), None, list(self.replay_groups), custom_format)
+        self.custom_format = CustomFormat(header_names, envelope_reader, keep=get_application_headers)
+        super().__init__(name, list(self.consumers), None, list(self.replay_groups))
         self.rules_digest = get_digest(self.consumers)  # Stored with each route, to detect a change of `topics`.
+
+    def check_options(self) -> None:
+        self.custom_format.load_reader()
 
     def count_pending(self, cursor: Any) -> int:
         return self._open_reader(cursor).count_pending()

@@ -317,7 +317,8 @@ class RabbitMQConnector(BrokerConnector):
         header_names: Mapping[str, Any] | None = None,
         envelope_reader: str | None = None,
     ) -> None:
-        super().__init__(name, queues, destinations, known_queues, CustomFormat(header_names, envelope_reader))
+        self.custom_format = CustomFormat(header_names, envelope_reader)
+        super().__init__(name, queues, destinations, known_queues)
         if not isinstance(url, str) or urlsplit(url).scheme not in ("amqp", "amqps"):
             raise ValueError("url must start with amqp:// or amqps://.")
         if ssl and urlsplit(url).scheme != "amqps":
@@ -328,6 +329,9 @@ class RabbitMQConnector(BrokerConnector):
         self._idle_sessions: defaultdict[int, deque[_Session]] = defaultdict(deque)
         # Values of the `user_id` property that RabbitMQ does not allow this connection to send.
         self._refused_users: set[object] = set()
+
+    def check_options(self) -> None:
+        self.custom_format.load_reader()
 
     def count_pending(self, cursor: Any) -> int | None:  # noqa: ARG002
         with closing(self._connect()) as session, suppress(OSError, AMQPError):  # `fetch` explains the error.

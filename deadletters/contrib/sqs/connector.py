@@ -111,8 +111,8 @@ class SQSConnector(BrokerConnector):
         header_names: Mapping[str, Any] | None = None,
         envelope_reader: str | None = None,
     ) -> None:
-        custom_format = CustomFormat(header_names, envelope_reader, needs_text=True)
-        super().__init__(name, queues, destinations, known_queues, custom_format)
+        self.custom_format = CustomFormat(header_names, envelope_reader, needs_text=True)
+        super().__init__(name, queues, destinations, known_queues)
         if not isinstance(visibility_timeout, int) or not 1 <= visibility_timeout <= 43_200:
             raise ValueError("visibility_timeout must be a number of seconds from 1 to 43,200.")
         self.client_options = dict(client or {})
@@ -121,6 +121,9 @@ class SQSConnector(BrokerConnector):
         self._clients: dict[tuple[int, int], Any] = {}
         self._urls: dict[str, str] = {}
         self._lock = threading.Lock()
+
+    def check_options(self) -> None:
+        self.custom_format.load_reader()
 
     def count_pending(self, cursor: Any) -> int:  # noqa: ARG002
         total = 0
