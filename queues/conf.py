@@ -58,7 +58,7 @@ MIN_CONNECTIONS = 4
 LOG_MODES = ("off", "failures", "all")
 TRANSPORTS: Mapping[str, str] = {
     "inbox": "queues.transports.inbox.InboxTransport",
-    "kafka": "queues.transports.kafka.KafkaTransport",
+    "kafka": "deadletters.contrib.kafka.transport.KafkaTransport",
     "kombu": "queues.transports.kombu.KombuTransport",
 }
 """The built-in transports, by the name that ROUTES uses."""
@@ -338,6 +338,9 @@ def _check_route_options(destination: str, transport: str, options: Mapping[str,
 def _check_kafka_route(destination: str, options: Mapping[str, Any]) -> None:
     if "servers" not in options:
         raise InvalidSetting(f"ROUTES[{destination!r}]", mask(options), 'a route with the option "servers"')
+    if find_spec("deadletters.contrib") is None or find_spec("deadletters.contrib.kafka") is None:
+        expected = "another transport, because deadletters.contrib.kafka is not installed"
+        raise InvalidSetting(f"ROUTES[{destination!r}]", "kafka", expected)
     if find_spec("confluent_kafka") is None:
         expected = "another transport, unless you install confluent-kafka or the `kafka` extra"
         raise InvalidSetting(f"ROUTES[{destination!r}]", "kafka", expected)

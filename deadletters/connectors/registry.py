@@ -67,8 +67,8 @@ def _create_connector(name: str, config: Any) -> Connector:
         backend = import_string(str(config["BACKEND"]))
     except (ImportError, TypeError, ValueError) as error:
         raise ImproperlyConfigured(
-            f"{setting}: BACKEND cannot be imported. Correct it, install what it needs, or remove the connector. "
-            f"{mask_text(str(error))}"
+            f"{setting}: the BACKEND {mask_text(str(config['BACKEND']))} cannot be imported. Correct it, install it "
+            f"and what it needs, or remove the connector. {mask_text(str(error))}"
         ) from error
     try:
         connector = backend(name, **config.get("OPTIONS", {}))

@@ -1,7 +1,7 @@
 """Import failed records from Kafka's dead-letter topics, and send them again. See `docs/how-to/kafka.md`.
 
 Start with `connector`. It uses `reader` to fetch records, `headers` to read their errors, and `consumers` to parse the
-`topics` option.
+`topics` option. `transport` publishes records, for the connector and for the outbox's Kafka routes.
 
 Terms:
     Original topic: The topic from which a consumer read the record that failed.
@@ -11,6 +11,18 @@ Terms:
     Leader epoch: Kafka's counter of the leader changes of a partition.
 """
 
-from deadletters.contrib.kafka.connector import KafkaConnector
+from typing import TYPE_CHECKING, Any
 
 __all__ = ["KafkaConnector"]
+
+if TYPE_CHECKING:
+    from deadletters.contrib.kafka.connector import KafkaConnector
+else:
+
+    def __getattr__(name: str) -> Any:
+        # The connector needs the dashboard's models, but a project with only the `queues` app can use `transport`.
+        if name != "KafkaConnector":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from deadletters.contrib.kafka.connector import KafkaConnector
+
+        return KafkaConnector

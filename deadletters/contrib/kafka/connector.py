@@ -30,6 +30,7 @@ from deadletters.connectors.receipts import find_tokens
 from deadletters.contrib.frameworks import get_message_type
 from deadletters.contrib.frameworks.custom import CustomFormat, Reading
 from deadletters.contrib.frameworks.reports import parse_epoch
+from deadletters.contrib.kafka import transport
 from deadletters.contrib.kafka.consumers import ListedConsumer, is_topic_name, parse_topics
 from deadletters.contrib.kafka.headers import (
     Diagnosis,
@@ -44,7 +45,6 @@ from deadletters.contrib.kafka.headers import (
 )
 from deadletters.contrib.kafka.reader import Reader
 from queues.core.outcomes import Terminal
-from queues.transports import kafka
 
 if TYPE_CHECKING:
     from confluent_kafka import Message
@@ -167,7 +167,7 @@ class KafkaConnector(BrokerConnector):
             raise ConnectorError(" ".join(reader.errors))
 
     def _open_reader(self, cursor: Any) -> Reader:
-        reader = Reader(kafka.build_config(self.servers, self.client), cursor)
+        reader = Reader(transport.build_config(self.servers, self.client), cursor)
         destinations = {consumer.destination for consumers in self.consumers.values() for consumer in consumers}
         reader.find_pending(self.queues, destinations)
         return reader
@@ -369,8 +369,8 @@ class KafkaConnector(BrokerConnector):
         # A tombstone is stored with an empty body. Send it as a tombstone again, unless it has been given a body.
         value = None if properties.get("is_tombstone") and not message.body else message.body
         try:
-            kafka.get_producer(self.servers, self.client).send(topic, key=key, value=value, headers=headers)
-        except kafka.TopicUnavailable as error:
+            transport.get_producer(self.servers, self.client).send(topic, key=key, value=value, headers=headers)
+        except transport.TopicUnavailable as error:
             raise Terminal(str(error)) from error
 
     def _read_letter(self, message: Redelivery) -> Redelivery:
@@ -395,7 +395,7 @@ class KafkaConnector(BrokerConnector):
         return replace(message, body=reading.body, headers=headers, properties=properties)
 
     def close(self) -> None:
-        kafka.close_all()
+        transport.close_all()
 
 
 def _identify_original(

@@ -24,11 +24,11 @@ from typing import Any, NamedTuple, TypedDict
 
 from deadletters.connectors import ConnectorError
 from deadletters.contrib.kafka.headers import Pairs
+from deadletters.contrib.kafka.transport import ConnectionErrors, describe_topic_error
 from queues.conf import conf
-from queues.transports.kafka import ConnectionErrors, describe_topic_error
 
 # isort: split
-# Keep this import last. If confluent-kafka is missing, `queues.transports.kafka` raises a more helpful error first.
+# Keep this import last. If confluent-kafka is missing, `transport` raises a more helpful error first.
 from confluent_kafka import (
     Consumer,
     IsolationLevel,

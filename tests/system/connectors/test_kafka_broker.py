@@ -18,12 +18,11 @@ from django.db.models.functions import Now
 from deadletters.connectors import ConnectorError
 from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.registry import get_connector
-from deadletters.contrib.kafka import reader
+from deadletters.contrib.kafka import reader, transport
 from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus
 from queues import publish
 from queues.core.exceptions import NotReady, Unpublishable
 from queues.models import OutboxMessage
-from queues.transports import kafka as transport
 from queues.workers import circuits
 from tests.support.connectors import import_from_source, recover_and_drain
 from tests.support.draining import drain
