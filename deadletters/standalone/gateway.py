@@ -37,8 +37,8 @@ from django.http import HttpResponse, parse_cookie
 from django.utils.translation import gettext as _
 
 from deadletters.base.requests import SENDER, WAS_QUEUED, WAS_REFUSED, read_client_address
-from deadletters.connectors.remote.batches import can_wait
 from deadletters.contrib.api.responses import RETRY_AFTER_SECONDS, error_response, retry_response
+from deadletters.contrib.api.uploads.batches import can_wait
 from deadletters.standalone.fair_queue import FairQueue, Overloaded
 
 T = TypeVar("T")

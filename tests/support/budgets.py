@@ -25,11 +25,11 @@ _BUDGETS = (
     "deadletters.connectors.celery.reception.WRITE_TIMEOUT_SECONDS",
     "deadletters.connectors.celery.running.LOST_TASKS_SECONDS",
     "deadletters.contrib.rabbitmq.connector.CONSUMER_CHECK_SECONDS",
-    "deadletters.connectors.remote.admission.STALLED_SECONDS",
-    "deadletters.connectors.remote.batches.LOCK_SECONDS",
-    "deadletters.connectors.remote.batches.TIMEOUT_SECONDS",
-    "deadletters.connectors.remote.batches.WSGI_LOCK_SECONDS",
-    "deadletters.connectors.remote.group_commit.WAIT_SECONDS",
+    "deadletters.contrib.api.uploads.admission.STALLED_SECONDS",
+    "deadletters.contrib.api.uploads.batches.LOCK_SECONDS",
+    "deadletters.contrib.api.uploads.batches.TIMEOUT_SECONDS",
+    "deadletters.contrib.api.uploads.batches.WSGI_LOCK_SECONDS",
+    "deadletters.contrib.api.uploads.group_commit.WAIT_SECONDS",
     "deadletters.erasure.services.REQUEST_SECONDS",
     "deadletters.triage.groups.queries.message_types.SEARCH_SECONDS",
     "deadletters.triage.groups.refingerprint.CHECK_SECONDS",
@@ -83,8 +83,8 @@ def lift_budgets(patch: pytest.MonkeyPatch) -> None:
     for name in _BUDGETS:
         patch.setattr(name, AMPLE_SECONDS)
     # Tests send requests without pausing, which the real rate limits would treat as a flood.
-    patch.setattr("deadletters.connectors.remote.upload_pace.FREE_RATE", 1_000_000)
-    patch.setattr("deadletters.connectors.remote.throttle.BURST", 10**9)
+    patch.setattr("deadletters.contrib.api.uploads.upload_pace.FREE_RATE", 1_000_000)
+    patch.setattr("deadletters.contrib.api.throttle.BURST", 10**9)
     # The tests use the stand-alone product's settings, which set these three keys. Remove them so the defaults apply.
     patch.delitem(settings.DEADLETTERS, "SECTION_TIMEOUT_SECONDS")
     patch.delitem(settings.DEADLETTERS, "PAGE_TIMEOUT_SECONDS")

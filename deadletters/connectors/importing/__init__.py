@@ -2,7 +2,7 @@
 
 Start with `importer`, which fetches batches and stores each in a transaction. For each failure, `matching` finds the
 letter that it belongs to, `rows` builds the values to store, and `storage` writes them. `evidence` then corrects the
-letter's warnings and status. Nothing here is specific to one broker: each connector has a package beside this one.
+letter's warnings and status. Nothing here is specific to one broker: each connector has a package of its own.
 
 Terms:
 

@@ -35,10 +35,10 @@ from deadletters.base.filters import (
 from deadletters.base.filters.base import term
 from deadletters.base.filters.fields import MAX_NAME, TextField
 from deadletters.base.permissions import PURGE, RECOVER, REPORT, TRIAGE
-from deadletters.connectors.importing import jsonlines, reporting
+from deadletters.connectors.importing import jsonlines
 from deadletters.contents.subjects import listing as subjects
 from deadletters.contents.subjects.queries import get_subject_key
-from deadletters.contrib.api import bodies, shapes
+from deadletters.contrib.api import bodies, reporting, shapes
 from deadletters.contrib.api.base import Endpoint, Operation
 from deadletters.contrib.api.responses import error_response
 from deadletters.erasure import services as erasure

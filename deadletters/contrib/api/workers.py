@@ -57,10 +57,11 @@ from deadletters.connectors.celery.heartbeats import TooManyWorkers, save_heartb
 from deadletters.connectors.celery.task_counts import COUNT_FIELDS
 from deadletters.connectors.celery.task_queues import describe_check
 from deadletters.connectors.importing.records import ENDED_STATES, read_fields, read_uuid
-from deadletters.connectors.remote import admission, batches, claims, pace, throttle, tokens, upload_pace, versions
-from deadletters.contrib.api import bodies
+from deadletters.connectors.remote import claims, pace, tokens, versions
+from deadletters.contrib.api import bodies, throttle
 from deadletters.contrib.api.base import Endpoint, Operation
 from deadletters.contrib.api.responses import RETRY_AFTER_SECONDS, error_response, retry_response
+from deadletters.contrib.api.uploads import admission, batches, upload_pace
 from queues.conf import conf as queues_conf
 from queues.logs import get_logger
 

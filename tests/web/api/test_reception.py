@@ -12,9 +12,10 @@ from django.urls import reverse
 from deadletters.base.requests import WAS_REFUSED
 from deadletters.client.sending import api, backoff, reporter
 from deadletters.connectors.celery import heartbeats, reachability, reception, running
-from deadletters.connectors.remote import batches, claims
+from deadletters.connectors.remote import claims
 from deadletters.contrib.alerts.models import Alert, AlertKind, AlertRule
 from deadletters.contrib.alerts.services import check_rules
+from deadletters.contrib.api.uploads import batches
 from deadletters.models import DeadLetter, Reception, RecoveryStatus, SourceWorker
 from deadletters.reports.metrics import DatabaseCollector
 from deadletters.triage.letters import services

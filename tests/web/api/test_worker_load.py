@@ -11,7 +11,8 @@ from django.test.utils import CaptureQueriesContext
 from deadletters.base.requests import WAS_QUEUED
 from deadletters.conf import conf
 from deadletters.connectors.celery import running
-from deadletters.connectors.remote import admission, batches, group_commit, throttle, upload_pace
+from deadletters.contrib.api import throttle
+from deadletters.contrib.api.uploads import admission, batches, group_commit, upload_pace
 from deadletters.models import DeadLetter, TaskDelivery
 from queues.db import fetch_value
 from queues.models import OutboxMessage

@@ -7,7 +7,8 @@ from uuid import uuid4
 import pytest
 
 from deadletters.connectors.celery import heartbeats, reception
-from deadletters.connectors.remote import pace, throttle
+from deadletters.connectors.remote import pace
+from deadletters.contrib.api import throttle
 from deadletters.models import DeadLetter, Poller, SourceWorker, TaskCount
 from queues.db import fetch_all, fetch_value
 from queues.models import SourcePause

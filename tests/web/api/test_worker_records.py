@@ -16,7 +16,8 @@ from deadletters.connectors.celery import heartbeats
 from deadletters.connectors.importing.evidence import SUCCESS_WARNING
 from deadletters.connectors.importing.importer import store_batch
 from deadletters.connectors.importing.storage import COPY_WARNING
-from deadletters.connectors.remote import admission, batches, tokens
+from deadletters.connectors.remote import tokens
+from deadletters.contrib.api.uploads import admission, batches
 from deadletters.models import DeadLetter, OperatorAction, RecoveryStatus, SourceWorker
 from deadletters.triage.letters.services.edit import check_task_edit
 from queues.models import OutboxMessage

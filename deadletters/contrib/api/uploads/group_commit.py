@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from deadletters.connectors.importing.records import ParsedRecord
-from deadletters.connectors.remote.admission import SourceBusy
+from deadletters.contrib.api.uploads.admission import SourceBusy
 
 GATHER_SECONDS = 0.2
 """How long the first upload of a group waits for others to join."""

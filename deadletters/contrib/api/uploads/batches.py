@@ -27,10 +27,11 @@ from deadletters.connectors.celery.running import save_running
 from deadletters.connectors.importing.importer import store_records
 from deadletters.connectors.importing.records import ParsedRecord, RunningTask, build_batch, parse_record, parse_running
 from deadletters.connectors.importing.storage import lock_imports, try_lock_source
-from deadletters.connectors.remote import admission, claims
-from deadletters.connectors.remote.admission import SourceBusy
+from deadletters.connectors.remote import claims
 from deadletters.connectors.remote.connector import RemoteConnector
-from deadletters.connectors.remote.group_commit import GroupCommitter
+from deadletters.contrib.api.uploads import admission
+from deadletters.contrib.api.uploads.admission import SourceBusy
+from deadletters.contrib.api.uploads.group_commit import GroupCommitter
 from queues.conf import conf
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.payloads import exceeds_depth, fold_nested, parse_members
