@@ -32,7 +32,6 @@ from django.http import HttpRequest
 from deadletters.base.requests import get_client_address
 from deadletters.base.source_permissions import SourceDenied, explain_refusal, explain_selection_refusal
 from deadletters.common.text import make_storable
-from deadletters.contrib.api.models import TokenName
 from deadletters.models import AuditText, DeadLetter, OperatorAction
 from deadletters.models.activity import NAME_PREFIX
 from queues.db import fetch_value
@@ -252,12 +251,12 @@ def _describe_client() -> dict[str, Any]:
     Outside an `attribute_to()` block, there is no current request and the values are empty.
     """
     request = _current_request.get()
-    token_id = getattr(getattr(request, "auth", None), "token_key", "")  # REST framework sets `auth`.
-    name = None
-    if token_id:
-        name = TokenName.objects.filter(pk=token_id).values_list("name", flat=True).first()
-    address = get_client_address(request) if request else None
-    return {"ip_address": address, "token_id": token_id, "token_name": name or ""}
+    token = getattr(request, "auth", None)  # The API sets `auth`. Only a user's token has the attributes below.
+    return {
+        "ip_address": get_client_address(request) if request else None,
+        "token_id": getattr(token, "token_id", ""),
+        "token_name": getattr(token, "token_name", ""),
+    }
 
 
 def _split_values(action: str, values: Mapping[str, Any] | None) -> tuple[Any, Any]:

@@ -42,7 +42,7 @@ class IdempotencyKey(models.Model):
 
 
 class TokenName(models.Model):
-    """The name of an API token. There is no foreign key, because the app that stores the tokens is optional."""
+    """The name of an API token. There is no foreign key, because a project can swap knox's token model."""
 
     token_id = models.TextField(primary_key=True)
     name = models.CharField(max_length=100)

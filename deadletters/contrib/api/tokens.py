@@ -10,6 +10,7 @@ Each public function takes the acting `user`, who needs the matching permission 
 
 import re
 from collections.abc import Sequence
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
@@ -31,17 +32,29 @@ MAX_DAYS = 730
 MAX_NAME_LENGTH = 100
 
 
+@dataclass(frozen=True)
+class Credentials:
+    """The `request.auth` of a request with a user's token. The audit log copies both attributes to its entries."""
+
+    token_id: str
+
+    @property
+    def token_name(self) -> str:
+        return _get_name(self.token_id)
+
+
 class BearerAuthentication(TokenAuthentication):
     """Authenticates a user by `Authorization: Bearer TOKEN`, even if the host project gives knox another prefix."""
 
     def authenticate_header(self, _request: Request) -> str:
         return "Bearer"
 
-    def authenticate_credentials(self, token: bytes) -> Any:
+    def authenticate_credentials(self, token: bytes) -> tuple[Any, Credentials]:
         # Allow only visible ASCII characters. With others, knox could fail to decode the token or to query for it.
         if not re.fullmatch(rb"[!-~]+", token):
             raise AuthenticationFailed(_("Invalid token."))
-        return super().authenticate_credentials(token)
+        user, stored_token = super().authenticate_credentials(token)
+        return user, Credentials(stored_token.token_key)
 
 
 @transaction.atomic
@@ -90,11 +103,14 @@ def list_tokens(*, user: Any) -> Sequence[dict[str, Any]]:
     return [_describe(token) for token in get_token_model().objects.select_related("user").order_by("created")]
 
 
+def _get_name(token_id: str) -> str:
+    return TokenName.objects.filter(pk=token_id).values_list("name", flat=True).first() or ""
+
+
 def _describe(token: Any) -> dict[str, Any]:
-    name = TokenName.objects.filter(pk=token.token_key).values_list("name", flat=True).first()
     return {
         "id": token.token_key,
-        "name": mask_text(name or ""),
+        "name": mask_text(_get_name(token.token_key)),
         "user": token.user.get_username(),
         "expires_at": format_time(token.expiry),
     }
