@@ -1,6 +1,5 @@
 """System checks for the dashboard."""
 
-import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
@@ -115,7 +114,13 @@ def check_pages(**_: Any) -> list[CheckMessage]:
     except NoReverseMatch:
         hint = 'Add path("dead-letters/", include("deadletters.urls")) to urlpatterns, outside any namespace.'
         return [checks.Warning("The dashboard's URLs are not included.", hint=hint, id="deadletters.W001")]
-    return [*_check_url_order(), *_check_middleware(), *_check_templates(), *_check_login_url(), *_check_admin()]
+    return [
+        *check_url_order("deadletters"),
+        *_check_middleware(),
+        *_check_templates(),
+        *_check_login_url(),
+        *_check_admin(),
+    ]
 
 
 @register(checks.Tags.staticfiles, deploy=True)
@@ -128,22 +133,18 @@ def check_static_files(**_: Any) -> list[CheckMessage]:
     return [checks.Warning(message, hint="Run `manage.py collectstatic`.", id="deadletters.W004")]
 
 
-def _check_url_order() -> list[CheckMessage]:
-    """Warn if an earlier URL pattern of the host project shadows a URL of the dashboard or the API.
+def check_url_order(namespace: str) -> list[CheckMessage]:
+    """Warn if an earlier URL pattern of the host project shadows a URL in `namespace`, such as "deadletters".
 
     Only the URLs that take no arguments are tested.
     """
     shadowed_urls = []
-    for module_name in ("deadletters.urls", "deadletters.contrib.api.urls"):
-        module = sys.modules.get(module_name)
-        if module is None:  # The project does not include these URLs.
-            continue
-        for pattern in module.urlpatterns:
-            with suppress(NoReverseMatch):
-                url = reverse(f"{module.app_name}:{pattern.name}")
-                match = resolve_path(url)
-                if match and (match.app_name, match.url_name) != (module.app_name, pattern.name):
-                    shadowed_urls.append((url, match.route))
+    for name in _iter_url_names(get_resolver(), namespace):
+        with suppress(NoReverseMatch):
+            url = reverse(f"{namespace}:{name}")
+            match = resolve_path(url)
+            if match and (match.app_name, match.url_name) != (namespace, name):
+                shadowed_urls.append((url, match.route))
     if not shadowed_urls:
         return []
     url, route = min(shadowed_urls)  # One example is enough for the warning.
@@ -195,7 +196,7 @@ def _check_login_url() -> list[CheckMessage]:
 def _check_admin() -> list[CheckMessage]:
     """Warn if the project has admin sites, but the dashboard's models are not registered on any of them."""
     # The page for legal holds stands for all the models, because `register_models` adds them together.
-    url_names = set(_iter_admin_url_names(get_resolver()))
+    url_names = set(_iter_url_names(get_resolver(), "admin"))
     if not url_names or "deadletters_legalhold_changelist" in url_names:
         return []
     message = "No admin site in the URLconf has Deadletters' pages, so subject rules and legal holds cannot be edited."
@@ -206,13 +207,13 @@ def _check_admin() -> list[CheckMessage]:
     return [checks.Warning(message, hint=hint, id="deadletters.W008")]
 
 
-def _iter_admin_url_names(resolver: URLResolver, *, is_in_admin: bool = False) -> Iterator[str | None]:
-    """Yield the URL names of every admin site under `resolver`.
+def _iter_url_names(resolver: URLResolver, app_name: str, *, is_in_app: bool = False) -> Iterator[str | None]:
+    """Yield the URL names of every instance of an application namespace under `resolver`.
 
-    A project can have several admin sites, and `reverse("admin:...")` would look at only one of them.
+    A project can have several admin sites, for example, and `reverse("admin:...")` would look at only one of them.
     """
     for pattern in resolver.url_patterns:
         if isinstance(pattern, URLResolver):
-            yield from _iter_admin_url_names(pattern, is_in_admin=is_in_admin or pattern.app_name == "admin")
-        elif is_in_admin:
+            yield from _iter_url_names(pattern, app_name, is_in_app=is_in_app or pattern.app_name == app_name)
+        elif is_in_app:
             yield pattern.name

@@ -9,6 +9,7 @@ from http import HTTPStatus
 from typing import Any
 
 from django import forms
+from django.apps import apps
 from django.contrib import messages
 from django.core.exceptions import ObjectDoesNotExist, ValidationError
 from django.http import Http404, HttpRequest, HttpResponse
@@ -190,6 +191,7 @@ def _render_list(request: HttpRequest, form: AddSourceForm) -> HttpResponse:
         "form": form,
         # A user whose permission is limited to some sources cannot add a source.
         "can_add": get_allowed_sources(request.user, permissions.ADD_SOURCE).is_all,
+        "is_api_installed": apps.is_installed("deadletters.contrib.api"),
     }
     return render(request, "deadletters/sources/list.html", context, status=form.status_code)
 

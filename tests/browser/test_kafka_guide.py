@@ -81,7 +81,7 @@ def host(tmp_path, broker) -> Iterator[HostProject]:
     with create_host_project(tmp_path) as host:
         settings = read_guide_block("settings.py", "kafka.md")
         host.append("mysite/settings.py", settings.replace("kafka:9092", broker.servers))
-        host.append("mysite/settings.py", "INSTALLED_APPS += ['knox']")
+        host.append("mysite/settings.py", "INSTALLED_APPS += ['deadletters.contrib.api', 'knox']")
         host.append("mysite/settings.py", QUICK_REQUESTS)
         host.append("mysite/urls.py", API_URLS)
         host.manage("migrate")

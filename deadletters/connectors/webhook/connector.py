@@ -15,6 +15,8 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from threading import Timer
 from urllib.parse import urlsplit, urlunsplit
 
+from django.apps import apps
+
 from deadletters.connectors import TOKEN_HEADER, Connector, ConnectorError, Redelivery, SourceKind
 from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.core.outcomes import Terminal
@@ -40,6 +42,8 @@ class WebhookConnector(Connector):
 
     def __init__(self, name: str, *, url: str, secret: str, timeout: float = 10) -> None:
         super().__init__(name)
+        if not apps.is_installed("deadletters.contrib.api"):
+            raise ValueError('its service reports to the API, so add "deadletters.contrib.api" to INSTALLED_APPS.')
         self.url = urlsplit(str(url))
         if self.url.scheme not in ("http", "https") or not self.url.hostname or "@" in self.url.netloc:
             raise ValueError("url must be an http or https URL without a user name or password.")

@@ -1,6 +1,12 @@
 """The API's URLs. A host project adds `path("dead-letters/api/v1/", include("deadletters.contrib.api.urls"))`."""
 
+from django.apps import apps
+from django.core.exceptions import ImproperlyConfigured
 from django.urls import path, re_path
+
+# This comes first, because the views cannot be imported without the app.
+if not apps.is_installed("deadletters.contrib.api"):
+    raise ImproperlyConfigured('The API\'s URLs need "deadletters.contrib.api" and "knox" in INSTALLED_APPS.')
 
 from deadletters.contrib.api import pauses, views, workers
 from deadletters.contrib.api.responses import not_found

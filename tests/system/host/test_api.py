@@ -8,7 +8,7 @@ def test_api_ignores_the_settings_of_the_host(host):
     host.append(
         "mysite/settings.py",
         """
-        INSTALLED_APPS += ["knox"]
+        INSTALLED_APPS += ["deadletters.contrib.api", "knox"]
         ALLOWED_HOSTS = ["testserver"]
         REST_FRAMEWORK = {
             "DEFAULT_PERMISSION_CLASSES": ["rest_framework.permissions.IsAdminUser"],
@@ -33,7 +33,7 @@ def test_api_ignores_the_settings_of_the_host(host):
         from django.core.management import call_command
         from django.test import Client
 
-        call_command("migrate", "knox", verbosity=0)
+        call_command("migrate", verbosity=0)
         sign_in()
         call_command("dead_letters", "tokens", "create", "root", stdout=(output := io.StringIO()))
         client = Client(headers={"Authorization": f"Bearer {output.getvalue().strip()}"})
