@@ -114,7 +114,7 @@ java:
 	    echo "On Debian, install them with: sudo apt-get install default-jdk-headless maven" >&2; exit 1; }; \
 	done
 
-.venv-kafka/%/.installed: tests/kafka/%/pom.xml | java
+.venv-kafka/%/.installed: tests/contrib/kafka/java/%/pom.xml | java
 	@echo "Fetching the Java libraries into $(@D) (once) ..."
 	@rm -rf $(@D)
 	@mvn --batch-mode --quiet --strict-checksums --file $< -DincludeScope=runtime -DoutputDirectory="$(CURDIR)/$(@D)" \

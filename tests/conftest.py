@@ -16,6 +16,12 @@ from psycopg import errors
 from deadletters.connectors.celery import reachability, reception
 from queues.core.registry import Registry, registry
 from queues.workers import circuits
+from tests.support.broker_servers import kafka_broker as kafka_broker
+from tests.support.broker_servers import rabbitmq3 as rabbitmq3
+from tests.support.broker_servers import rabbitmq4 as rabbitmq4
+from tests.support.broker_servers import rabbitmq4_url as rabbitmq4_url
+from tests.support.broker_servers import rabbitmq_url as rabbitmq_url
+from tests.support.broker_servers import sqs_url as sqs_url
 from tests.support.budgets import lift_budgets
 from tests.support.factories import reset_clock
 from tests.support.programs import require_program

@@ -12,7 +12,8 @@ from tests.mutation.running import ProjectCopy
 
 DEFAULT_PATHS = [Path("queues/sql"), Path("deadletters/lifecycle/sql")]
 DEFAULT_TESTS = (
-    "tests/db tests/contrib/alerts tests/web/api --ignore=tests/contrib/alerts/test_week.py -m 'not slow or essential'"
+    "tests/db tests/contrib/alerts tests/contrib/api "
+    "--ignore=tests/contrib/alerts/test_week.py -m 'not slow or essential'"
 )
 
 

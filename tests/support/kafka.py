@@ -1,4 +1,4 @@
-"""Run a temporary Kafka broker on 127.0.0.1, and the Java programs in `tests/kafka`.
+"""Run a temporary Kafka broker on 127.0.0.1, and the Java programs in `tests/contrib/kafka/java`.
 
 Both need Java libraries, which `make kafka` downloads. There are two sets of libraries, which the `class_path`
 arguments name: "apache" for Apache Kafka itself, and "spring" for Spring Kafka.
@@ -23,7 +23,7 @@ from tests.support.programs import require_program, skip_or_fail
 from tests.support.workers import ROOT, TIMEOUT, eventually
 
 LIBRARIES = ROOT / ".venv-kafka"
-SOURCES = ROOT / "tests" / "kafka"
+SOURCES = ROOT / "tests" / "contrib" / "kafka" / "java"
 QUICK_START = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-Xms128m", "-Xmx512m")
 """JVM options for a fast start and a small heap."""
 
@@ -78,8 +78,9 @@ def run_java(
 
     Args:
         class_path: The set of libraries to use: "apache" or "spring".
-        main_class: A class from the libraries, or from `tests/kafka/{class_path}/src`. A class from that folder is
-            compiled with only the classes that it refers to, so that Spring's component scan finds no other program.
+        main_class: A class from the libraries, or from `tests/contrib/kafka/java/{class_path}/src`. A class from that
+            folder is compiled with only the classes that it refers to, so that Spring's component scan finds no other
+            program.
         arguments: The program's arguments.
         directory: The working directory, where the compiled classes and the log are also written.
         sources: Further Java files to compile.

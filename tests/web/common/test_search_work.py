@@ -16,12 +16,12 @@ from queues import Subject, Terminal, append_event, attribute, handles, projects
 from queues.core.payloads import PayloadLimits
 from queues.masking import documents
 from queues.perspectives import subscribe
+from tests.contrib.api.conftest import api as api
 from tests.support.connectors import create_worker
 from tests.support.draining import drain
 from tests.support.factories import create_user
 from tests.support.html import get_text
 from tests.support.protocol import RemoteWorker
-from tests.web.api.conftest import api as api
 
 pytestmark = pytest.mark.django_db
 

@@ -10,9 +10,9 @@ from deadletters.models import TaskDelivery
 from queues import Terminal, handles, send
 from queues.models import DeliveryLogEntry
 from tests.contrib.alerts.conftest import timeline as timeline
+from tests.contrib.api.test_lost_tasks import start
 from tests.support.draining import drain
 from tests.support.protocol import RemoteWorker
-from tests.web.api.test_lost_tasks import start
 
 pytestmark = pytest.mark.django_db
 

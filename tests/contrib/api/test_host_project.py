@@ -1,11 +1,11 @@
-"""The REST API in a project that has its own Django REST framework settings."""
+"""The REST API in a host project, which may have its own Django REST framework settings or an incomplete set-up."""
 
 import pytest
 
 
 @pytest.mark.slow
-def test_api_ignores_the_settings_of_the_host(host):
-    host.append(
+def test_api_ignores_the_settings_of_the_host(new_host):
+    new_host.append(
         "mysite/settings.py",
         """
         INSTALLED_APPS += ["deadletters.contrib.api", "knox"]
@@ -25,9 +25,9 @@ def test_api_ignores_the_settings_of_the_host(host):
         SPECTACULAR_SETTINGS = {"TITLE": "Shop"}
         """,
     )
-    host.append("mysite/urls.py", 'urlpatterns.append(path("ops/api/", include("deadletters.contrib.api.urls")))')
+    new_host.append("mysite/urls.py", 'urlpatterns.append(path("ops/api/", include("deadletters.contrib.api.urls")))')
 
-    result = host.evaluate(
+    result = new_host.evaluate(
         """
         import io
         from django.core.management import call_command

@@ -4,6 +4,13 @@ from deadletters.models import DeadLetter, FailureGroup
 from deadletters.triage.groups import refingerprint
 from tests.support.api import APIClient, serve_webhook
 from tests.support.runs import OrderHandler, dead_letter_messages
+from tests.system.host.conftest import new_host as new_host
+from tests.web.conftest import operator as operator
+from tests.web.conftest import page as page
+from tests.web.conftest import signed_in as signed_in
+from tests.web.conftest import stranger as stranger
+from tests.web.conftest import viewer as viewer
+from tests.web.conftest import woken as woken
 
 
 @pytest.fixture

@@ -12,6 +12,9 @@ from confluent_kafka import Consumer, Producer
 from playwright.sync_api import Page, expect
 
 from deadletters.models import RecoveryStatus, RunState
+from tests.browser.conftest import _allow_orm_in_event_loop as _allow_orm_in_event_loop
+from tests.browser.conftest import chromium as chromium
+from tests.browser.conftest import host_page as host_page
 from tests.support.host_project import HostProject, create_host_project, read_guide_block
 from tests.support.kafka import Broker, JavaProcess, read_records, run_broker, run_java
 from tests.support.workers import TIMEOUT, eventually

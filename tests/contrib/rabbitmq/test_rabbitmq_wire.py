@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from deadletters.common import typed_json
 from deadletters.contrib.rabbitmq.wire import MAX_DEPTH, UNREADABLE_HEADER, decode_properties, encode_properties
-from tests.support.rabbitmq import FIELDS, encode_table
+from tests.contrib.rabbitmq.support import FIELDS, encode_table
 
 
 def store(value):

@@ -1,4 +1,7 @@
-"""The SQS connector, against moto's server. `test_contract.py` covers the guarantees that all connectors share."""
+"""The SQS connector, against moto's server.
+
+`tests/system/connectors/test_contract.py` covers the guarantees that all connectors share.
+"""
 
 import json
 from base64 import b64decode

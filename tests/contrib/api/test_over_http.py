@@ -19,8 +19,8 @@ from tests.support.protocol import RemoteWorker
 from tests.support.runs import OrderHandler, dead_letter_messages, drain_inbox
 from tests.support.workers import eventually
 
-GUIDE = (Path(__file__).parents[2] / "docs/how-to/api.md").read_text()
-WORKER_GUIDE = (Path(__file__).parents[2] / "docs/how-to/other-languages.md").read_text()
+GUIDE = (Path(__file__).parents[3] / "docs/how-to/api.md").read_text()
+WORKER_GUIDE = (Path(__file__).parents[3] / "docs/how-to/other-languages.md").read_text()
 # Replaces curl with a function that times out once, after the server has answered a claim with a recovery.
 LOSE_ONE_RESPONSE = """
 curl() {

@@ -1,4 +1,7 @@
-"""The RabbitMQ connector on versions 3 and 4. `test_contract.py` covers the guarantees that all connectors share."""
+"""The RabbitMQ connector on versions 3 and 4.
+
+`tests/system/connectors/test_contract.py` covers the guarantees that all connectors share.
+"""
 
 import json
 import os
@@ -27,10 +30,10 @@ from deadletters.recovery.preview import build_preview
 from deadletters.recovery.services import prepare
 from deadletters.triage.letters.services import choose_destination, edit
 from queues.core.outcomes import FailureReason
+from tests.contrib.rabbitmq.support import FIELDS, Topology, encode_table
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import import_from_source, recover_all, recover_and_drain
 from tests.support.draining import drain
-from tests.support.rabbitmq import FIELDS, Topology, encode_table
 from tests.support.runs import start_run
 from tests.support.workers import eventually
 from tests.system.connectors import test_celery

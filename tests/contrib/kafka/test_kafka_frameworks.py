@@ -1,6 +1,6 @@
 """Dead letters that real Spring, Kafka Connect and Kafka Streams programs write, and their recovery to those programs.
 
-The programs are in `tests/kafka`. Each reads a topic and its replay topic.
+The programs are in `tests/contrib/kafka/java`. Each reads a topic and its replay topic.
 """
 
 import json

@@ -13,9 +13,9 @@ from deadletters.contrib.sqs import envelopes
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.triage.letters.services import edit
 from queues import Terminal
+from tests.contrib.rabbitmq.test_rabbitmq_headers import NSERVICEBUS
 from tests.support.connectors import build_message, import_from_source, recover_and_drain
 from tests.support.framework_samples import DRAMATIQ, EVENT, build_lambda_record
-from tests.unit.connectors.test_rabbitmq_headers import NSERVICEBUS
 
 pytestmark = pytest.mark.slow
 

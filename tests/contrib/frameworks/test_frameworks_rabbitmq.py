@@ -16,11 +16,11 @@ from deadletters.contents.payloads.letters import mask_letter
 from deadletters.models import DeadLetter, DeadLetterSubject, RecoveryStatus, SubjectRule
 from deadletters.triage.letters.queries.detail import get_letter
 from deadletters.triage.letters.services import choose_destination, edit
+from tests.contrib.rabbitmq.support import Topology
 from tests.support.connectors import build_message, import_from_source, recover_and_drain
 from tests.support.error_texts import get_fingerprint
 from tests.support.framework_samples import DRAMATIQ
 from tests.support.kafka import run_java
-from tests.support.rabbitmq import Topology
 from tests.support.workers import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated")]

@@ -1,4 +1,4 @@
-"""Brokers that all system tests share. Each starts on first use, so tests give their queues unique names."""
+"""Brokers that all tests share. Each starts on first use, so tests give their queues unique names."""
 
 import socket
 import subprocess
