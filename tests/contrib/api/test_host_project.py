@@ -2,6 +2,14 @@
 
 import pytest
 
+from tests.support.connectors import WEBHOOK_CONFIG
+
+WITHOUT_EXTRA = """
+import sys
+sys.modules["drf_spectacular"] = None
+INSTALLED_APPS += ["deadletters.contrib.api", "knox"]
+"""
+
 
 @pytest.mark.slow
 def test_api_ignores_the_settings_of_the_host(new_host):
@@ -55,3 +63,34 @@ def test_api_ignores_the_settings_of_the_host(new_host):
     )
 
     assert result == [[], 401, "Deadletters", [{"url": "/ops/api"}], [200, 200, 200]]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("file", "addition", "missing"),
+    [
+        ("settings.py", 'INSTALLED_APPS += ["deadletters.contrib.api"]', '"knox"'),
+        ("settings.py", WITHOUT_EXTRA, "`api` extra"),
+        ("urls.py", 'urlpatterns += [path("api/", include("deadletters.contrib.api.urls"))]', "INSTALLED_APPS"),
+        ("settings.py", f'DEADLETTERS["CONNECTORS"]["billing"] = {WEBHOOK_CONFIG!r}', "INSTALLED_APPS"),
+    ],
+    ids=["knox", "extra", "urls", "webhook"],
+)
+def test_incomplete_set_up_gives_an_error_that_names_the_app(new_host, file, addition, missing):
+    new_host.append(f"mysite/{file}", addition)
+
+    error = new_host.manage("check", check=False).stderr.splitlines()[-1]
+
+    assert "ImproperlyConfigured" in error
+    assert "deadletters.contrib.api" in error
+    assert missing in error
+
+
+@pytest.mark.slow
+def test_sources_page_names_the_app_instead_of_offering_to_add_a_source(new_host):
+    new_host.manage("migrate")
+
+    page = new_host.evaluate('result = sign_in().get("/dead-letters/sources/").content.decode()')
+
+    assert "deadletters.contrib.api" in page
+    assert "/sources/add" not in page
