@@ -16,9 +16,9 @@ GUIDES = Path(__file__).parents[2] / "docs" / "how-to"
         ("client.connect", ["services.md"]),
         ("client.storage.capture.Options", ["celery.md", "services.md"]),
         ("connectors.celery.CeleryConnector", ["celery.md"]),
-        ("connectors.kafka.KafkaConnector", ["kafka.md"]),
-        ("connectors.rabbitmq.RabbitMQConnector", ["rabbitmq.md"]),
-        ("connectors.sqs.SQSConnector", ["sqs.md"]),
+        ("contrib.kafka.KafkaConnector", ["kafka.md"]),
+        ("contrib.rabbitmq.RabbitMQConnector", ["rabbitmq.md"]),
+        ("contrib.sqs.SQSConnector", ["sqs.md"]),
         ("connectors.webhook.WebhookConnector", ["webhook.md"]),
     ],
 )

@@ -417,7 +417,7 @@ def test_guides_header_names_are_read(kafka_team, admin_user):
     ],
 )
 def test_system_check_refuses_an_invalid_option(settings, backend, required, options, text):
-    config = {"BACKEND": f"deadletters.connectors.{backend}", "OPTIONS": required | options}
+    config = {"BACKEND": f"deadletters.contrib.{backend}", "OPTIONS": required | options}
     settings.DEADLETTERS = {**settings.DEADLETTERS, "CONNECTORS": {"source": config}}
 
     with pytest.raises(ImproperlyConfigured, match=text):
