@@ -6,6 +6,7 @@ connect the app to Django, Celery and the `queues` app:
 - `apps`, `conf`, `checks` and `urls` are the app config, the `DEADLETTERS` setting, the system checks and the URLconf.
 - `bootstrap` creates default rows during `migrate`, and `fixtures` makes `loaddata` safe.
 - `tasks` has the Celery tasks, and `periodic_work` lists the periodic jobs.
+- `signals` has the signals through which the optional apps take part.
 - `store` is the interface through which `queues` creates and updates dead letters.
 - `admin_mixins` and `shortcuts` link the pages of a host project to the dashboard.
 

@@ -135,7 +135,8 @@ class Steps:
         yield Step("saved_views", SavedView.objects.all(), copies.erase_saved_views)
         yield Step("lifted_holds", LegalHold.objects.all(), copies.erase_lifted_holds)
         yield Step("delivery_log", DeliveryLogEntry.objects.all(), copies.erase_delivery_log)
-        for _receiver, optional_steps in signals.collect_erasure_steps.send(Steps, steps=self):
+        responses: list[tuple[Any, Any]] = signals.collect_erasure_steps.send(Steps, steps=self)
+        for _receiver, optional_steps in responses:
             yield from optional_steps
         yield Step("audit_texts", AuditText.objects.all(), copies.erase_audit_texts)
         yield Step("connectors", ConnectorState.objects.all(), copies.erase_connector_states)

@@ -1,6 +1,6 @@
 """Bulk and automatic recovery of dead letters.
 
-To follow an automatic recovery from its Celery beat task (`deadletters/tasks.py`, then `periodic_work.py`), read:
+To follow an automatic recovery from its Celery beat task (`tasks.recover_due`, then `RECOVERY_JOB`), read:
 
 1. `scheduler` finds the letters that are due, and adds them to runs.
 2. `dispatcher` advances each run, one transaction at a time.

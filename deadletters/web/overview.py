@@ -144,7 +144,7 @@ def _load_status(request: HttpRequest, now: datetime, source: str | None) -> dic
 
 
 def _collect_optional_context(section: str, request: HttpRequest) -> dict[str, Any]:
-    responses = collect_overview_context.send(None, section=section, request=request)
+    responses: list[tuple[Any, Any]] = collect_overview_context.send(None, section=section, request=request)
     return {key: value for _receiver, context in responses for key, value in context.items()}
 
 

@@ -30,9 +30,10 @@ from deadletters.models import (
 )
 from deadletters.recovery import builds, scheduler
 from deadletters.standalone.celery import app
-from queues.maintenance import runner
+from queues.maintenance import periodic, runner
 from queues.models import DueWork
 from queues.tasks import tick
+from queues.workers import schedule
 from queues.workers.schedule import add_to_beat, create_database_entries
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import NOON, create_letter
@@ -108,6 +109,20 @@ def test_periodic_tasks_follow_renamed_queues_unless_edited(settings):
         create_database_entries()
 
         assert dict(rows.exclude(queue=name).values_list("task", "queue")) == {"queues.tick": "slow"}
+
+
+@pytest.mark.parametrize(("task", "is_first"), [("deadletters.recover_due", True), ("queues.run_due", False)])
+def test_only_the_recovery_task_starts_the_recovery_before_other_jobs(db, monkeypatch, task, is_first):
+    schedule.create_database_entries()
+    periodic.create_rows()
+    DueWork.objects.filter(name="clean up queues").update(due_at=timezone.now() - timedelta(hours=1))
+    started = []
+    monkeypatch.setattr(runner, "start_runs", lambda states: started.extend(state.job.name for state in states))
+
+    app.tasks[task]()
+
+    assert {"recover due letters", "clean up queues"} <= set(started)
+    assert (started[0] == "recover due letters") is is_first
 
 
 @pytest.mark.parametrize("task", ["queues.tick", "deadletters.recover_due"])

@@ -198,6 +198,8 @@ def test_one_admin_site_with_our_pages_is_enough(route):
 @pytest.mark.parametrize("site", ["admin.AdminSite(name='office')", "admin.site"])
 def test_hint_adds_the_alert_rules_to_the_admin_site(host, site):
     host.append("mysite/settings.py", "INSTALLED_APPS[0] = 'django.contrib.admin.apps.SimpleAdminConfig'")
+    host.append("mysite/settings.py", "INSTALLED_APPS += ['deadletters.contrib.alerts']")
+    host.manage("migrate")
     host.append("mysite/urls.py", f"your_site = {site}\n# Remedy\nurlpatterns[-1] = path('office/', your_site.urls)")
     remedy = host.manage("check").stderr.partition("deadletters.W008")[2].split("`")[1]
 

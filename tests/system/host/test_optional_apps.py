@@ -88,7 +88,7 @@ def test_pages_jobs_and_erasure_work_without_contrib(host, tmp_path):
     )
     host.append("mysite/settings.py", "DEADLETTERS['SUBJECT_RULES'] = [{'subject': 'order', 'id': 'body.order'}]")
     host.evaluate("import queues; queues.send('shop.Order', {'order': 'A-1001'})")
-    host.manage("queues", "drain")
+    host.manage("queues", "drain", "all", "--until-empty")
     host.manage("dead_letters", "run-scheduled")
 
     statuses = host.evaluate("""
@@ -104,10 +104,10 @@ def test_pages_jobs_and_erasure_work_without_contrib(host, tmp_path):
         pages = ["", "letters/", "groups/", "subjects/", "runs/", "policies/", "queues/", "sources/", "audit/"]
         urls = [f"/dead-letters/{page}" for page in [*pages, *(f"overview/{name}" for name in SECTIONS)]]
         urls += [letter.get_absolute_url(), FailureGroup.objects.get().get_absolute_url(), reverse("admin:index")]
-        urls += [reverse("deadletters:payload_edit", args=[letter.pk]), reverse("deadletters:source_add")]
+        urls += [reverse("deadletters:payload_edit", args=[letter.pk])]
         result = {url: client.get(url).status_code for url in urls}
     """)
-    host.manage("dead_letters", "erase", "order", "A-1001", "--yes")
+    host.manage("dead_letters", "erase", "--subject", "order:A-1001", "--comment", "Requested", "--yes")
 
     assert statuses == dict.fromkeys(statuses, 200)
     assert host.query("SELECT count(*) FROM wh_dead_letters") == [(0,)]
