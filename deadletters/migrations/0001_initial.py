@@ -106,10 +106,10 @@ class Migration(migrations.Migration):
                 ("last_error", models.TextField(db_default="")),
                 ("last_error_at", models.DateTimeField(null=True)),
                 ("has_backlog", models.BooleanField(db_default=False)),
+                ("lease_expires_at", models.DateTimeField(null=True)),
+                ("lease_id", models.UUIDField(null=True)),
                 ("warnings", models.JSONField(db_default=models.Value({}, models.JSONField()))),
                 ("rules_digest", models.TextField(db_default="")),
-                ("lease_id", models.UUIDField(null=True)),
-                ("lease_expires_at", models.DateTimeField(null=True)),
             ],
             options={
                 "db_table": "deadletters_connector_states",
@@ -193,8 +193,8 @@ class Migration(migrations.Migration):
                     "operator_disposition",
                     models.SmallIntegerField(choices=[(0, "None"), (1, "Recover"), (2, "Hold"), (3, "Give up")]),
                 ),
-                ("is_scheduled", models.BooleanField(db_default=False)),
                 ("n", models.BigIntegerField(db_default=0)),
+                ("is_scheduled", models.BooleanField(db_default=False)),
             ],
             options={
                 "db_table": "deadletters_group_counts",
@@ -235,12 +235,12 @@ class Migration(migrations.Migration):
                     "operator_disposition",
                     models.SmallIntegerField(choices=[(0, "None"), (1, "Recover"), (2, "Hold"), (3, "Give up")]),
                 ),
-                ("is_scheduled", models.BooleanField(db_default=False)),
                 ("n", models.IntegerField()),
                 ("occurrence_count", models.IntegerField(db_default=0)),
                 ("minute", models.DateTimeField(null=True)),
                 ("generation", models.TextField(db_default="")),
                 ("seen_at", models.DateTimeField(null=True)),
+                ("is_scheduled", models.BooleanField(db_default=False)),
             ],
             options={
                 "db_table": "deadletters_group_deltas",
@@ -293,8 +293,8 @@ class Migration(migrations.Migration):
                 ),
                 ("hour", models.DateTimeField()),
                 ("generation", models.TextField()),
-                ("source_table", models.TextField(db_default="")),
                 ("occurrence_count", models.IntegerField(db_default=0)),
+                ("source_table", models.TextField(db_default="")),
             ],
             options={
                 "db_table": "deadletters_hourly_totals",
@@ -331,8 +331,8 @@ class Migration(migrations.Migration):
                 ),
                 ("minute", models.DateTimeField()),
                 ("generation", models.TextField()),
-                ("source_table", models.TextField(db_default="")),
                 ("occurrence_count", models.IntegerField(db_default=0)),
+                ("source_table", models.TextField(db_default="")),
             ],
             options={
                 "db_table": "deadletters_minute_totals",
@@ -574,7 +574,6 @@ class Migration(migrations.Migration):
                 ("original_id", models.UUIDField(null=True)),
                 ("edited_version", models.IntegerField(null=True)),
                 ("recoveries_total", models.IntegerField(db_default=0)),
-                ("due_since", models.DateTimeField(editable=False, null=True)),
                 ("held_by_group", models.UUIDField(null=True)),
                 ("decided_at", models.DateTimeField(null=True)),
                 ("given_up_at", models.DateTimeField(editable=False, null=True)),
@@ -582,14 +581,15 @@ class Migration(migrations.Migration):
                 ("redelivered_at", models.DateTimeField(editable=False, null=True)),
                 ("source_reason", models.TextField(editable=False, null=True)),
                 ("duplicate_of", models.UUIDField(editable=False, null=True)),
-                ("last_event", models.TextField(editable=False, null=True)),
-                ("hold_reason", models.TextField(editable=False, null=True)),
-                ("last_failed_at", models.DateTimeField(editable=False, null=True)),
                 ("dequeued_at", models.DateTimeField(editable=False, null=True)),
-                ("warnings", models.JSONField(editable=False, null=True)),
+                ("hold_reason", models.TextField(editable=False, null=True)),
+                ("last_event", models.TextField(editable=False, null=True)),
+                ("last_failed_at", models.DateTimeField(editable=False, null=True)),
                 ("reopened_at", models.DateTimeField(editable=False, null=True)),
+                ("warnings", models.JSONField(editable=False, null=True)),
                 ("error_class", models.TextField(editable=False, null=True)),
                 ("error_code", models.TextField(editable=False, null=True)),
+                ("due_since", models.DateTimeField(editable=False, null=True)),
             ],
             options={
                 "verbose_name": "dead letter",
@@ -872,7 +872,6 @@ class Migration(migrations.Migration):
                 ("last_seen_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("letters", models.BigIntegerField(db_default=0, editable=False)),
                 ("open_letters", models.BigIntegerField(db_default=0, editable=False)),
-                ("is_finished", models.BooleanField(db_default=False, editable=False)),
                 (
                     "state",
                     models.TextField(
@@ -900,6 +899,8 @@ class Migration(migrations.Migration):
                     ),
                 ),
                 ("held_at", models.DateTimeField(editable=False, null=True)),
+                ("row_version", models.IntegerField(db_default=1)),
+                ("search_text", models.TextField(editable=False, null=True)),
                 (
                     "held_sources",
                     django.contrib.postgres.fields.ArrayField(
@@ -912,6 +913,7 @@ class Migration(migrations.Migration):
                         base_field=models.TextField(), editable=False, null=True, size=None
                     ),
                 ),
+                ("rules_version", models.TextField(db_default="", editable=False)),
                 (
                     "held_with",
                     django.contrib.postgres.fields.ArrayField(
@@ -920,9 +922,7 @@ class Migration(migrations.Migration):
                 ),
                 ("regressed_after", models.DateTimeField(editable=False, null=True)),
                 ("upgraded_at", models.DateTimeField(editable=False, null=True)),
-                ("row_version", models.IntegerField(db_default=1)),
-                ("rules_version", models.TextField(db_default="", editable=False)),
-                ("search_text", models.TextField(editable=False, null=True)),
+                ("is_finished", models.BooleanField(db_default=False, editable=False)),
             ],
             options={
                 "verbose_name": "failure group",
@@ -981,7 +981,6 @@ class Migration(migrations.Migration):
             name="Generation",
             fields=[
                 ("id", models.BigAutoField(primary_key=True, serialize=False)),
-                ("source", models.TextField(db_default="")),
                 ("service", models.CharField(max_length=200)),
                 ("build", models.CharField(max_length=200)),
                 (
@@ -1006,6 +1005,7 @@ class Migration(migrations.Migration):
                 ),
                 ("first_seen_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("last_seen_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
+                ("source", models.TextField(db_default="")),
                 ("deployed_at", models.DateTimeField(null=True)),
                 ("next_scan_at", models.DateTimeField(null=True)),
             ],
@@ -1044,8 +1044,8 @@ class Migration(migrations.Migration):
                 ("version", models.SmallIntegerField()),
                 ("hour", models.DateTimeField()),
                 ("generation", models.TextField()),
-                ("source_table", models.TextField(db_default="")),
                 ("occurrence_count", models.IntegerField(db_default=0)),
+                ("source_table", models.TextField(db_default="")),
             ],
             options={
                 "db_table": "deadletters_group_hours",
@@ -1118,12 +1118,10 @@ class Migration(migrations.Migration):
             name="LetterSearchEntry",
             fields=[
                 ("dead_letter_id", models.UUIDField(primary_key=True, serialize=False)),
+                ("text", models.TextField(null=True)),
                 ("rules_version", models.TextField(db_default="")),
                 ("reset_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("error_line", models.TextField(null=True)),
-                ("has_secrets", models.BooleanField(db_default=True)),
-                ("errors", models.JSONField(null=True)),
-                ("text", models.TextField(null=True)),
                 ("payload", models.TextField(null=True)),
                 ("hidden_reason", models.TextField(db_default="")),
                 (
@@ -1131,8 +1129,10 @@ class Migration(migrations.Migration):
                     django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), null=True, size=None),
                 ),
                 ("is_incomplete", models.BooleanField(db_default=False)),
-                ("has_unnamed_arguments", models.BooleanField(null=True)),
                 ("subjects_version", models.TextField(db_collation="C", db_default="")),
+                ("has_secrets", models.BooleanField(db_default=True)),
+                ("errors", models.JSONField(null=True)),
+                ("has_unnamed_arguments", models.BooleanField(null=True)),
             ],
             options={
                 "verbose_name_plural": "letter search entries",
@@ -1155,8 +1155,8 @@ class Migration(migrations.Migration):
                 ("id", models.BigAutoField(primary_key=True, serialize=False)),
                 ("source_id", models.UUIDField()),
                 ("connector", models.CharField(max_length=50)),
-                ("succeeded_at", models.DateTimeField(null=True)),
                 ("imported_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
+                ("succeeded_at", models.DateTimeField(null=True)),
             ],
             options={
                 "db_table": "deadletters_message_successes",
@@ -1172,14 +1172,14 @@ class Migration(migrations.Migration):
             name="PolicyUpdateJob",
             fields=[
                 ("id", models.BigAutoField(primary_key=True, serialize=False)),
-                ("source", models.TextField(db_default="", default="")),
-                ("message_type", models.TextField(db_default="", default="")),
                 ("cause", models.TextField(null=True)),
                 ("failure_reason", models.IntegerField(null=True)),
                 ("group_id", models.UUIDField(null=True)),
                 ("requested_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("cursor_at", models.DateTimeField(null=True)),
                 ("cursor_id", models.UUIDField(null=True)),
+                ("message_type", models.TextField(db_default="", default="")),
+                ("source", models.TextField(db_default="", default="")),
             ],
             options={
                 "verbose_name": "policy update job",
@@ -1210,12 +1210,6 @@ class Migration(migrations.Migration):
             fields=[
                 ("id", models.BigAutoField(primary_key=True, serialize=False)),
                 ("name", models.CharField(max_length=100)),
-                ("position", models.IntegerField(db_default=0, default=0)),
-                ("is_default", models.BooleanField(db_default=False, default=False)),
-                ("source", models.CharField(blank=True, db_default="", default="", max_length=200)),
-                ("message_type", models.CharField(blank=True, db_default="", default="", max_length=500)),
-                ("error_class", models.CharField(blank=True, db_default="", default="", max_length=200)),
-                ("error_code", models.CharField(blank=True, db_default="", default="", max_length=200)),
                 (
                     "cause",
                     models.CharField(
@@ -1262,6 +1256,14 @@ class Migration(migrations.Migration):
                         null=True,
                     ),
                 ),
+                ("max_recoveries", models.PositiveIntegerField(db_default=10, default=10)),
+                ("first_delay_seconds", models.PositiveIntegerField(db_default=60, default=60)),
+                ("message_type", models.CharField(blank=True, db_default="", default="", max_length=500)),
+                ("source", models.CharField(blank=True, db_default="", default="", max_length=200)),
+                ("error_class", models.CharField(blank=True, db_default="", default="", max_length=200)),
+                ("error_code", models.CharField(blank=True, db_default="", default="", max_length=200)),
+                ("position", models.IntegerField(db_default=0, default=0)),
+                ("is_default", models.BooleanField(db_default=False, default=False)),
                 (
                     "mode",
                     models.TextField(
@@ -1274,8 +1276,6 @@ class Migration(migrations.Migration):
                         default="recover",
                     ),
                 ),
-                ("max_recoveries", models.PositiveIntegerField(db_default=10, default=10)),
-                ("first_delay_seconds", models.PositiveIntegerField(db_default=60, default=60)),
                 (
                     "retries_after_deploy",
                     models.BooleanField(db_default=False, default=False, verbose_name="retry after a deploy"),
@@ -1341,15 +1341,12 @@ class Migration(migrations.Migration):
                 ("plan", models.JSONField()),
                 ("patch", models.TextField(db_default="")),
                 ("patched_by", models.TextField(db_default="")),
-                ("destination", models.TextField(db_default="")),
                 ("group_id", models.UUIDField(null=True)),
                 ("generation", models.TextField(null=True)),
-                ("generation_source", models.TextField(db_default="")),
                 ("actor", models.TextField()),
                 ("actor_id", models.TextField(db_default="")),
                 ("reason", models.TextField(db_default="")),
                 ("created_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
-                ("confirmed_at", models.DateTimeField(null=True)),
                 ("starts_at", models.DateTimeField(null=True)),
                 ("snapshot_at", models.DateTimeField(null=True)),
                 ("snapshot_size", models.IntegerField(null=True)),
@@ -1363,10 +1360,15 @@ class Migration(migrations.Migration):
                         size=None,
                     ),
                 ),
-                (
-                    "sources",
-                    django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), null=True, size=None),
-                ),
+                ("started_at", models.DateTimeField(null=True)),
+                ("finished_at", models.DateTimeField(null=True)),
+                ("rate_tokens", models.FloatField(db_default=0)),
+                ("rate_refilled_at", models.DateTimeField(null=True)),
+                ("stop_reason", models.TextField(db_default="")),
+                ("stop_params", models.JSONField(null=True)),
+                ("dispatched_at", models.DateTimeField(null=True)),
+                ("row_version", models.IntegerField(db_default=1)),
+                ("failing_since", models.DateTimeField(null=True)),
                 (
                     "warnings",
                     django.contrib.postgres.fields.ArrayField(
@@ -1378,23 +1380,21 @@ class Migration(migrations.Migration):
                     ),
                 ),
                 ("warned_count", models.IntegerField(db_default=0)),
-                ("started_at", models.DateTimeField(null=True)),
-                ("finished_at", models.DateTimeField(null=True)),
+                (
+                    "sources",
+                    django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), null=True, size=None),
+                ),
+                ("generation_source", models.TextField(db_default="")),
+                ("confirmed_at", models.DateTimeField(null=True)),
+                ("opened_at", models.DateTimeField(null=True)),
                 ("has_passed_canary", models.BooleanField(db_default=False)),
-                ("has_gate", models.BooleanField(db_default=False, default=False)),
-                ("waiting_since", models.DateTimeField(null=True)),
                 ("next_canary_at", models.DateTimeField(null=True)),
                 ("canary_count", models.IntegerField(db_default=0)),
-                ("opened_at", models.DateTimeField(null=True)),
-                ("interrupted_at", models.DateTimeField(null=True)),
-                ("rate_tokens", models.FloatField(db_default=0)),
-                ("rate_refilled_at", models.DateTimeField(null=True)),
-                ("stop_reason", models.TextField(db_default="")),
-                ("stop_params", models.JSONField(null=True)),
+                ("waiting_since", models.DateTimeField(null=True)),
+                ("destination", models.TextField(db_default="")),
                 ("pause_reason", models.TextField(db_default="")),
-                ("dispatched_at", models.DateTimeField(null=True)),
-                ("failing_since", models.DateTimeField(null=True)),
-                ("row_version", models.IntegerField(db_default=1)),
+                ("has_gate", models.BooleanField(db_default=False, default=False)),
+                ("interrupted_at", models.DateTimeField(null=True)),
             ],
             options={
                 "verbose_name": "recovery run",
@@ -1549,12 +1549,10 @@ class Migration(migrations.Migration):
                     "destinations",
                     django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), default=list, size=None),
                 ),
-                ("routes", models.JSONField(db_default=models.Value({}, models.JSONField()))),
                 (
                     "brokers",
                     django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), default=list, size=None),
                 ),
-                ("visibility_timeout", models.IntegerField(db_default=0)),
                 ("spool_id", models.TextField(db_default="")),
                 ("spooled", models.BigIntegerField(db_default=0)),
                 ("refused", models.BigIntegerField(db_default=0)),
@@ -1563,7 +1561,12 @@ class Migration(migrations.Migration):
                     "warnings",
                     django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), default=list, size=None),
                 ),
+                ("first_seen_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
+                ("connected_since", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
+                ("last_seen_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
+                ("is_stopped", models.BooleanField(db_default=False)),
                 ("counts_sequence", models.BigIntegerField(null=True)),
+                ("routes", models.JSONField(db_default=models.Value({}, models.JSONField()))),
                 (
                     "checks",
                     django.contrib.postgres.fields.ArrayField(
@@ -1574,7 +1577,9 @@ class Migration(migrations.Migration):
                         size=None,
                     ),
                 ),
-                ("logged_errors", models.JSONField(db_default=models.Value([], models.JSONField()))),
+                ("fail_on_logged_exception", models.BooleanField(null=True)),
+                ("description_digest", models.TextField(db_default="")),
+                ("heartbeat_delay", models.DurationField(db_default=datetime.timedelta(0))),
                 (
                     "routes_hash",
                     models.GeneratedField(
@@ -1588,6 +1593,8 @@ class Migration(migrations.Migration):
                         output_field=models.BigIntegerField(),
                     ),
                 ),
+                ("visibility_timeout", models.IntegerField(db_default=0)),
+                ("logged_errors", models.JSONField(db_default=models.Value([], models.JSONField()))),
                 (
                     "patterns_hash",
                     models.GeneratedField(
@@ -1598,13 +1605,6 @@ class Migration(migrations.Migration):
                         output_field=models.BigIntegerField(),
                     ),
                 ),
-                ("fail_on_logged_exception", models.BooleanField(null=True)),
-                ("description_digest", models.TextField(db_default="")),
-                ("heartbeat_delay", models.DurationField(db_default=datetime.timedelta(0))),
-                ("first_seen_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
-                ("connected_since", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
-                ("last_seen_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
-                ("is_stopped", models.BooleanField(db_default=False)),
             ],
             options={
                 "db_table": "deadletters_source_workers",
@@ -1643,9 +1643,9 @@ class Migration(migrations.Migration):
                 ("type", models.TextField()),
                 ("id", models.TextField()),
                 ("masked_id", models.TextField(null=True)),
-                ("rules_version", models.TextField(db_default="")),
                 ("n", models.BigIntegerField(db_default=0)),
                 ("last_seen_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
+                ("rules_version", models.TextField(db_default="")),
             ],
             options={
                 "db_table": "deadletters_subject_counts",
@@ -1718,12 +1718,12 @@ class Migration(migrations.Migration):
                 ("task", models.TextField()),
                 ("succeeded", models.BigIntegerField()),
                 ("failed", models.BigIntegerField()),
-                ("failed_attempts", models.BigIntegerField(db_default=0)),
                 ("logged_error", models.BigIntegerField()),
                 ("succeeded_since_failure", models.BigIntegerField()),
+                ("last_logged_at", models.DateTimeField(null=True)),
                 ("started_at", models.DateTimeField(null=True)),
                 ("failure_reported_at", models.DateTimeField(null=True)),
-                ("last_logged_at", models.DateTimeField(null=True)),
+                ("failed_attempts", models.BigIntegerField(db_default=0)),
                 ("last_success_at", models.DateTimeField(null=True)),
             ],
             options={
@@ -1751,13 +1751,13 @@ class Migration(migrations.Migration):
                 ("record", models.BinaryField(null=True)),
                 ("worker_id", models.UUIDField(null=True)),
                 ("url", models.TextField(db_default="")),
-                ("is_restored", models.BooleanField(db_default=False)),
                 ("missed_checks", models.SmallIntegerField(db_default=0)),
                 ("checked_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("state", models.TextField(db_default="")),
                 ("source_id", models.UUIDField(null=True)),
                 ("started_at", models.DateTimeField(null=True)),
                 ("dead_letter_id", models.UUIDField(null=True)),
+                ("is_restored", models.BooleanField(db_default=False)),
             ],
             options={
                 "db_table": "deadletters_task_deliveries",
@@ -1881,14 +1881,6 @@ class Migration(migrations.Migration):
                 ),
                 ("fingerprint", models.CharField(max_length=16)),
                 ("version", models.SmallIntegerField()),
-                ("site", models.CharField(max_length=16, null=True)),
-                (
-                    "replaces",
-                    django.contrib.postgres.fields.ArrayField(
-                        base_field=models.TextField(), db_default=[], default=list, size=None
-                    ),
-                ),
-                ("is_revised", models.BooleanField(db_default=False, default=False)),
                 (
                     "group",
                     models.ForeignKey(
@@ -1898,6 +1890,14 @@ class Migration(migrations.Migration):
                         to="deadletters.failuregroup",
                     ),
                 ),
+                (
+                    "replaces",
+                    django.contrib.postgres.fields.ArrayField(
+                        base_field=models.TextField(), db_default=[], default=list, size=None
+                    ),
+                ),
+                ("site", models.CharField(max_length=16, null=True)),
+                ("is_revised", models.BooleanField(db_default=False, default=False)),
             ],
             options={
                 "db_table": "deadletters_group_fingerprints",
@@ -1919,8 +1919,6 @@ class Migration(migrations.Migration):
                 ("text", models.TextField()),
                 ("author", models.TextField()),
                 ("written_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
-                ("search_text", models.TextField(null=True)),
-                ("rules_version", models.TextField(db_default="")),
                 (
                     "dead_letter",
                     models.ForeignKey(
@@ -1941,6 +1939,8 @@ class Migration(migrations.Migration):
                         to="deadletters.failuregroup",
                     ),
                 ),
+                ("rules_version", models.TextField(db_default="")),
+                ("search_text", models.TextField(null=True)),
             ],
             options={
                 "db_table": "deadletters_notes",
@@ -1997,8 +1997,6 @@ class Migration(migrations.Migration):
                 ("recovery_item_id", models.UUIDField(null=True)),
                 ("recovery_sent_at", models.DateTimeField(null=True)),
                 ("recovery_actor", models.TextField(null=True)),
-                ("is_recovery_counted", models.BooleanField(db_default=False, editable=False)),
-                ("recovery_policy_id", models.BigIntegerField(editable=False, null=True)),
                 (
                     "outcome",
                     models.TextField(
@@ -2017,9 +2015,7 @@ class Migration(migrations.Migration):
                 ),
                 ("skip_reason", models.TextField(null=True)),
                 ("recovery_ended_at", models.DateTimeField(null=True)),
-                ("replaced_fingerprint", models.CharField(editable=False, max_length=16, null=True)),
                 ("import_key", models.UUIDField(editable=False, null=True)),
-                ("source_reason", models.TextField(editable=False, null=True)),
                 (
                     "dead_letter",
                     models.ForeignKey(
@@ -2030,6 +2026,10 @@ class Migration(migrations.Migration):
                         to="deadletters.deadletter",
                     ),
                 ),
+                ("source_reason", models.TextField(editable=False, null=True)),
+                ("replaced_fingerprint", models.CharField(editable=False, max_length=16, null=True)),
+                ("is_recovery_counted", models.BooleanField(db_default=False, editable=False)),
+                ("recovery_policy_id", models.BigIntegerField(editable=False, null=True)),
             ],
             options={
                 "db_table": "deadletters_occurrences",
@@ -2151,7 +2151,6 @@ class Migration(migrations.Migration):
                 ("dead_letter_id", models.UUIDField()),
                 ("position", models.BigIntegerField()),
                 ("stream_id", models.UUIDField(null=True)),
-                ("call_id", models.UUIDField(editable=False, null=True)),
                 (
                     "state",
                     models.TextField(
@@ -2169,16 +2168,13 @@ class Migration(migrations.Migration):
                     ),
                 ),
                 ("is_canary", models.BooleanField(db_default=False)),
-                ("sends_left", models.IntegerField(null=True)),
                 ("cycle", models.IntegerField()),
                 ("row_version", models.IntegerField()),
                 ("fingerprint", models.CharField(max_length=16, null=True)),
                 ("fingerprint_version", models.SmallIntegerField(null=True)),
-                ("created_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("sent_at", models.DateTimeField(null=True)),
                 ("deadline_at", models.DateTimeField(null=True)),
                 ("delayed_until", models.DateTimeField(null=True)),
-                ("is_retrying", models.BooleanField(db_default=False)),
                 ("ended_at", models.DateTimeField(null=True)),
                 ("reason", models.TextField(db_default="")),
                 ("reason_params", models.JSONField(null=True)),
@@ -2191,6 +2187,10 @@ class Migration(migrations.Migration):
                         to="deadletters.recoveryrun",
                     ),
                 ),
+                ("call_id", models.UUIDField(editable=False, null=True)),
+                ("created_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
+                ("is_retrying", models.BooleanField(db_default=False)),
+                ("sends_left", models.IntegerField(null=True)),
             ],
             options={
                 "verbose_name": "recovery item",
@@ -2281,27 +2281,11 @@ class Migration(migrations.Migration):
                 ("occurrence_number", models.IntegerField()),
                 ("edited_version", models.IntegerField(null=True)),
                 ("item_id", models.UUIDField(null=True)),
-                ("by_name", models.BooleanField(db_default=False)),
-                ("by_position", models.BooleanField(db_default=False)),
                 ("issued_at", models.DateTimeField()),
                 ("sent_at", models.DateTimeField(null=True)),
                 ("failed_at", models.DateTimeField(null=True)),
-                ("dequeued_at", models.DateTimeField(null=True)),
-                ("copy_failed_at", models.DateTimeField(null=True)),
-                ("other_letter_id", models.UUIDField(null=True)),
-                ("due_at", models.DateTimeField(null=True)),
-                ("retry_error", models.TextField(null=True)),
                 ("confirmed_at", models.DateTimeField(null=True)),
                 ("succeeded_at", models.DateTimeField(null=True)),
-                ("logged_warning", models.TextField(null=True)),
-                ("refusal_code", models.TextField(null=True)),
-                ("refusal_text", models.TextField(null=True)),
-                ("refusal_source", models.TextField(null=True)),
-                ("refusal_build", models.TextField(null=True)),
-                ("refusal_parameters", models.TextField(null=True)),
-                ("fits_by_name", models.BooleanField(db_default=False)),
-                ("released_for_build", models.TextField(null=True)),
-                ("refused_at", models.DateTimeField(null=True)),
                 (
                     "dead_letter",
                     models.ForeignKey(
@@ -2312,6 +2296,22 @@ class Migration(migrations.Migration):
                         to="deadletters.deadletter",
                     ),
                 ),
+                ("copy_failed_at", models.DateTimeField(null=True)),
+                ("by_position", models.BooleanField(db_default=False)),
+                ("by_name", models.BooleanField(db_default=False)),
+                ("dequeued_at", models.DateTimeField(null=True)),
+                ("due_at", models.DateTimeField(null=True)),
+                ("fits_by_name", models.BooleanField(db_default=False)),
+                ("logged_warning", models.TextField(null=True)),
+                ("other_letter_id", models.UUIDField(null=True)),
+                ("refusal_build", models.TextField(null=True)),
+                ("refusal_code", models.TextField(null=True)),
+                ("refusal_parameters", models.TextField(null=True)),
+                ("refusal_source", models.TextField(null=True)),
+                ("refusal_text", models.TextField(null=True)),
+                ("refused_at", models.DateTimeField(null=True)),
+                ("released_for_build", models.TextField(null=True)),
+                ("retry_error", models.TextField(null=True)),
             ],
             options={
                 "db_table": "deadletters_recovery_tokens",
@@ -2332,7 +2332,6 @@ class Migration(migrations.Migration):
             fields=[
                 ("id", models.BigAutoField(primary_key=True, serialize=False)),
                 ("pool", models.BigIntegerField()),
-                ("polls_until", models.DateTimeField()),
                 (
                     "worker",
                     models.ForeignKey(
@@ -2343,6 +2342,7 @@ class Migration(migrations.Migration):
                         to="deadletters.sourceworker",
                     ),
                 ),
+                ("polls_until", models.DateTimeField()),
             ],
             options={
                 "db_table": "deadletters_pollers",

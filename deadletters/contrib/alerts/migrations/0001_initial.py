@@ -36,23 +36,7 @@ class Migration(migrations.Migration):
                         verbose_name="condition",
                     ),
                 ),
-                (
-                    "scope",
-                    models.CharField(
-                        choices=[
-                            ("all", "All incidents"),
-                            ("new", "Only new errors and regressions"),
-                            ("needs_person", "Only emergencies"),
-                        ],
-                        db_default="all",
-                        default="all",
-                        help_text="Which incidents to notify about.",
-                        max_length=20,
-                        verbose_name="incidents",
-                    ),
-                ),
                 ("channel", models.CharField(max_length=100)),
-                ("source", models.CharField(blank=True, default="", max_length=200)),
                 (
                     "message_type",
                     models.CharField(
@@ -84,20 +68,26 @@ class Migration(migrations.Migration):
                         ],
                     ),
                 ),
+                ("is_enabled", models.BooleanField(default=True, verbose_name="enabled")),
                 (
-                    "emergency_threshold",
-                    models.PositiveIntegerField(
-                        db_default=2,
-                        default=2,
-                        help_text=(
-                            "An incident is an emergency once this many messages of one type fail with an "
-                            "unexpected error."
-                        ),
-                        validators=[
-                            django.core.validators.MinValueValidator(1),
-                            django.core.validators.MaxValueValidator(100),
+                    "created_at",
+                    models.DateTimeField(db_default=django.db.models.functions.datetime.Now(), editable=False),
+                ),
+                ("source", models.CharField(blank=True, default="", max_length=200)),
+                ("channel_worked_at", models.DateTimeField(editable=False, null=True)),
+                (
+                    "scope",
+                    models.CharField(
+                        choices=[
+                            ("all", "All incidents"),
+                            ("new", "Only new errors and regressions"),
+                            ("needs_person", "Only emergencies"),
                         ],
-                        verbose_name="emergency threshold (messages)",
+                        db_default="all",
+                        default="all",
+                        help_text="Which incidents to notify about.",
+                        max_length=20,
+                        verbose_name="incidents",
                     ),
                 ),
                 (
@@ -113,11 +103,21 @@ class Migration(migrations.Migration):
                         verbose_name="outage limit (minutes)",
                     ),
                 ),
-                ("channel_worked_at", models.DateTimeField(editable=False, null=True)),
-                ("is_enabled", models.BooleanField(default=True, verbose_name="enabled")),
                 (
-                    "created_at",
-                    models.DateTimeField(db_default=django.db.models.functions.datetime.Now(), editable=False),
+                    "emergency_threshold",
+                    models.PositiveIntegerField(
+                        db_default=2,
+                        default=2,
+                        help_text=(
+                            "An incident is an emergency once this many messages of one type fail with an "
+                            "unexpected error."
+                        ),
+                        validators=[
+                            django.core.validators.MinValueValidator(1),
+                            django.core.validators.MaxValueValidator(100),
+                        ],
+                        verbose_name="emergency threshold (messages)",
+                    ),
                 ),
             ],
             options={
@@ -151,6 +151,21 @@ class Migration(migrations.Migration):
             name="Incident",
             fields=[
                 ("id", models.UUIDField(default=uuid.uuid4, primary_key=True, serialize=False)),
+                ("started_at", models.DateTimeField()),
+                ("last_failed_at", models.DateTimeField(null=True)),
+                ("is_new_error", models.BooleanField(default=False)),
+                ("regressed_at", models.DateTimeField(null=True)),
+                ("due_at", models.DateTimeField(null=True)),
+                (
+                    "rule",
+                    models.ForeignKey(
+                        db_index=False,
+                        on_delete=django.db.models.deletion.CASCADE,
+                        related_name="incidents",
+                        to="deadletters_alerts.alertrule",
+                    ),
+                ),
+                ("announced_size", models.BigIntegerField(default=0)),
                 ("source", models.TextField(default="")),
                 ("lane", models.TextField(default="")),
                 (
@@ -167,10 +182,6 @@ class Migration(migrations.Migration):
                 ),
                 ("fingerprint", models.CharField(default="", max_length=16)),
                 ("error_title", models.TextField(default="")),
-                ("started_at", models.DateTimeField()),
-                ("last_failed_at", models.DateTimeField(null=True)),
-                ("is_new_error", models.BooleanField(default=False)),
-                ("regressed_at", models.DateTimeField(null=True)),
                 ("recurrences", models.IntegerField(default=0)),
                 (
                     "severity",
@@ -191,11 +202,6 @@ class Migration(migrations.Migration):
                         default="",
                     ),
                 ),
-                ("notified_at", models.DateTimeField(null=True)),
-                ("announced_size", models.BigIntegerField(default=0)),
-                ("has_successes", models.BooleanField(db_default=False, default=False)),
-                ("outcomes", models.JSONField(default=dict)),
-                ("due_at", models.DateTimeField(null=True)),
                 (
                     "page",
                     models.ForeignKey(
@@ -206,15 +212,9 @@ class Migration(migrations.Migration):
                         to="deadletters_alerts.alert",
                     ),
                 ),
-                (
-                    "rule",
-                    models.ForeignKey(
-                        db_index=False,
-                        on_delete=django.db.models.deletion.CASCADE,
-                        related_name="incidents",
-                        to="deadletters_alerts.alertrule",
-                    ),
-                ),
+                ("notified_at", models.DateTimeField(null=True)),
+                ("has_successes", models.BooleanField(db_default=False, default=False)),
+                ("outcomes", models.JSONField(default=dict)),
             ],
             options={
                 "db_table": "deadletters_incidents",
@@ -227,9 +227,7 @@ class Migration(migrations.Migration):
             fields=[
                 ("id", models.BigAutoField(primary_key=True, serialize=False)),
                 ("dead_letter_id", models.UUIDField(null=True)),
-                ("message_id", models.UUIDField(null=True)),
                 ("failed_at", models.DateTimeField(null=True)),
-                ("first_failed_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 (
                     "incident",
                     models.ForeignKey(
@@ -251,6 +249,8 @@ class Migration(migrations.Migration):
                         to="deadletters_alerts.alertrule",
                     ),
                 ),
+                ("first_failed_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
+                ("message_id", models.UUIDField(null=True)),
             ],
             options={
                 "db_table": "deadletters_incident_messages",
