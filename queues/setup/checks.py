@@ -225,7 +225,7 @@ def check_schema(*, databases: Sequence[str] | None = None, **_: Any) -> list[Ch
     try:
         reject_old_database()
     except CommandError as exc:
-        return [checks.Error(str(exc), hint="See docs/how-to/upgrade.md.", id="queues.E007")]
+        return [checks.Error(str(exc), id="queues.E007")]
     applied = MigrationRecorder(connection).applied_migrations()
     apps_with_migrations = {app_label for app_label, _name in applied}
     if not apps_with_migrations.issuperset(list_app_labels()):

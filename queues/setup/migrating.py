@@ -2,7 +2,7 @@
 
 `before_migrate` receives the migration plan before it runs, and changes the planned migrations in memory, so that they:
 
-- refuse a database that is too old, or that already has tables with our names;
+- refuse a database from before the reset of the migrations, or one that already has tables with our names;
 - install the definitions (see `queues.setup.definitions`) in the same transaction as the last migration, and drop them
   when an app is migrated to zero;
 - wait only briefly for locks, and explain a failure (`GuardedOperations`).
@@ -37,6 +37,10 @@ from queues.workers import schedule
 
 LOCK_TIMEOUT_SECONDS = 5
 DEPENDENTS_ADVICE = "Save the definitions of these objects of yours, and drop them"
+OLD_DATABASE_ADVICE = (
+    "Stop the workers, back up the database, and run deploy/upgrade-from-0.6.0.sql with psql. Then migrate again. "
+    "See docs/how-to/upgrade.md, which also covers the versions before 0.6.0."
+)
 
 before_removal = Signal()
 """Sent when one of our apps is being migrated to zero. The sender is the app's `AppConfig`.
@@ -52,7 +56,7 @@ def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], **_: Any)
     django.contrib.contenttypes does with its own, so the migration files need no edits.
 
     Raises:
-        CommandError: The database is older than version 0.5.0, or has conflicting tables.
+        CommandError: The database is from version 0.6.0 or earlier, or has conflicting tables.
     """
     connection = connections[using]
     reject_old_database(using)
@@ -126,8 +130,7 @@ def _create_tables(connection: BaseDatabaseWrapper, app_labels: Sequence[str], p
                 migration = _import_migration(label, name).Migration(name, label)
                 with connection.schema_editor() as editor:
                     state = migration.apply(state, editor)
-                for key in [*migration.replaces, (label, name)]:
-                    recorder.record_applied(*key)
+                recorder.record_applied(label, name)
     for migration in plan:
         # If only `deadletters` is disabled, Django still plans the migrations of `queues`. They were applied above, so
         # keep them from changing the database again.
@@ -135,22 +138,36 @@ def _create_tables(connection: BaseDatabaseWrapper, app_labels: Sequence[str], p
             migration.operations = [SeparateDatabaseAndState(state_operations=migration.operations)]  # type: ignore[misc]
 
 
-def reject_old_database(using: str = DEFAULT_DB_ALIAS) -> None:
-    """Raise `CommandError` if the database was created by a version before 0.5.0, and has not been upgraded to 0.5.0.
+def is_old_database(using: str = DEFAULT_DB_ALIAS) -> bool:
+    """Return True if the database was migrated by version 0.6.0 or earlier, whose migrations have been deleted.
 
-    The migrations up to 0.5.0 have been squashed. If only some of them are applied, Django silently skips the squashed
-    migration, and applies the later ones to the old tables. A new database, with none of them applied, is accepted.
+    Such a database has also recorded a `0001_initial`, so Django would take its tables for current ones.
     """
-    recorded = set(MigrationRecorder(connections[using]).applied_migrations())
-    started = {app_label for app_label, _name in recorded}
-    for (app_label, _name), replaced in _load_squashed_migrations().items():
-        if app_label in started and not replaced <= recorded:
-            raise CommandError(
-                f"Database '{connections[using].settings_dict['NAME']}' is older than Deadletters 0.5.0, or its "
-                "migration to that version did not finish. Nothing was changed. Upgrade through 0.5.0: install commit "
-                "99767098, follow its upgrade notes and run `migrate` until it succeeds. Then install this version and "
-                "migrate again."
-            )
+    connection = connections[using]
+    # Django also records our migrations in the databases and schemas that a router keeps our tables out of.
+    if connection.vendor != "postgresql" or not router.allow_migrate(using, "queues"):
+        return False
+    applied = _list_applied(using)
+    if ("queues", "0002_functions") in applied:
+        return True
+    if ("queues", "0001_initial") not in applied:
+        return False
+    # An interrupted `migrate` or `migrate --prune` can leave only that record. The tables then tell the versions apart.
+    with connection.cursor() as cursor:
+        cursor.execute(
+            "SELECT to_regclass('wh_inbox') IS NOT NULL AND NOT EXISTS ("
+            "SELECT FROM pg_attribute WHERE attrelid = to_regclass('delivery_log') AND attname = 'message_type')"
+        )
+        return bool(cursor.fetchone()[0])
+
+
+def reject_old_database(using: str = DEFAULT_DB_ALIAS) -> None:
+    """Raise `CommandError` if the database was migrated by version 0.6.0 or earlier."""
+    if is_old_database(using):
+        raise CommandError(
+            f"Database '{connections[using].settings_dict['NAME']}' is from Deadletters 0.6.0 or earlier. "
+            f"Nothing was changed. {OLD_DATABASE_ADVICE}"
+        )
 
 
 def reject_newer_database() -> None:
@@ -391,23 +408,7 @@ def _get_migrated_apps(using: str, applied: Collection[tuple[str, str]]) -> list
 
 
 def _list_applied(using: str) -> set[tuple[str, str]]:
-    """Return the applied migrations. A complete set of replaced migrations is reported as their squashed migration."""
-    applied = set(MigrationRecorder(connections[using]).applied_migrations())
-    for squashed, replaced in _load_squashed_migrations().items():
-        if replaced <= applied:
-            applied = (applied - replaced) | {squashed}
-    return applied
-
-
-def _load_squashed_migrations() -> dict[tuple[str, str], set[tuple[str, str]]]:
-    """Map the squashed migration of each of our apps to the migrations of version 0.5.0 that it replaces."""
-    return {
-        (app_label, name): set(_import_migration(app_label, name).Migration.replaces)
-        for app in apps.get_app_configs()
-        if app.name.partition(".")[0] in CORE_APPS
-        for app_label, name in _list_migrations(app.label)
-        if name.startswith("0001_squashed")
-    }
+    return set(MigrationRecorder(connections[using]).applied_migrations())
 
 
 def _import_migration(app_label: str, name: str) -> Any:

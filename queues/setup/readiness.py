@@ -12,7 +12,7 @@ from psycopg.errors import InsufficientPrivilege
 
 from queues.logs import get_logger
 from queues.setup.checks import check_isolation_level
-from queues.setup.migrating import describe_drift
+from queues.setup.migrating import OLD_DATABASE_ADVICE, describe_drift, is_old_database
 from queues.workers.connections import connect_for_short_queries
 
 log = get_logger(__name__)
@@ -36,6 +36,8 @@ def find_problem() -> Problem | None:
             if not message.is_silenced():
                 return Problem(message.msg, message.hint or "")
         try:
+            if is_old_database():
+                return Problem("The database is from Deadletters 0.6.0 or earlier.", OLD_DATABASE_ADVICE)
             drift = describe_drift()
         except ProgrammingError as error:
             if not isinstance(error.__cause__, InsufficientPrivilege):

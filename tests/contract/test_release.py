@@ -128,7 +128,7 @@ def test_sdist_gives_the_same_wheel_as_the_checkout(wheels, name, tmp_path):
 @pytest.mark.parametrize(
     ("name", "contents"),
     [
-        (FULL_NAME, "CHANGELOG.md SECURITY.md deadletters docs queues static templates"),
+        (FULL_NAME, "CHANGELOG.md SECURITY.md deadletters deploy docs queues static templates"),
         (CLIENT_NAME, "deadletters_client deadletters_client.pth hatch_build.py"),
     ],
 )
