@@ -34,11 +34,6 @@ OPTIONAL_SETTINGS = {
     "incident_quiet_seconds": "deadletters.contrib.alerts",
 }
 """The keys that belong to an optional app, each with the name of that app, which validates their values."""
-REMOVED_SETTINGS = {
-    "episode_quiet_seconds": "its new name is INCIDENT_QUIET_SECONDS",
-    "wait_seconds": "a recovery policy now waits for an outage",
-}
-"""Settings of earlier versions, each with the explanation that its error message gives."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -237,8 +232,6 @@ def conf() -> Conf:
     values = _read_setting()
     known_names = {attribute.name for attribute in fields(Conf)} | OPTIONAL_SETTINGS.keys()
     for name, value in values.items():
-        if name in REMOVED_SETTINGS:
-            raise InvalidSetting(name.upper(), value, f"unset: {REMOVED_SETTINGS[name]}")
         if name not in known_names:
             known_keys = ", ".join(sorted(key.upper() for key in known_names))
             raise InvalidSetting(name.upper(), value, f"a known setting: {known_keys}")

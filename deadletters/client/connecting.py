@@ -12,7 +12,6 @@ from typing import Any
 
 from celery import Celery, signals
 
-from deadletters.client.logged_errors import reject_removed_options
 from deadletters.client.logs import log
 from deadletters.client.sending.reporter import Dashboard
 from deadletters.client.storage.capture import Capture, Options
@@ -58,7 +57,7 @@ def connect(
 
     Raises:
         TypeError: `app` is not a Celery app, or an option is unknown.
-        ValueError: An option has an invalid value, or has been removed.
+        ValueError: An option has an invalid value.
 
     Example:
         app = Celery("shop")
@@ -66,7 +65,6 @@ def connect(
     """
     if not isinstance(app, Celery):
         raise TypeError(f"connect() takes the Celery app, not {type(app).__name__}.")
-    reject_removed_options(options)
     capture_options = Options(**options)
     arguments = {"URL": url, "TOKEN": token, "BUILD": build, "SPOOL_DIR": spool_dir, "CA_FILE": ca_file}
 

@@ -5,11 +5,8 @@ If both installed these modules at the same paths, uninstalling either would bre
 installs its copy in `deadletters_client/`, which `deadletters_client.pth` adds to `sys.path`. That entry comes after
 `site-packages`, so Python uses the full distribution if both are installed.
 
-The full distribution cannot simply depend on `deadletters-client`, for two reasons:
-
-- Installing the full distribution from a clone would make pip look for the client in a package index.
-- An upgrade from version 0.3.0 would lose the client. pip would first install the client, and then remove version
-  0.3.0, which owns the same paths.
+The full distribution cannot simply depend on `deadletters-client`, because installing it from a clone would then make
+pip look for the client in a package index.
 """
 
 from collections.abc import Iterator

@@ -1,11 +1,8 @@
 """Constants about heartbeats, the periodic status reports that workers send to the dashboard. Both sides use them."""
 
-REPLACED_OPTIONS = ("fail_on_logged_error", "fail_on_logged_exception", "ignore_logged_errors")
-"""Old client options, which the option `logged_errors` has replaced. Clients of version 0.3.0 still report them."""
-
 DESCRIPTION_FIELDS = (
-    *("name", "build", "destinations", "routes", "brokers", "visibility_timeout", "spool_id", "checks"),
-    *(*REPLACED_OPTIONS, "logged_errors"),
+    *("name", "build", "destinations", "routes", "brokers"),
+    *("visibility_timeout", "spool_id", "checks", "logged_errors"),
 )
 """The heartbeat fields that rarely change.
 

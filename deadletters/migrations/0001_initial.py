@@ -1577,7 +1577,6 @@ class Migration(migrations.Migration):
                         size=None,
                     ),
                 ),
-                ("fail_on_logged_exception", models.BooleanField(null=True)),
                 ("description_digest", models.TextField(db_default="")),
                 ("heartbeat_delay", models.DurationField(db_default=datetime.timedelta(0))),
                 (

@@ -169,8 +169,6 @@ class SourceWorker(models.Model):
         logged_errors: The worker's option `logged_errors`, which says for which tasks a logged error is a failure. It
             is stored as [pattern, value] pairs, because their order matters and jsonb would reorder the keys of an
             object.
-        fail_on_logged_exception: The option that older clients report instead of `logged_errors`. None for newer
-            clients.
         description_digest: A hash of the masking settings and of the heartbeat fields that rarely change
             (`common.heartbeats.DESCRIPTION_FIELDS`), as they were last stored.
         routes_hash, patterns_hash: Hashes of `routes` and `logged_errors`. Those values can be large, so queries group
@@ -215,7 +213,6 @@ class SourceWorker(models.Model):
         output_field=models.BigIntegerField(),
         db_persist=True,
     )
-    fail_on_logged_exception = models.BooleanField(null=True)
     description_digest = models.TextField(db_default="")
     heartbeat_delay = models.DurationField(db_default=timedelta(0))
     first_seen_at = models.DateTimeField(db_default=Now())

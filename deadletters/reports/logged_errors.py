@@ -37,7 +37,6 @@ MAX_LISTED_TASKS = 20
 #   worker, which is included so that there is a result even if no worker is live.
 # - patterns: The distinct [pattern, value] pairs of the `MAX_VARIANTS` newest options. The newest worker's pairs come
 #   first, in their original order (`n`). Each older worker then adds the pairs that are not listed yet.
-# - has_old_clients: True if a worker reports `fail_on_logged_exception`, the option that preceded `logged_errors`.
 #
 # The subquery `t` finds the tasks that most often logged an error and returned. Its result is three parallel arrays,
 # which are NULL if there are no such tasks.
@@ -49,19 +48,17 @@ WITH sources AS (
 SELECT s.name AS source, o.*, t.*
   FROM sources s, LATERAL (
        WITH workers AS (
-           SELECT max(id) AS id, patterns_hash, fail_on_logged_exception
+           SELECT max(id) AS id, patterns_hash
              FROM deadletters_source_workers
             WHERE source = s.name
               AND ({IS_LIVE_SQL} OR id = (SELECT max(id) FROM deadletters_source_workers WHERE source = s.name))
-            GROUP BY 2, 3
+            GROUP BY 2
        ), patterns AS (
            SELECT pair FROM deadletters_source_workers, jsonb_array_elements(logged_errors) WITH ORDINALITY p(pair, n)
-            WHERE id = ANY (ARRAY(SELECT max(id) FROM workers GROUP BY patterns_hash
-                                   ORDER BY 1 DESC LIMIT %(variants)s))
+            WHERE id = ANY (ARRAY(SELECT id FROM workers ORDER BY id DESC LIMIT %(variants)s))
             GROUP BY pair ORDER BY max(id) DESC, (array_agg(n ORDER BY id DESC))[1] LIMIT %(patterns)s
        )
-       SELECT count(fail_on_logged_exception) > 0 AS has_old_clients,
-              count(DISTINCT patterns_hash) > %(variants)s AS has_more_patterns,
+       SELECT count(DISTINCT patterns_hash) > %(variants)s AS has_more_patterns,
               ARRAY(SELECT ARRAY[pair ->> 0, pair ->> 1] FROM patterns) AS pairs
          FROM workers
        ) o, LATERAL (
@@ -102,7 +99,6 @@ class LoggedErrors:
 
     Attributes:
         option: The workers' `logged_errors` options, merged. Where they differ, the newest worker takes precedence.
-        has_old_clients: Some workers have an old version of the client, which does not accept `logged_errors`.
         has_more_patterns: `option` may be incomplete, because the workers have over `MAX_VARIANTS` different
             `logged_errors` options. Only the newest of them are merged.
         counts: The tasks whose logged errors got no letters, most frequent first. Unlike `undecided_tasks`, this
@@ -111,7 +107,6 @@ class LoggedErrors:
 
     source: str
     option: Mapping[str, str]
-    has_old_clients: bool
     has_more_patterns: bool
     counts: Sequence[LoggingTask]
 
@@ -182,7 +177,6 @@ def list_logged_errors(source: str | None = None) -> list[LoggedErrors]:
             source=row.source,
             # `merge` keeps a pattern's first value, which is that of the newest worker.
             option=logged_errors.merge(*({pattern: value} for pattern, value in row.pairs)),
-            has_old_clients=row.has_old_clients,
             has_more_patterns=row.has_more_patterns,
             counts=list(map(LoggingTask, row.tasks, row.totals, row.times)) if row.tasks else [],
         )

@@ -66,11 +66,6 @@ class Environment(environ.FileAwareEnv):  # type: ignore[misc]
             if similar and variable.removesuffix("_FILE") not in self.known_variables:
                 yield variable, known[similar[0]]
 
-    def reject_renamed(self, *, old_name: str, new_name: str) -> None:
-        """Raise SystemExit if a variable is set under its old name, which would otherwise be ignored."""
-        if os.environ.get(old_name) or os.environ.get(f"{old_name}_FILE"):
-            raise SystemExit(f"{old_name}: rename this variable to {new_name}.")
-
     def text(self, var: str, default: str = "") -> str:
         """Return a string with surrounding whitespace removed."""
         return str(self.str(var, default=default)).strip()

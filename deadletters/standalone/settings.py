@@ -43,8 +43,6 @@ try:
 except StartupError as exc:
     raise SystemExit(str(exc)) from None
 
-env.reject_renamed(old_name="DEADLETTERS_EPISODE_QUIET_SECONDS", new_name="DEADLETTERS_INCIDENT_QUIET_SECONDS")
-
 DEBUG = env.flag("DEADLETTERS_DEBUG", default=False)
 ALLOWED_HOSTS = env.comma_list("DEADLETTERS_ALLOWED_HOSTS", ["127.0.0.1", "localhost", "[::1]"])
 CSRF_TRUSTED_ORIGINS = env.comma_list("DEADLETTERS_TRUSTED_ORIGINS", [])

@@ -943,7 +943,6 @@ class Migration(migrations.Migration):
                             ("overtaken", "Later events have overtaken a dead-lettered event."),
                             ("two_names", "It has also applied events under another name."),
                             ("build_changed", "Its code may have changed during its last rebuild."),
-                            ("unfinished", "Its last rebuild had not finished when Deadletters was upgraded."),
                         ],
                         default="",
                     ),

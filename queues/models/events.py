@@ -108,7 +108,6 @@ class RebuildReason(models.TextChoices):
     OVERTAKEN = "overtaken", _("Later events have overtaken a dead-lettered event.")
     TWO_NAMES = "two_names", _("It has also applied events under another name.")
     BUILD_CHANGED = "build_changed", _("Its code may have changed during its last rebuild.")
-    UNFINISHED = "unfinished", _("Its last rebuild had not finished when Deadletters was upgraded.")
 
 
 class Perspective(models.Model):

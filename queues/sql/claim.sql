@@ -224,8 +224,6 @@ END $$;
 --   LEASE_EXPIRED. Every start of such a message is recorded, so its handler did not run. The message gets no entry.
 --
 -- p_log_mode: the DELIVERY_LOG setting. With 'off', only messages that were recovered from a dead letter are logged.
---     A worker of version 0.5.0 passes no mode, and writes its own entries. The function is STRICT, so it does nothing
---     when the mode is NULL.
 -- Locks nothing.
 CREATE FUNCTION queues_log_expired_{{work}}(p_queue text, p_messages uuid[], p_log_mode text) RETURNS void
 LANGUAGE plpgsql STRICT{{planned}} AS $$
@@ -417,8 +415,7 @@ BEGIN
                       ))) OVER earlier AS can_run
                  FROM (SELECT w.{{id}} AS message_id, w.position, w.scheduled_for >= queues_never() AS is_stopped,
                               -- was_claimed: an earlier claim of this inbox message ended without a result or release.
-                              -- A claim by version 0.5.0 has set no instance_id, but it may have recorded a start.
-                              w.instance_id IS NOT NULL OR w.started_at IS NOT NULL AS was_claimed,
+                              w.instance_id IS NOT NULL AS was_claimed,
                               -- is_ready: the message is in this lane, is due, and is not reserved for another build.
                               {{lane}} = p_lane AND w.scheduled_for <= v_now - p_overdue
                               AND (w.only_generation IS NULL OR w.only_generation = p_generation) AS is_ready

@@ -14,8 +14,8 @@ from pathlib import Path
 from packaging.requirements import Requirement
 
 CLIENT = Path(__file__).parents[2] / "deadletters" / "client"
-OLDEST_RELEASE = "34b8d872"
-"""The Git commit of version 0.3.0, the oldest release that the compatibility tests use."""
+OLDEST_RELEASE = "dda14150"
+"""The Git commit of version 0.6.0, the oldest release that the compatibility tests use."""
 
 
 def build_client_wheel(directory: Path, source: str | Path = CLIENT) -> Path:

@@ -70,7 +70,7 @@ REPLACEMENT_WARNING = LetterWarning(
 )
 
 UNCERTAIN_SPOOL_WARNING = (
-    "Records in %s are not sent, because they may belong to another service, or come from a client older than 0.3.0. "
+    "Records in %s are not sent, because they may belong to another service. "
     "Move the .json and .refused files that belong to this service to %s."
 )
 MAX_UNCERTAIN_SPOOLS = 10

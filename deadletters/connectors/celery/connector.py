@@ -19,7 +19,6 @@ from celery import Celery, current_app
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 from kombu.entity import Queue
 
-from deadletters.client.logged_errors import reject_removed_options
 from deadletters.client.messaging.brokers import connect_for_recovery, get_broker_addresses
 from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.client.sending import recoveries
@@ -64,7 +63,6 @@ class CeleryConnector(WorkerConnector):
 
     def __init__(self, name: str, *, spool_dir: str | Path | None = None, **options: Any) -> None:
         super().__init__(name)
-        reject_removed_options(options)
         root = Path(spool_dir or conf().journal_dir / f"spool-{name}")
         database = connections.settings[DEFAULT_DB_ALIAS]
         parameters = database | database["OPTIONS"]

@@ -81,7 +81,6 @@ _CLEANERS: Mapping[str, Callable[[Any], Any]] = {
     "visibility_timeout": lambda seconds: min(max(seconds, 0), int(MAX_RETRY_DELAY.total_seconds())),
     "warnings": lambda warnings: [_clean(warning) for warning in warnings[:MAX_WARNINGS]],
     **dict.fromkeys(["spooled", "refused", "dropped"], lambda count: min(max(count, 0), _MAX_COUNT)),
-    "fail_on_logged_exception": bool,
     "logged_errors": lambda option: [
         [excerpt(pattern, MAX_TYPE_LENGTH), value]
         for pattern, value in islice(option.items(), MAX_PATTERNS)
@@ -123,11 +122,6 @@ _SEQUENCE_SQL = "UPDATE deadletters_source_workers SET counts_sequence = %s WHER
 
 def clean_status(status: Mapping[str, Any]) -> dict[str, Any]:
     """Truncate, escape and mask the values that a worker has reported, and return them by `SourceWorker` field."""
-    status = dict(status)
-    # Older clients send these two lists instead of `logged_errors`.
-    if status.keys() & {"ignore_logged_errors", "fail_on_logged_error"}:
-        lists = status.pop("ignore_logged_errors", []), status.pop("fail_on_logged_error", [])
-        status.setdefault("logged_errors", logged_errors.convert_lists(*lists))
     return {name: _CLEANERS[name](value) for name, value in status.items()}
 
 

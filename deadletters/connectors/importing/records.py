@@ -18,7 +18,7 @@ from itertools import zip_longest
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from deadletters.client.messaging.messages import CELERY_FORMAT, ORIGINAL_PROPERTY
+from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.common import typed_json
 from deadletters.common.calls import get_parameters
 from deadletters.common.failures.chain import SOFT_TIME_LIMIT
@@ -38,10 +38,6 @@ from queues.core.outcomes import FailureReason
 
 MAX_WARNINGS = 20
 ENDED_STATES = ("SUCCESS", "FAILURE", "RETRY", "REVOKED", "IGNORED")
-INCOMPLETE_TASK_WARNING = LetterWarning(
-    WarningCode.OTHER,
-    "The worker's report of this task is incomplete. Read the error, because the task may have been revoked or lost.",
-)
 
 MESSAGE_FIELDS: Mapping[str, type] = {
     **dict.fromkeys(["type", "body", "body_base64", "id", "destination", "error", "failed_at", "build", "token"], str),
@@ -205,9 +201,6 @@ def read_message(values: Mapping[str, Any], payload: bytes | None) -> dict[str, 
 def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
     values = read_fields(record, _FAILURE_FIELDS)
     warnings = _read_warnings(values)
-    if _is_undeclared_task(values):
-        values["message_format"] = CELERY_FORMAT
-        warnings.append(INCOMPLETE_TASK_WARNING)
     # Clients in some languages send unused fields as null. A null `payload` therefore means the JSON value null if the
     # record has no body, and is ignored otherwise.
     has_body = "body" in values or "body_base64" in values
@@ -245,18 +238,10 @@ def _find_interruption(values: Mapping[str, Any]) -> LetterWarning | None:
     """Return the warning for a task that a crash or a time limit has interrupted, or None for any other failure."""
     if values.get("source_reason") in CRASH_REASONS:
         return WORKER_DIED_WARNING
-    # A time limit can cause another exception. Clients of version 0.3.0 then mention the limit only in the traceback.
+    # A time limit can cause another exception. A record may then mention the limit only in its traceback.
     if values.get("source_reason") in TIME_LIMIT_REASONS or SOFT_TIME_LIMIT in values.get("error", ""):
         return TIME_LIMIT_WARNING
     return None
-
-
-def _is_undeclared_task(values: Mapping[str, Any]) -> bool:
-    """Return True if a failure record describes a Celery task without saying so in `message_format`.
-
-    The task is recognised by `ORIGINAL_PROPERTY`, which Deadletters' Celery client adds to a task's properties.
-    """
-    return "message_format" not in values and isinstance(values.get("properties", {}).get(ORIGINAL_PROPERTY), dict)
 
 
 def _read_warnings(values: Mapping[str, Any]) -> list[LetterWarning]:

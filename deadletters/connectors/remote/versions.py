@@ -1,4 +1,4 @@
-"""Report the workers that are refused because their Deadletters client is older than version 0.3.0.
+"""Report the workers that are refused because their Deadletters client is too old.
 
 The API refuses the heartbeats of such a worker. The worker then sends nothing else, so its failures stay in its spool
 directory. The old client logs only the HTTP status, so this module explains the problem in the dashboard's log and on
@@ -22,13 +22,13 @@ USER_AGENT = "deadletters-client"
 """Identifies the Python client. Only its requests are checked, because other clients may omit optional fields."""
 REPORT_INTERVAL = timedelta(minutes=1)
 ADVICE = (
-    "A worker whose client is older than Deadletters 0.3.0 can neither report nor recover. Its failures wait in its "
-    "spool. Upgrade the client, and keep the spool directory."
+    "A worker whose Deadletters client is too old can neither report nor recover. Its failures wait in its spool. "
+    "Upgrade the client to 0.6.0 or later, and keep the spool directory."
 )
 
 
 class ClientTooOld(Exception):
-    """The Python client is older than version 0.3.0: its request lacks a field that newer versions always send."""
+    """A request of the Python client lacks a field that every supported version sends."""
 
 
 def report_refusal(source: str, worker_name: str) -> None:

@@ -20,7 +20,6 @@ from deadletters.base.fields import MAX_REASON
 from deadletters.base.filters import DISPOSITIONS, LetterFilter
 from deadletters.base.filters.fields import MAX_NAME
 from deadletters.base.filters.selection import MAX_SELECTED, Letters, Matching
-from deadletters.base.removals import REMOVED_FIELDS
 from deadletters.recovery.plan import Duplicates
 from deadletters.recovery.services import CONFIRM_ABOVE
 from deadletters.reports.exports.pauses import QUEUES
@@ -72,9 +71,8 @@ def get_field_name(column: str) -> str:
 class Body(serializers.Serializer):
     def to_internal_value(self, data: Any) -> Any:
         if isinstance(data, Mapping) and (unknown := sorted(data.keys() - self.fields.keys())):
-            # Report only the first unknown key. A field that an earlier version accepted has its own message.
-            message = REMOVED_FIELDS.get(unknown[0], _("Unknown field."))
-            raise serializers.ValidationError({unknown[0][:MAX_NAME]: [message]})
+            # Report only the first unknown key.
+            raise serializers.ValidationError({unknown[0][:MAX_NAME]: [_("Unknown field.")]})
         return super().to_internal_value(data)
 
 

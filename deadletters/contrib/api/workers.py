@@ -77,12 +77,10 @@ DEFAULT_CLAIM_SIZE = 100
 _STATUS_FIELDS: Mapping[str, type] = {
     **dict.fromkeys(["name", "build", "spool_id", "description_id"], str),
     **dict.fromkeys(["destinations", "brokers", "warnings", "checks"], list),
-    **dict.fromkeys(["fail_on_logged_error", "ignore_logged_errors"], list),
     **dict.fromkeys(["spooled", "refused", "dropped", "counts_sequence", "counts_age", "visibility_timeout"], int),
     "routes": dict,
     "logged_errors": dict,
     "task_counts": dict,
-    "fail_on_logged_exception": bool,
     "follows_pace": bool,
     "is_stopped": bool,
     "has_broker": bool,
@@ -282,13 +280,6 @@ class Heartbeat(serializers.Serializer):
     counts_sequence = IntegerField(required=False, help_text="The counts are added only if this number has grown.")
     counts_age = IntegerField(required=False, help_text="The seconds since the oldest outcome in the counts.")
     logged_errors = DictField(child=CharField(), required=False, help_text="The worker's option of that name.")
-    fail_on_logged_exception = BooleanField(required=False, help_text="From clients without `logged_errors`.")
-    fail_on_logged_error = ListField(
-        child=CharField(), required=False, help_text="From clients without `logged_errors`."
-    )
-    ignore_logged_errors = ListField(
-        child=CharField(), required=False, help_text="From clients without `logged_errors`."
-    )
     checks = ListField(child=CharField(), required=False, help_text="The checks that the worker supports.")
     follows_pace = BooleanField(required=False, help_text="The worker reads `heartbeat_seconds`.")
     is_stopped = BooleanField(required=False)
@@ -399,8 +390,9 @@ class Heartbeats(WorkerEndpoint):
         """Report that a worker is running. An omitted field keeps its value from the previous heartbeat."""
         status = _parse(body, ("worker_id",), _STATUS_FIELDS)
         throttle.charge(source, status["worker_id"], "heartbeats")
-        # Every supported version of the Python client sends `follows_pace`. Other clients may omit it.
-        if self.is_python_client and "follows_pace" not in status:
+        # Every supported version of the Python client sends `logged_errors`, or the ID of a description that has it.
+        # Other clients may omit both.
+        if self.is_python_client and status.keys().isdisjoint({"logged_errors", "description_id"}):
             with statement_timeout(conf().page_timeout_seconds):
                 versions.report_refusal(source, status.get("name", ""))
             raise versions.ClientTooOld

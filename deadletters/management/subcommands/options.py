@@ -1,11 +1,10 @@
 """Options that several subcommands share, and the functions that read them."""
 
-from argparse import SUPPRESS, ArgumentParser, ArgumentTypeError, Namespace
-from typing import NoReturn, TypeVar
+from argparse import ArgumentParser, ArgumentTypeError, Namespace
+from typing import TypeVar
 from uuid import UUID
 
 from deadletters.base.filters import LetterFilter, ListFilter
-from deadletters.base.removals import REMOVED_FIELDS
 from deadletters.management.subcommands.base import UsageError, parse_non_empty
 from deadletters.recovery.plan import Duplicates, Plan
 
@@ -127,7 +126,6 @@ def add_plan_options(parser: ArgumentParser) -> None:
     group.add_argument(
         "--deadline-seconds", type=int, help=f"timeout for each letter (default: {default.deadline_seconds:,})"
     )
-    add_removed_option(parser, "--wait-seconds", "wait_seconds")
     group.add_argument(
         "--duplicates",
         choices=Duplicates.values,
@@ -137,7 +135,6 @@ def add_plan_options(parser: ArgumentParser) -> None:
     group.add_argument("--include-held", action="store_true", default=None, help="also recover held letters")
     group.add_argument("--skip-warned", action="store_true", default=None, help="skip letters that have warnings")
     group.add_argument("--skip-noted", action="store_true", default=None, help="skip and hold letters that have notes")
-    add_removed_option(parser, "--accept-logged-errors", "accept_logged_errors")
     group.add_argument(
         "--by-name",
         action="store_true",
@@ -179,16 +176,3 @@ def _parse_failure_count(text: str) -> int | str:
         return text if text == "never" else int(text)
     except ValueError as exc:
         raise ArgumentTypeError("must be a number or 'never'") from exc
-
-
-def add_removed_option(parser: ArgumentParser, flag: str, field: str) -> None:
-    """Add a hidden option for a `flag` that is no longer supported, so that using it gives a helpful error.
-
-    The error message is `REMOVED_FIELDS[field]`.
-    """
-
-    def refuse(_value: str) -> NoReturn:
-        raise ArgumentTypeError(str(REMOVED_FIELDS[field]))
-
-    # argparse passes `const` to `type` if the flag has no value, so `refuse` is called with or without a value.
-    parser.add_argument(flag, nargs="?", const="", type=refuse, help=SUPPRESS)

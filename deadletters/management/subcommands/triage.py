@@ -16,7 +16,7 @@ from django.core.exceptions import ValidationError
 from deadletters.base.filters import DISPOSITIONS
 from deadletters.base.source_permissions import SourceDenied
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError, add_subcommand
-from deadletters.management.subcommands.options import add_comment_option, add_removed_option
+from deadletters.management.subcommands.options import add_comment_option
 from deadletters.models import DeadLetter
 from deadletters.triage.groups.services import change_group
 from deadletters.triage.letters import services
@@ -53,7 +53,6 @@ def register(subparsers: Any) -> None:
     )
     _add_target_options(parser)
     _add_field_options(parser, FIELDS)
-    add_removed_option(parser, "--mute-until-build", "muted_until_build")
 
 
 def handle_action(context: Context, *, action: str) -> int:

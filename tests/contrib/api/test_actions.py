@@ -207,21 +207,3 @@ def test_cleanup_deletes_only_expired_keys(api):
     periodic_work.delete_expired_keys()
 
     assert IdempotencyKey.objects.get().created_at > timezone.now() - timedelta(hours=1)
-
-
-def test_run_that_would_wait_is_refused_in_favour_of_a_policy(api, letter):
-    run_id = api.post("runs/", OPEN_LETTERS).json()["run_id"]
-
-    response = api.post(f"runs/{run_id}/start/", {"plan": {"wait_seconds": 60}})
-
-    assert response.status_code == 422
-    assert "policy" in response.content.decode()
-    assert api.get(f"runs/{run_id}/").json()["starts_at"] is None
-
-
-def test_removed_mutes_name_their_alternatives(api, letter, group):
-    of_letter = api.patch(f"letters/{letter.pk}/", {"muted_until": "2099-01-01T12:00Z"})
-    until_build = api.patch(f"groups/{group.pk}/", {"muted_until_build": "2.0"})
-
-    assert "mute its group" in of_letter.text
-    assert "until a time" in until_build.text

@@ -1,11 +1,10 @@
-"""A Python client older than 0.3.0 is refused, and the records that it has left are read with care."""
+"""A Python client that is too old is refused."""
 
 from uuid import uuid4
 
 import pytest
 from django.utils import timezone
 
-from deadletters.common.failures.warnings import BROKER_HAS_TASK_WARNING
 from deadletters.models import ConnectorState, SourceWorker
 from deadletters.reports.sources import get_sources
 from deadletters.triage.letters.services import recover
@@ -13,12 +12,6 @@ from tests.support.html import get_text, select_one
 from tests.support.protocol import RemoteWorker
 
 pytestmark = pytest.mark.django_db
-
-TASK = {
-    "body": "[[42], {}, {}]",
-    "headers": {"task": "billing.charge", "id": "task-1"},
-    "properties": {"deadletters": {}},
-}
 
 
 @pytest.fixture
@@ -34,15 +27,23 @@ def get_health():
 
 
 def test_old_heartbeat_is_refused_and_the_source_stays_silent(python_client):
-    response = python_client.post("heartbeats", {"worker_id": python_client.id})
+    response = python_client.post("heartbeats", {"worker_id": python_client.id, "follows_pace": True})
 
     assert response.status_code == 426
     assert response.json()["code"] == "client_too_old"
     assert not SourceWorker.objects.exists()
 
 
+def test_heartbeat_with_the_id_of_its_description_is_accepted(python_client):
+    description_id = python_client.beat(logged_errors={})["description_id"]
+
+    response = python_client.post("heartbeats", {"worker_id": python_client.id, "description_id": description_id})
+
+    assert response.json()["description_id"] == description_id
+
+
 def test_refused_worker_is_named_on_the_page_although_another_one_reports(python_client, page):
-    python_client.beat(follows_pace=True)
+    python_client.beat(logged_errors={})
     assert get_health() == "ok"
 
     python_client.post("heartbeats", {"worker_id": str(uuid4()), "name": "celery@old password=hunter2"})
@@ -66,19 +67,3 @@ def test_old_claim_is_refused_and_leaves_the_recovery_to_a_newer_client(python_c
 
     assert python_client.post("claims", claim).status_code == 426
     assert len(python_client.claim(has_broker=True)) == 1
-
-
-@pytest.mark.parametrize(
-    ("fields", "codes"),
-    [
-        ({"message_format": "celery"}, []),
-        ({"message_format": "celery", "warnings": [BROKER_HAS_TASK_WARNING.text]}, ["other"]),
-        ({}, ["other"]),
-    ],
-    ids=["complete", "no warning codes", "no format"],
-)
-def test_incomplete_record_of_a_task_is_left_to_an_operator(python_client, fields, codes):
-    letter = python_client.fail(**TASK, **fields)
-
-    assert letter.is_celery_task
-    assert [warning["code"] for warning in letter.warnings or []] == codes

@@ -427,7 +427,3 @@ def test_prompt_names_the_environment(monkeypatch, settings):
     monkeypatch.setattr(sys, "stdin", SimpleNamespace(isatty=lambda: True, readline=lambda: "n"))
 
     assert "[production] " in run("purge", create_letter().pk, "--comment=x").err
-
-
-def test_mute_until_a_build_names_its_alternative():
-    assert "until a time" in run("triage", "--mute-until-build=2.0").err

@@ -368,14 +368,6 @@ def test_output_is_masked(fail_messages):
     assert not any("hunter2!" in output.out + output.err for output in outputs)
 
 
-def test_option_to_wait_for_an_error_is_refused_in_favour_of_a_policy():
-    result = run("recover", "--everything", "--wait-seconds", "86400", "--yes")
-
-    assert result.code == 1
-    assert "policy" in result.err
-    assert not RecoveryRun.objects.exists()
-
-
 @pytest.mark.parametrize("decision", ["hold", "give-up"])
 def test_wait_does_not_call_a_withdrawn_recovery_failed(fail_messages, monkeypatch, decision):
     (letter,) = fail_messages(1)

@@ -1,13 +1,10 @@
 """Automation does not send a letter that an operator has skipped because of its note."""
 
-from importlib import import_module
-
 import pytest
 from django.core.exceptions import ValidationError
-from django.db.models.functions import Now
 
 from deadletters.base.filters.selection import Letters
-from deadletters.lifecycle.rules import GIVEN_UP, HELD, OPEN, RECOVERED, RECOVERING, Event
+from deadletters.lifecycle.rules import GIVEN_UP, OPEN, RECOVERED, RECOVERING, Event
 from deadletters.lifecycle.transitions import apply_event
 from deadletters.models import (
     DeadLetter,
@@ -16,7 +13,6 @@ from deadletters.models import (
     FailureGroup,
     HoldReason,
     OperatorAction,
-    RecoveryItem,
     RecoveryRun,
 )
 from deadletters.recovery import services
@@ -24,18 +20,15 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.triage.groups.services import change_group
 from deadletters.triage.letters.services import add_note, change_letter, recover
-from queues.db import execute
 from tests.db.recovery.test_pausing import by_deploy, by_policy, by_retry_now, get_decision, wait
 from tests.db.recovery.test_pausing import shop as shop
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.protocol import RemoteWorker
-from tests.support.runs import start_run
 from tests.support.scheduling import refreshed
 from tests.support.waiting import automate_imports
 
 pytestmark = pytest.mark.django_db
 
-migration = import_module("deadletters.migrations.0075_hold_noted_letters")
 SKIP = Plan(skip_noted=True)
 
 
@@ -48,19 +41,6 @@ def review(user, *noted):
 
 def skip(user, *noted):
     services.start(user=user, run_id=review(user, *noted), plan=SKIP)
-
-
-def skip_without_hold(user, letter):
-    """Leave the rows that a run of version 0.5.0 left."""
-    run_id = review(user, letter)
-    items = RecoveryItem.objects.filter(run=run_id, dead_letter_id=letter.pk)
-    items.update(state="skipped", reason="has_note", ended_at=Now())
-    services.stop(user=user, run_id=run_id)
-
-
-def skip_and_upgrade(user, letter):
-    skip_without_hold(user, letter)
-    execute(migration.HOLD_SKIPPED)
 
 
 def deploy_and_wait(shop):
@@ -144,23 +124,21 @@ def test_skip_keeps_what_operators_have_decided(shop, operator):
     assert not OperatorAction.objects.filter(action="hold_noted").exists()
 
 
-@pytest.mark.parametrize("skipper", [skip, skip_and_upgrade])
 @pytest.mark.parametrize("reason", [HoldReason.EXHAUSTED, HoldReason.NEEDS_BUILD, HoldReason.RESTORED])
-def test_skip_replaces_a_hold_that_can_end_without_a_look_at_the_letter(shop, operator, skipper, reason):
+def test_skip_replaces_a_hold_that_can_end_without_a_look_at_the_letter(shop, operator, reason):
     (letter,) = shop.fail(ValueError("bug"))
     apply_event([letter.pk], Event.HOLD, reason)
 
-    skipper(operator, letter)
+    skip(operator, letter)
 
     assert refreshed(letter).hold_reason == HoldReason.INSPECT
 
 
-@pytest.mark.parametrize("skipper", [skip, skip_and_upgrade])
-def test_hold_outlasts_that_of_the_group_until_the_letter_is_released(shop, operator, skipper):
+def test_hold_outlasts_that_of_the_group_until_the_letter_is_released(shop, operator):
     (letter,) = shop.fail(ConnectionRefusedError())
     group = {"group_id": FailureGroup.objects.get().pk, "user": operator}
     change_group(**group, changes={"operator_disposition": Disposition.HOLD_INDEFINITELY})
-    skipper(operator, letter)
+    skip(operator, letter)
 
     change_group(**group, changes={"operator_disposition": Disposition.NONE})
     deploy_and_wait(shop)
@@ -180,46 +158,3 @@ def test_refused_start_holds_nothing(shop, operator):
         services.start(user=operator, run_id=run_id, plan=SKIP)
 
     assert refreshed(letter).recovery_status == OPEN
-
-
-def test_upgrade_holds_only_the_letter_that_a_run_had_skipped(shop, operator):
-    skipped, other = shop.fail(ValueError("bug"), 2)
-    add_note(dead_letter_id=other.pk, text="Looking into it", user=operator)
-
-    skip_and_upgrade(operator, skipped)
-    deploy_and_wait(shop)
-
-    assert get_decision(skipped).decision == Decision.INSPECT
-    assert refreshed(other).recovery_status == RECOVERED
-
-
-def test_upgrade_cancels_the_queued_retry_of_a_skipped_letter(shop, operator):
-    letter, deploy = by_deploy(shop, operator)
-    skip_without_hold(operator, letter)
-    deploy()
-    dispatch_runs(AMPLE_SECONDS)
-    assert refreshed(letter).recovery_status == RECOVERING
-
-    execute(migration.HOLD_SKIPPED)
-    deploy_and_wait(shop)
-
-    assert shop.calls == 0
-    assert refreshed(letter).recovery_status == HELD
-
-
-@pytest.mark.parametrize("decision", ["release", "retry_now", "give_up", "hold", "recover", "run"])
-def test_upgrade_keeps_a_later_decision(shop, operator, decision):
-    (letter,) = shop.fail(ValueError("bug"))
-    skip_without_hold(operator, letter)
-    if decision == "run":
-        start_run(operator)
-    elif decision == "recover":
-        recover(dead_letter_id=letter.pk, user=operator)
-    else:
-        change_letter(dead_letter_id=letter.pk, user=operator, action="hold")
-        change_letter(dead_letter_id=letter.pk, user=operator, action=decision)
-    version = refreshed(letter).row_version
-
-    execute(migration.HOLD_SKIPPED)
-
-    assert refreshed(letter).row_version == version

@@ -161,8 +161,7 @@ def test_oldest_supported_client_reports_and_recovers_and_can_be_upgraded(deploy
         skip_or_fail("This test needs the Git history")
     with ZipFile(archive) as files:
         files.extractall(old)
-    # The old client does not know `logged_errors`.
-    deployment = deploy(HTTP, variables={"PYTHONPATH": f"{old}:{ROOT}", "OLDEST_CLIENT": "1"}, logged_errors=None)
+    deployment = deploy(HTTP, variables={"PYTHONPATH": f"{old}:{ROOT}"})
     fail(deployment, ["original", "inserted", "renamed"])
     deployment.fix()
     recover(deployment, user, ["original"])

@@ -229,16 +229,6 @@ def test_run_names_invalid_variable_of_the_settings(start: Starter, name: str, v
 
 
 @pytest.mark.slow
-def test_run_names_the_replacement_of_a_removed_variable(start: Starter) -> None:
-    process = start("run", **UNREACHABLE_SERVERS, DEADLETTERS_EPISODE_QUIET_SECONDS="60")
-
-    (line,) = read_output(process).splitlines()
-
-    assert "DEADLETTERS_INCIDENT_QUIET_SECONDS" in line
-    assert process.returncode == 1
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize("template", ["{}", "slak://{}", "json://[{}", "slack://{}"])
 def test_migrate_names_an_invalid_alert_url_without_quoting_it(start: Starter, template: str) -> None:
     secret = os.urandom(8).hex()

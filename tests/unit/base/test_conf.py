@@ -20,13 +20,3 @@ def test_invalid_setting_is_rejected_by_name(settings, name, value):
 
     with pytest.raises(InvalidSetting, match=name):
         conf()
-
-
-@pytest.mark.parametrize(
-    ("name", "replacement"), [("EPISODE_QUIET_SECONDS", "INCIDENT_QUIET_SECONDS"), ("WAIT_SECONDS", "recovery policy")]
-)
-def test_removed_setting_is_rejected_with_its_replacement(settings, name, replacement):
-    settings.DEADLETTERS = {name: 60}
-
-    with pytest.raises(InvalidSetting, match=f"{name}.*unset.*{replacement}"):
-        conf()

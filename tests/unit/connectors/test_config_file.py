@@ -42,7 +42,6 @@ def test_file_configures_connectors_and_subject_rules(config_file, monkeypatch, 
         ("[", "cannot read"),
         (CONFIG, "TEST_PASSWORD"),
         ("typo = 1", "typo"),
-        ("episode_quiet_seconds = 60", "incident_quiet_seconds"),
         ("connectors = 1", "table"),
     ],
 )

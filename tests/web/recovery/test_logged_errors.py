@@ -15,8 +15,6 @@ from deadletters.models import DeadLetter, RecoveryItem, RecoveryRun, RecoverySt
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
-from tests.support import shell
-from tests.support.api import APIClient
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.html import select
 from tests.support.protocol import RemoteWorker, acknowledgement, failure, with_warnings
@@ -100,15 +98,3 @@ def test_the_page_says_that_the_workflow_has_continued(client, worker, operator,
     client.force_login(operator)
 
     assert bool(select(client.get(letter.get_absolute_url()), "[data-workflow-sent]")) == is_shown
-
-
-def test_removed_option_is_refused_with_its_alternative(worker, operator):
-    worker.fail()
-    run_id = services.prepare(user=operator, scope=LETTERS)
-
-    response = APIClient("Operators").post(f"runs/{run_id}/start/", {"plan": {"accept_logged_errors": True}})
-    result = shell.run("recover", "--everything", "--yes", "--accept-logged-errors")
-
-    assert b"give up" in response.content
-    assert "give up" in result.err
-    assert not RecoveryRun.objects.exclude(started_at=None).exists()

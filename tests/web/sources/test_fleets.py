@@ -260,7 +260,7 @@ def test_builds_over_the_limit_are_registered_by_the_next_check(monkeypatch):
 def test_tasks_that_could_not_be_compared_in_time_stay_listed(page, worker, monkeypatch):
     monkeypatch.setattr(task_patterns, "MATCH_SECONDS", -1)
     counts = {name: {"logged_error": 1} for name in ("mail.send", "chat.post")}
-    worker.beat(counts_sequence=1, task_counts=counts, ignore_logged_errors=["mail.*", "chat.post"])
+    worker.beat(counts_sequence=1, task_counts=counts, logged_errors={"mail.*": "none", "chat.post": "none"})
 
     response = page.get("/sources/")
 

@@ -45,29 +45,6 @@ def test_notice_is_shown_only_for_the_source_whose_task_logs(page):
     assert not select(page.get("/?source=shipping"), NOTICE)
 
 
-def test_counts_of_an_older_client_are_accepted(page):
-    RemoteWorker().beat(counts_sequence=1, task_counts={"mail.send": {"logged_error": 1, "without_exception": 0}})
-
-    assert select(page.get("/"), NOTICE)
-
-
-@pytest.mark.parametrize(
-    ("status", "is_old"), [({"fail_on_logged_exception": True}, True), ({"logged_errors": {}}, False)]
-)
-def test_page_warns_before_an_old_client_gets_an_option_that_it_refuses(page, status, is_old):
-    report_error(**status)
-
-    assert bool(select(page.get("/sources/"), "[data-old-client]")) == is_old
-
-
-def test_line_keeps_the_choices_of_an_old_client(page):
-    report_error(fail_on_logged_exception=True, fail_on_logged_error=["chat.*"], ignore_logged_errors=["chat.ping"])
-
-    option = copy_options(page.get("/sources/"), "[data-option=opt-in]")["logged_errors"]
-
-    assert list(option.items()) == [("mail.send", "all"), ("chat.ping", "none"), ("chat.*", "all")]
-
-
 def test_all_sources_take_one_query(django_assert_num_queries):
     report_error()
     RemoteWorker("shipping").beat()
@@ -81,7 +58,7 @@ def test_names_and_patterns_are_masked(page):
     worker.beat(
         counts_sequence=1,
         task_counts={name: {"logged_error": 1}},
-        ignore_logged_errors=[f"old {name}"],
+        logged_errors={f"old {name}": "none"},
     )
 
     assert b"hunter2" not in page.get("/").content + page.get("/sources/").content

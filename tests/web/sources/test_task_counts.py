@@ -120,7 +120,11 @@ def test_extreme_values_are_made_storable(page):
     names = ["", "\x00\ud800", "\\x00\\ud800", "".join(map(chr, range(0x20000, 0x21000)))]
     counts = {name: {"logged_error": 10**30, "failed": -1} for name in names}
 
-    RemoteWorker().beat(counts_sequence=10**30, task_counts=counts, fail_on_logged_error=["\x00[z-a]["] * 500)
+    RemoteWorker().beat(
+        counts_sequence=10**30,
+        task_counts=counts,
+        logged_errors={f"\x00[z-a][{number}": "all" for number in range(500)},
+    )
     RemoteWorker().beat(logged_errors={"\x00\ud801": "all", "a": "\x00", "b": [], "": None})
     RemoteWorker().beat(counts_sequence=1, task_counts={"old": {"succeeded": 1}}, counts_age=10**400)
 

@@ -56,8 +56,8 @@ ARCHIVED_MODELS = (DeadLetter, DeadLetterPayload, DeadLetterSubject, Occurrence,
 ARCHIVE_VERSION = 2
 """The version of the format. A new column needs no new version if it is nullable or has a default."""
 
-# Reads the format version of one line of an archive. `is_supported` is false for a letter from before Deadletters
-# 0.3.0, which cannot be restored even if it has version 2. Such a letter lacks `error_class` or has `origin.warnings`.
+# Reads the format version of one line of an archive. `is_supported` is false for a letter that lacks `error_class`
+# or has `origin.warnings`, because restoring it would lose the facts that keep policies from sending it.
 _READ_VERSION_SQL = """
 SELECT coalesce((line ->> 'version')::integer, 1) AS version,
        letter ? 'error_class' AND letter #> '{origin, warnings}' IS NULL AS is_supported
@@ -223,11 +223,7 @@ def _check_version(line: str) -> None:
         message = f"The archive has the newer format version {archive.version}. Upgrade Deadletters to restore it."
         raise ValidationError(message, code="unknown_archive_version")
     if archive.version < ARCHIVE_VERSION or not archive.is_supported:
-        message = (
-            "The file is not an archive, or has letters from before Deadletters 0.3.0. Nothing was restored. To convert"
-            " an older archive, restore it into an empty database with commit 34b8d872. Set each period in"
-            " RETENTION_DAYS to 1 there, and run `dead_letters apply-retention` a day later to archive it again."
-        )
+        message = "The file is not an archive, or its format is too old. Nothing was restored."
         raise ValidationError(message, code="invalid_archive")
 
 

@@ -32,7 +32,6 @@ from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize_letter
 from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange, field_error
-from deadletters.base.removals import REMOVED_FIELDS
 from deadletters.base.wakeups import wake_scheduler
 from deadletters.contents.payloads.secrets import get_masked_warnings
 from deadletters.lifecycle import transitions
@@ -137,8 +136,6 @@ def _collect_actions(action: str, entered: Mapping[str, object]) -> dict[str, Ac
     for name in entered.keys() - covered_fields:
         # Find the action that sets this field. Skip actions that also set fixed `values`, such as a status.
         setter = next((rule for rule in TRIAGE_ACTIONS.values() if name in rule.fields and not rule.values), None)
-        if name in REMOVED_FIELDS:
-            raise ValidationError({name: REMOVED_FIELDS[name]})
         if setter is None:
             raise field_error(name, _("cannot be changed"), code="read_only")
         requested[setter.name] = setter

@@ -15,7 +15,7 @@ from tests.support.waiting import MINUTE
 pytestmark = pytest.mark.django_db
 
 SOFT_LIMIT = {"source_reason": "soft_time_limit_exceeded"}
-SOFT_LIMIT_OF_OLD_CLIENT = RAISED | {"error": "billiard.exceptions.SoftTimeLimitExceeded: SoftTimeLimitExceeded()"}
+SOFT_LIMIT_IN_TEXT = RAISED | {"error": "billiard.exceptions.SoftTimeLimitExceeded: SoftTimeLimitExceeded()"}
 
 
 @pytest.fixture
@@ -24,7 +24,7 @@ def worker():
 
 
 @pytest.mark.parametrize(
-    "ending", [LOGGED, DIED, SOFT_LIMIT, SOFT_LIMIT_OF_OLD_CLIENT], ids=["logged", "died", "soft limit", "old client"]
+    "ending", [LOGGED, DIED, SOFT_LIMIT, SOFT_LIMIT_IN_TEXT], ids=["logged", "died", "soft limit", "limit in text"]
 )
 def test_task_that_may_have_run_needs_the_third_mode(worker, ending):
     add_policy(message_type="mail.*", position=2)

@@ -302,14 +302,14 @@ def read_sample_line():
         lambda line: line["wh_dead_letters"][0].pop("error_class"),
         lambda line: line["wh_dead_letters"][0].update(origin={"warnings": ["It may have run."]}),
     ],
-    ids=["no version", "version 1", "before 0.3.0", "unconverted warning"],
+    ids=["no version", "version 1", "no error class", "unconverted warning"],
 )
-def test_archive_older_than_the_baseline_names_the_commit_that_restores_it(lead, make_old):
+def test_archive_in_an_unsupported_format_is_refused(lead, make_old):
     old_line = read_sample_line()
     make_old(old_line)
     content = "\n".join(map(json.dumps, [read_sample_line(), old_line]))
 
-    with pytest.raises(ValidationError, match="34b8d872"):
+    with pytest.raises(ValidationError, match="too old"):
         retention.restore_archive(BytesIO(content.encode()), user=lead)
 
     assert not DeadLetter.objects.exists()

@@ -32,8 +32,6 @@ if SETUP.is_remote:
     CAPTURE_OPTIONS["allow_pickle"] = True
 CAPTURE_OPTIONS |= {name: value for name, value in PROJECT["changes"].items() if name.islower()}
 CAPTURE_OPTIONS = {name: value for name, value in CAPTURE_OPTIONS.items() if value is not None}
-if "OLDEST_CLIENT" in os.environ:  # The guides of its version showed this option, which has since been removed.
-    CAPTURE_OPTIONS["fail_on_logged_exception"] = True
 
 if SETUP.is_remote:
     # Importing these now fails, as it does where only the client is installed.
