@@ -7,7 +7,6 @@ import pytest
 from django.core.management import CommandError, call_command
 from django.db import DatabaseError, IntegrityError, connection, transaction
 from django.db.migrations.recorder import MigrationRecorder
-from django.db.models import Q
 
 import deadletters.contrib.alerts.sql
 import deadletters.lifecycle.sql
@@ -63,46 +62,39 @@ def test_database_objects_are_namespaced():
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize("target", ["zero", "0001_squashed"])
 @pytest.mark.slow
-def test_migrations_are_reversible(target):
+def test_migrations_are_reversible():
     before = get_object_names()
     try:
-        call_command("migrate", "deadletters", target, verbosity=0)
-        call_command("migrate", "queues", target, verbosity=0)
+        call_command("migrate", "queues", "zero", verbosity=0)
         remaining = get_object_names()
     finally:
         call_command("migrate", verbosity=0)
 
-    if target == "zero":
-        assert remaining == set()
+    assert remaining == set()
     # Other tests may have added monthly log partitions.
     assert {name for name in get_object_names() ^ before if not re.match(r"delivery_log_\d", name)} == set()
 
 
 @pytest.mark.django_db
 @pytest.mark.parametrize(
-    "missing",
+    "statement",
     [
-        pytest.param(Q(app__in=["queues", "deadletters"]) & ~Q(name="0001_initial"), id="first commit"),
-        pytest.param(Q(app="queues", name__gte="0005") | Q(app="deadletters", name__gte="0049"), id="0.3.0"),
-        pytest.param(Q(app="queues", name__gte="0007") | Q(app="deadletters"), id="only queues"),
-        pytest.param(Q(app="queues", name__gte="0007") | Q(app="deadletters", name__gte="0074"), id="queues behind"),
-        pytest.param(Q(app="deadletters", name__gte="0073"), id="deadletters behind"),
-        pytest.param(Q(app="deadletters_accounts", name__gte="0002"), id="accounts behind"),
-        # Django records a squashed migration only at the end of `migrate`.
-        pytest.param(Q(name="0001_squashed_0048") | Q(app="deadletters", name__gte="0074"), id="stopped at the end"),
+        "INSERT INTO django_migrations (app, name, applied) VALUES ('queues', '0002_functions', now())",
+        "ALTER TABLE delivery_log RENAME message_type TO other",
     ],
+    ids=["old migrations", "only the old initial migration"],
 )
-def test_database_older_than_the_baseline_is_refused_before_any_change(missing):
+def test_database_from_before_the_reset_is_refused_before_any_change(statement):
+    with connection.cursor() as cursor:
+        cursor.execute(statement)
     recorder = MigrationRecorder(connection)
-    # Sessions stand for a host project's pending migration.
-    recorder.migration_qs.filter(missing | Q(app="sessions")).delete()
+    recorder.migration_qs.filter(app="sessions").delete()  # This stands for a host project's pending migration.
     before = set(recorder.applied_migrations())
 
-    with pytest.raises(CommandError, match="99767098"):
+    with pytest.raises(CommandError, match="upgrade-from"):
         call_command("migrate", skip_checks=True, verbosity=0)
-    with pytest.raises(CommandError, match=r"queues\.E007.*99767098"):
+    with pytest.raises(CommandError, match=r"queues\.E007.*upgrade-from"):
         call_command("check", databases=["default"], tags=["database"])
 
     assert set(recorder.applied_migrations()) == before

@@ -157,6 +157,14 @@ class HostProject:
         commands = read_guide_block(title, page).splitlines()
         return "".join(self.run(*shlex.split(command)[1:]).stderr for command in commands)
 
+    def run_upgrade_file(self, *, check: bool = True) -> subprocess.CompletedProcess[str]:
+        """Run the upgrade from 0.6.0 with a plain `psql`. If `check` is true, assert that it succeeds."""
+        file = ROOT / "deploy" / "upgrade-from-0.6.0.sql"
+        command = ["psql", "--no-psqlrc", "--file", str(file), get_conninfo(self.database)]
+        result = subprocess.run(command, env=self.environment, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+        assert not check or result.returncode == 0, result.stderr
+        return result
+
     def start(self, *arguments: str) -> subprocess.Popen[bytes]:
         """Start `python -m <arguments>` in the background, with its output going to `processes.log`.
 

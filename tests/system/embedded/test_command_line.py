@@ -13,7 +13,6 @@ import urllib.parse
 import urllib.request
 from collections.abc import Callable
 from http.cookiejar import CookieJar
-from importlib import import_module
 from pathlib import Path
 
 import psycopg
@@ -286,17 +285,15 @@ def test_run_survives_crashes_and_stops_cleanly(start: Starter, shared_tmp: Path
     wait_until(lambda: not [*processes.find_orphans(data), *server_pids(data)], "everything stops")
 
 
-@pytest.mark.parametrize(("migration", "advice"), [("0001_initial", "99767098"), ("9999_future", "newer version")])
+@pytest.mark.parametrize(
+    ("migration", "advice"), [("0002_functions", "upgrade-from-0.6.0.sql"), ("9999_future", "newer version")]
+)
 @pytest.mark.slow
 def test_run_refuses_a_database_of_another_version(start: Starter, migration: str, advice: str) -> None:
     def psql(command: str) -> str:
         return read_output(start("services", "--", "sh", "-c", 'psql -qAt "$DATABASE_URL" -c "$0"', command))
 
-    names = [migration]
-    if advice == "newer version":
-        baseline = import_module("queues.migrations.0001_squashed_0007").Migration
-        names += [name for _app_label, name in baseline.replaces]
-    rows = ", ".join(f"(1, 'queues', '{name}', now())" for name in names)
+    rows = f"(1, 'queues', '0001_initial', now()), (2, 'queues', '{migration}', now())"
     psql(f"CREATE TABLE django_migrations (id, app, name, applied) AS VALUES {rows}")
 
     process = start("run")

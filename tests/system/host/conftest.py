@@ -6,25 +6,25 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.host_project import HostProject, create_host_project, load_dump
+from tests.support.host_project import HostProject, create_database, create_host_project, load_dump
 
-CREATED_DUMP = "0.5.0.sql.gz"
-"""The output of `pg_dump --no-owner` for a database that version 0.5.0 has created and filled. Never edit it.
+OLD_DUMP = Path(__file__).with_name("0.6.0.sql.gz")
+"""The output of `pg_dump --no-owner` for a database that versions 0.3.0, 0.5.0 and 0.6.0 have migrated and filled.
 
-The project has django-celery-beat and knox, and the default alert rules, whose incidents are open.
+Never edit it. The project has django-celery-beat and knox.
 
 Letters: orders 1 (edited and recovered), 2 (held, with a note), 3 (given up), 4 (open), 5 to 9 (in a run that has sent
-two of them), 10 (outbox) and 20 (Celery); one of the remote source "billing"; and an event that blocks its stream, in
-a muted group. Queued: orders 11, 12 and 13 (outbox).
+two of them), 10 (outbox), 20 (Celery) and 40 (RabbitMQ); one each of the remote sources "billing" and "shipping"; and
+an event that blocks its stream, in a muted group, which an upgrade has held. Queued: orders 11, 12 and 13 (outbox).
 
 Subjects: orders, from a rule in the settings, and the customer of order 3, from a rule in the database. That customer
 is under a legal hold. Order 99 is erased.
-"""
-UPGRADED_DUMP = "0.5.0-from-0.3.0.sql.gz"
-"""A database of version 0.3.0 with the same letters, dumped right after the `migrate` of 0.5.0. Never edit it.
 
-That upgrade has held the event's letter. There are no alert rules, but a letter for order 40 (RabbitMQ) and a finished
-retry on build 1.1.
+There are two alert rules with open alerts, an incident, an API token and an idempotency key. The user "ann" has added
+a rule in the admin, and may change rules. The group "On call" may view them.
+"""
+OPTIONAL_APPS = """
+INSTALLED_APPS = list(dict.fromkeys([*INSTALLED_APPS, "knox", "deadletters.contrib.alerts", "deadletters.contrib.api"]))
 """
 OLD_SETTINGS = """
 INSTALLED_APPS += ["django_celery_beat", "knox"]
@@ -59,23 +59,25 @@ def host(tmp_path: Path, migrated_database: str) -> Iterator[HostProject]:
         yield host
 
 
-@pytest.fixture
-def old_dump() -> str:
-    """The file that `old_host` loads. Parametrize this name to choose another."""
-    return UPGRADED_DUMP
+@pytest.fixture(scope="session")
+def old_database() -> Iterator[str]:
+    with create_database() as database:
+        load_dump(database, gzip.decompress(OLD_DUMP.read_bytes()).decode())
+        yield database
 
 
 @pytest.fixture
-def old_host(new_host: HostProject, old_dump: str) -> HostProject:
-    """A project with this version's code, and the database and settings of version 0.5.0."""
-    compressed = Path(__file__).with_name(old_dump).read_bytes()
-    load_dump(new_host.database, gzip.decompress(compressed).decode())
-    new_host.append("mysite/settings.py", OLD_SETTINGS)
-    return new_host
+def old_host(tmp_path: Path, old_database: str) -> Iterator[HostProject]:
+    """A project with this version's code and no optional app, and the database and settings of version 0.6.0."""
+    with create_host_project(tmp_path, template=old_database) as host:
+        host.append("mysite/settings.py", OLD_SETTINGS)
+        yield host
 
 
 @pytest.fixture
 def upgraded_host(old_host: HostProject) -> HostProject:
-    """The project of `old_host`, after `migrate`."""
+    """The project of `old_host` with the optional apps, after the upgrade."""
+    old_host.append("mysite/settings.py", OPTIONAL_APPS)
+    old_host.run_upgrade_file()
     old_host.manage("migrate")
     return old_host

@@ -120,8 +120,7 @@ def test_disabled_migrations_do_not_upgrade_an_existing_database(old_host):
     old_host.append("mysite/settings.py", SKIP_OURS)
     before = dump_schema(old_host.database)
 
-    old_host.manage("migrate")
-
+    assert "upgrade-from-0.6.0.sql" in old_host.manage("migrate", check=False).stderr
     assert dump_schema(old_host.database) == before
 
 

@@ -66,26 +66,25 @@ def test_runtime_role_delivers_and_recovers_without_partitions(host):
     assert len(host.query(partitions)) == 4
 
 
-@pytest.mark.parametrize("fixture", ["new_host", "old_host"])
-def test_migrate_needs_no_privilege_on_the_database_but_connect(request, fixture):
-    host = request.getfixturevalue(fixture)
-    host.query(f"REVOKE TEMP, CREATE ON DATABASE {host.database} FROM PUBLIC, CURRENT_USER")
-    assert host.query("SELECT has_database_privilege(current_database(), 'TEMP')") == [(False,)]
+def test_migrate_needs_no_privilege_on_the_database_but_connect(new_host):
+    new_host.query(f"REVOKE TEMP, CREATE ON DATABASE {new_host.database} FROM PUBLIC, CURRENT_USER")
+    assert new_host.query("SELECT has_database_privilege(current_database(), 'TEMP')") == [(False,)]
 
-    host.manage("migrate")
+    new_host.manage("migrate")
 
-    assert "queues.W010" not in host.manage("check", "--database", "default").stderr
+    assert "queues.W010" not in new_host.manage("check", "--database", "default").stderr
 
 
-def test_owner_who_lacks_a_privilege_is_told_to_grant_it(old_host):
-    old_host.query("REVOKE CREATE ON SCHEMA public FROM PUBLIC, pg_database_owner")
+def test_owner_who_lacks_a_privilege_is_told_to_grant_it(new_host):
+    new_host.manage("migrate", "contenttypes")
+    new_host.query("REVOKE CREATE ON SCHEMA public FROM PUBLIC, pg_database_owner")
 
-    result = old_host.manage("migrate", check=False)
+    result = new_host.manage("migrate", "queues", check=False)
 
     assert "CREATE on the schema" in result.stderr
     assert "Traceback" not in result.stderr
-    old_host.query("GRANT CREATE ON SCHEMA public TO CURRENT_USER")
-    old_host.manage("migrate")
+    new_host.query("GRANT CREATE ON SCHEMA public TO CURRENT_USER")
+    new_host.manage("migrate", "queues")
 
 
 def test_sending_role_can_insert_messages(host):

@@ -1,4 +1,4 @@
-"""A database of version 0.5.0 is upgraded, and Deadletters is removed without a trace."""
+"""A database of version 0.6.0 is upgraded, and Deadletters is removed without a trace."""
 
 import json
 import re
@@ -11,44 +11,71 @@ from deadletters.models import RecoveryStatus
 from tests.support.host_project import (
     ROOT,
     create_database,
+    create_host_project,
     dump_schema,
     get_conninfo,
     load_dump,
     read_guide_block,
 )
 from tests.support.workers import eventually
-from tests.system.host.conftest import CREATED_DUMP, UPGRADED_DUMP
+from tests.system.host.conftest import OPTIONAL_APPS
 
 pytestmark = pytest.mark.slow
 
-with_each_dump = pytest.mark.parametrize(
-    "old_dump", [CREATED_DUMP, pytest.param(UPGRADED_DUMP, marks=pytest.mark.essential)]
-)
-
 BEAT = 'INSTALLED_APPS += ["django_celery_beat"]'
 ONLY_OURS = ("--exclude-table=auth_*", "--exclude-table=django_*", "--exclude-table=knox_*")
-CONTENTS = (
-    "SELECT message_id, event_data, stream_id, position, dead_letter_id FROM wh_inbox",
-    "SELECT message_id, event_data, destination FROM wh_outbox",
-    "SELECT event_work_id, event_id FROM wh_perspective_events",
-    "SELECT dead_letter_id, envelope, error_text, recovery_status, operator_disposition FROM wh_dead_letters",
-    "SELECT run_id, state FROM deadletters_recovery_runs",
-    "SELECT item_id, state FROM deadletters_recovery_items",
-    "SELECT dead_letter_id, type, id FROM deadletters_subjects",
-    "SELECT subject_type, subject_id, lifted_at FROM deadletters_legal_holds",
-    "SELECT digest, key_id, finished_at FROM deadletters_erasures",
-    "SELECT * FROM deadletters_recovery_policies",
-    "SELECT id, text FROM deadletters_notes",
-    "SELECT id, action FROM deadletters_operator_actions",
-    "SELECT * FROM deadletters_group_totals",
-    "SELECT * FROM queues_source_counters()",
-    "SELECT fingerprint, sum(occurrence_count) FROM deadletters_group_hours WHERE occurrence_count <> 0 GROUP BY 1",
-    "SELECT hour, generation, sum(occurrence_count) FROM deadletters_hourly_totals GROUP BY 1, 2",
+OPTIONAL_TABLES = (
+    "deadletters_alert*",
+    "deadletters_incident*",
+    "deadletters_idempotency_keys*",
+    "deadletters_token_names*",
 )
+# The upgrade changes the other columns of these tables.
+CHANGED_TABLES = {
+    "deadletters_notes": "SELECT id, dead_letter_id, text FROM deadletters_notes",
+    "deadletters_source_workers": "SELECT id, worker_id, last_seen_at FROM deadletters_source_workers",
+    "deadletters_subject_settings": "SELECT id, subject_types FROM deadletters_subject_settings",
+    "delivery_log": "SELECT message_id, logged_at, outcome FROM delivery_log",
+    "django_content_type": "SELECT id, model FROM django_content_type",
+}
+SCHEDULE_TABLES = "^(django_migrations|django_celery_beat_.*|queues_due_work)$"
 
 
 def read_contents(host):
-    return [sorted(host.query(statement), key=str) for statement in CONTENTS]
+    """Return the rows of every table that the upgrade must keep, by table."""
+    tables = host.query(
+        "SELECT relname FROM pg_class WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'p')"
+        " AND NOT relispartition AND relname !~ %s",
+        [SCHEDULE_TABLES],
+    )
+    with psycopg.connect(get_conninfo(host.database)) as connection:
+        return {
+            table: sorted(connection.execute(CHANGED_TABLES.get(table, f"TABLE {table}")), key=str)
+            for (table,) in tables
+        }
+
+
+def read_state(host):
+    """Return what a refusal must leave as it is."""
+    return dump_schema(host.database), read_contents(host), sorted(host.query("TABLE django_migrations"))
+
+
+def add_later_migration(host, operation):
+    """Add the settings module `later.settings`, whose version of Deadletters has one more migration."""
+    last = max((ROOT / "deadletters/migrations").glob("0*.py")).stem
+    host.append("later/settings.py", "from mysite.settings import *")
+    host.append("later/settings.py", "MIGRATION_MODULES = {'deadletters': 'later.migrations'}")
+    host.append("later/migrations/__init__.py", "from deadletters import migrations; __path__ += migrations.__path__")
+    host.append(
+        "later/migrations/9000_later.py",
+        f"""
+        from django.db import migrations
+
+        class Migration(migrations.Migration):
+            dependencies = [("deadletters", "{last}")]
+            operations = [migrations.{operation}]
+        """,
+    )
 
 
 def recover_letter(host, source, *options):
@@ -59,31 +86,29 @@ def recover_letter(host, source, *options):
     return lambda: host.query("SELECT recovery_status FROM wh_dead_letters WHERE source_table = %s", [source])[0][0]
 
 
-def assert_same_schema(database, other):
+def assert_same_schema(database, other, *options):
     """Compare after a restore, because PostgreSQL prints some restored constraints differently."""
     dumps = []
     for name in (database, other):
         with create_database() as restored:
-            load_dump(restored, dump_schema(name, *ONLY_OURS))
+            load_dump(restored, dump_schema(name, *ONLY_OURS, *options))
             # An unchanged object's comment keeps the digest from the version of PostgreSQL that made the fixture.
             dump = re.sub(r" \d+:[0-9a-f]{16}';", "';", dump_schema(restored))
-            # PostgreSQL 18 names NOT NULL constraints, but the fixtures are from a version that did not.
+            # PostgreSQL 18 names NOT NULL constraints, but the fixture is from a version that did not.
             dump = re.sub(r" CONSTRAINT \w+ NOT NULL", " NOT NULL", dump)
             dumps.append(dump.splitlines())
     assert dumps[0] == dumps[1]
 
 
-@with_each_dump
 @pytest.mark.essential
 def test_upgrade_gives_the_schema_of_a_new_database_and_letters_can_be_recovered(old_host, migrated_database):
-    old_host.query(f"REVOKE TEMP ON DATABASE {old_host.database} FROM PUBLIC, CURRENT_USER")
+    old_host.query(f"REVOKE TEMP, CREATE ON DATABASE {old_host.database} FROM PUBLIC, CURRENT_USER")
     before = read_contents(old_host)
-    assert "queues.W010" in old_host.manage("check", "--database", "default").stderr
 
+    old_host.run_upgrade_file()
     old_host.manage("migrate")
 
-    assert_same_schema(old_host.database, migrated_database)
-    assert all(before)
+    assert_same_schema(old_host.database, migrated_database, *(f"--exclude-table={name}" for name in OPTIONAL_TABLES))
     assert read_contents(old_host) == before
     assert "queues.W010" not in old_host.manage("check", "--database", "default").stderr
 
@@ -124,8 +149,78 @@ def test_upgrade_gives_the_schema_of_a_new_database_and_letters_can_be_recovered
     assert old_host.query("SELECT count(*) FROM wh_dead_letters WHERE recovery_status = 3") == [(9,)]
 
 
-@with_each_dump
-def test_celery_task_of_the_baseline_is_recovered_by_a_worker(upgraded_host):
+@pytest.mark.essential
+def test_optional_apps_that_are_installed_later_get_their_rows_and_permissions(old_host, migrated_database, tmp_path):
+    before = read_contents(old_host)
+    old_host.run_upgrade_file()
+    old_host.manage("migrate")
+
+    old_host.append("mysite/settings.py", OPTIONAL_APPS)
+    old_host.manage("migrate")
+
+    with create_host_project(tmp_path / "new", template=migrated_database) as new_host:
+        new_host.append("mysite/settings.py", OPTIONAL_APPS)
+        new_host.manage("migrate")
+        assert_same_schema(old_host.database, new_host.database)
+    assert read_contents(old_host) == before
+    may_change_rules, edited_rule = old_host.evaluate("""
+        from django.contrib.admin.models import LogEntry
+        from django.contrib.auth.models import User
+
+        ann = User.objects.get(username="ann")
+        result = ann.has_perm("deadletters_alerts.change_alertrule"), LogEntry.objects.get().get_edited_object().name
+    """)
+    assert may_change_rules
+    assert edited_rule == "Incidents"
+
+
+def test_queues_alone_are_upgraded_in_another_schema(old_host):
+    old_host.query("""
+        DELETE FROM django_migrations WHERE app = 'deadletters';
+        DROP TABLE deadletters_notes, deadletters_source_workers, django_content_type CASCADE;
+        UPDATE queues_perspectives SET rebuild_reason = 'unfinished';
+        ALTER SCHEMA public RENAME TO shop;
+    """)
+    assert "search_path" in old_host.run_upgrade_file(check=False).stderr
+    old_host.environment["PGOPTIONS"] = "-c search_path=shop"
+
+    old_host.run_upgrade_file()
+
+    ours = old_host.query("SELECT app, name FROM shop.django_migrations WHERE app ~ '^(queues|deadletters)'")
+    assert ours == [("queues", "0001_initial")]
+    assert old_host.query("SELECT DISTINCT message_type FROM shop.delivery_log") == [("",)]
+    assert old_host.query("SELECT rebuild_reason FROM shop.queues_perspectives") == [("build_changed",)]
+
+
+@pytest.mark.parametrize(
+    ("statement", "message"),
+    [
+        ("DELETE FROM django_migrations WHERE app = 'queues' AND name > '0008'", "dda14150"),
+        ("DELETE FROM django_migrations WHERE app = 'deadletters' AND name > '0078'", "dda14150"),
+        ("CREATE VIEW report AS TABLE deadletters_source_workers", "view report"),
+    ],
+    ids=["older", "partly migrated", "failure halfway"],
+)
+def test_upgrade_file_that_cannot_finish_changes_nothing(old_host, statement, message):
+    old_host.query(statement)
+    before = read_state(old_host)
+
+    result = old_host.run_upgrade_file(check=False)
+
+    assert result.returncode != 0
+    assert message in result.stderr
+    assert read_state(old_host) == before
+
+
+def test_upgrade_file_refuses_to_run_twice(old_host):
+    old_host.run_upgrade_file()
+    before = read_state(old_host)
+
+    assert "needs no upgrade" in old_host.run_upgrade_file(check=False).stderr
+    assert read_state(old_host) == before
+
+
+def test_celery_task_of_the_old_database_is_recovered_by_a_worker(upgraded_host):
     upgraded_host.append(
         "shop/tasks.py",
         """
@@ -143,8 +238,7 @@ def test_celery_task_of_the_baseline_is_recovered_by_a_worker(upgraded_host):
     eventually(lambda: read_status() == RecoveryStatus.RECOVERED, "the task is recovered")
 
 
-@with_each_dump
-def test_remote_letter_of_the_baseline_is_claimed_and_confirmed(upgraded_host):
+def test_remote_letter_of_the_old_database_is_claimed_and_confirmed(upgraded_host):
     upgraded_host.append("mysite/urls.py", 'urlpatterns += [path("api/", include("deadletters.contrib.api.urls"))]')
     read_status = recover_letter(upgraded_host, "billing")
 
@@ -159,7 +253,7 @@ def test_remote_letter_of_the_baseline_is_claimed_and_confirmed(upgraded_host):
     assert read_status() == RecoveryStatus.RECOVERED
 
 
-def test_rabbitmq_letter_of_the_baseline_is_redelivered(upgraded_host, rabbitmq_url):
+def test_rabbitmq_letter_of_the_old_database_is_redelivered(upgraded_host, rabbitmq_url):
     options = {"url": rabbitmq_url, "queues": ["upgrade.dlq"]}
     connector = {"BACKEND": "deadletters.contrib.rabbitmq.RabbitMQConnector", "OPTIONS": options}
     upgraded_host.append("mysite/settings.py", f"DEADLETTERS['CONNECTORS']['rabbitmq'] = {connector!r}")
@@ -174,16 +268,16 @@ def test_rabbitmq_letter_of_the_baseline_is_redelivered(upgraded_host, rabbitmq_
         assert read_status() == RecoveryStatus.REDELIVERED
 
 
-@with_each_dump
-def test_subjects_legal_holds_and_mutes_of_the_baseline_outlast_the_periodic_work(old_host):
+def test_subjects_legal_holds_and_mutes_of_the_old_database_outlast_the_periodic_work(old_host):
     subjects = "SELECT dead_letter_id, type, id FROM deadletters_subjects"
     holds = "SELECT dead_letter_id, hold_reason FROM wh_dead_letters WHERE recovery_status = 2"
     before, holds_before = set(old_host.query(subjects)), set(old_host.query(holds))
     (held_id,) = [str(letter_id) for letter_id, subject_type, _id in before if subject_type == "customer"]
+    old_host.run_upgrade_file()
     old_host.manage("migrate")
 
     results = old_host.manage("dead_letters", "run-scheduled", "--json", check=False).stdout.splitlines()
-    # The baseline has waiting messages, and nothing drains them here.
+    # The database has waiting messages, and nothing drains them here.
     failed = [json.loads(line)["task"] for line in results if '"success"' in line and not json.loads(line)["success"]]
     assert failed == ["watch queues"]
     purge = old_host.manage("dead_letters", "purge", held_id, "--yes", "--comment=Old", check=False)
@@ -206,89 +300,58 @@ def test_subjects_legal_holds_and_mutes_of_the_baseline_outlast_the_periodic_wor
     assert set(statuses) == {200}
 
 
-@pytest.mark.parametrize("arguments", [[], ["--skip-checks"], ["admin", "--skip-checks"]], ids=str)
-def test_half_migrated_database_is_refused_before_any_change(old_host, arguments):
-    old_host.query("DELETE FROM django_migrations WHERE app = 'deadletters' AND name > '0065'")
+@pytest.mark.parametrize(
+    "arguments", [[], ["--skip-checks"], ["--skip-checks", "--fake"], ["--skip-checks", "admin"]], ids=" ".join
+)
+def test_old_database_is_refused_before_any_change(old_host, arguments):
     # These stand for a pending migration of the host, and for a permission that an upgrade would create first.
     old_host.query("DELETE FROM django_migrations WHERE app = 'admin' AND name > '0003'")
     old_host.query("UPDATE auth_permission SET codename = 'other' WHERE codename = 'triage'")
+    old_host.append("mysite/settings.py", OPTIONAL_APPS)
     old_host.append("mysite/settings.py", "INSTALLED_APPS.remove('queues'), INSTALLED_APPS.append('queues')")
-    recorded, permissions = old_host.query("TABLE django_migrations"), old_host.query("TABLE auth_permission")
+    before = read_state(old_host)
 
     result = old_host.manage("migrate", *arguments, check=False)
 
     assert result.returncode == 1
-    assert "99767098" in result.stderr
+    assert "upgrade-from-0.6.0.sql" in result.stderr
     assert "Traceback" not in result.stderr
-    assert old_host.query("TABLE django_migrations") == recorded
-    assert old_host.query("TABLE auth_permission") == permissions
+    assert read_state(old_host) == before
 
 
-def test_upgrade_creates_the_rows_that_an_interrupted_migrate_did_not(old_host):
-    tables = ["auth_group", "deadletters_recovery_policies", "django_celery_beat_periodictask", "queues_due_work"]
-    old_host.query(f"TRUNCATE {', '.join(tables)} CASCADE")
-
-    old_host.manage("migrate")
-
-    assert [table for table in tables if not old_host.query(f"TABLE {table}")] == []
-
-
-@pytest.mark.parametrize("fixture", ["new_host", "old_host"])
-def test_migration_of_the_host_can_depend_on_one_that_has_been_squashed(request, fixture):
-    host = request.getfixturevalue(fixture)
-    host.append("shop/migrations/__init__.py", "")
-    host.append(
-        "shop/migrations/0001_initial.py",
-        """
-        from django.db import migrations
-
-        class Migration(migrations.Migration):
-            dependencies = [
-                ("deadletters", "0037_lifecycle"),
-                ("deadletters", "0001_squashed_0048"),
-                ("deadletters", "0073_count_scheduled"),
-                ("queues", "0001_initial"),
-                ("queues", "0001_squashed_0004"),
-            ]
-        """,
-    )
+def test_migrate_creates_the_rows_that_an_interrupted_migrate_did_not(host):
+    tables = ["auth_group", "deadletters_recovery_policies", "queues_due_work"]
+    host.query(f"TRUNCATE {', '.join(tables)} CASCADE")
 
     host.manage("migrate")
 
-    assert host.query("SELECT name FROM django_migrations WHERE app = 'shop'") == [("0001_initial",)]
+    assert [table for table in tables if not host.query(f"TABLE {table}")] == []
 
 
-def test_failed_migration_is_rolled_back_and_can_be_repeated(old_host, migrated_database):
-    *_, last_but_one, _last = sorted((ROOT / "deadletters/migrations").glob("0*.py"))
-    old_host.manage("migrate", "queues")
-    old_host.manage("migrate", "deadletters", last_but_one.stem)
-    old_host.query("ALTER TABLE deadletters_operator_actions DISABLE TRIGGER USER")
-    schema, contents = dump_schema(old_host.database), read_contents(old_host)
-    with psycopg.connect(get_conninfo(old_host.database)) as worker:
-        worker.execute("LOCK deadletters_operator_actions IN ROW EXCLUSIVE MODE")  # Blocks the repair of triggers.
+def test_failed_migration_is_rolled_back_and_can_be_repeated(host):
+    add_later_migration(host, 'RunSQL("ALTER TABLE deadletters_notes ADD priority int")')
+    schema = dump_schema(host.database)
+    with psycopg.connect(get_conninfo(host.database)) as worker:
+        worker.execute("LOCK deadletters_notes IN ROW EXCLUSIVE MODE")
 
-        result = old_host.manage("migrate", check=False)
+        result = host.manage("migrate", "--settings=later.settings", check=False)
 
     assert result.returncode == 1
     assert "pg_stat_activity" in result.stderr
     assert "Traceback" not in result.stderr
-    assert dump_schema(old_host.database) == schema
-    assert read_contents(old_host) == contents
-    old_host.manage("migrate")
-    assert_same_schema(old_host.database, migrated_database)
+    assert dump_schema(host.database) == schema
+    host.manage("migrate", "--settings=later.settings")
 
 
-@pytest.mark.parametrize(("fixture", "name"), [("new_host", "0037_lifecycle"), ("old_host", "0077_emergencies")])
-def test_migrate_resumes_after_it_stopped_while_recording_a_migration(request, migrated_database, fixture, name):
-    host = request.getfixturevalue(fixture)
-    host.manage("migrate", "contenttypes")
-    host.query(f"ALTER TABLE django_migrations ADD CONSTRAINT interruption CHECK (name <> '{name}')")
-    assert "interruption" in host.manage("migrate", check=False).stderr
-    host.query("ALTER TABLE django_migrations DROP CONSTRAINT interruption")
+def test_migrate_resumes_after_it_stopped_while_recording_a_migration(new_host, migrated_database):
+    new_host.manage("migrate", "contenttypes")
+    new_host.query("ALTER TABLE django_migrations ADD CONSTRAINT interruption CHECK (app <> 'deadletters')")
+    assert "interruption" in new_host.manage("migrate", check=False).stderr
+    new_host.query("ALTER TABLE django_migrations DROP CONSTRAINT interruption")
 
-    host.manage("migrate")
+    new_host.manage("migrate")
 
-    assert_same_schema(host.database, migrated_database)
+    assert_same_schema(new_host.database, migrated_database)
 
 
 def test_migrations_do_not_drop_the_hosts_objects(host):
@@ -304,21 +367,7 @@ def test_migrations_do_not_drop_the_hosts_objects(host):
         " FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()"
     )
 
-    # This stands for a later version, whose migration drops a column.
-    last = max((ROOT / "deadletters/migrations").glob("0*.py")).stem
-    host.append("later/settings.py", "from mysite.settings import *")
-    host.append("later/settings.py", "MIGRATION_MODULES = {'deadletters': 'later.migrations'}")
-    host.append("later/migrations/__init__.py", "from deadletters import migrations; __path__ += migrations.__path__")
-    host.append(
-        "later/migrations/9000_drop.py",
-        f"""
-        from django.db import migrations
-
-        class Migration(migrations.Migration):
-            dependencies = [("deadletters", "{last}")]
-            operations = [migrations.RemoveField("failuregroup", "muted_until")]
-        """,
-    )
+    add_later_migration(host, 'RemoveField("failuregroup", "muted_until")')
 
     refusal = host.manage("migrate", "--settings=later.settings", check=False).stderr
     for name in ("view report", "policy visible", "function latest", "trigger quiet"):
@@ -335,7 +384,7 @@ def test_migrations_do_not_drop_the_hosts_objects(host):
 
 
 def test_removal_restores_the_schema_permissions_and_schedule(new_host):
-    def read_state():
+    def read_traces():
         tables = ["auth_group", "auth_group_permissions", "auth_permission", "django_content_type", "django_migrations"]
         tables += ["django_celery_beat_periodictask", "django_celery_beat_intervalschedule"]
         return dump_schema(new_host.database).splitlines(), [sorted(new_host.query(f"TABLE {name}")) for name in tables]
@@ -354,7 +403,7 @@ def test_removal_restores_the_schema_permissions_and_schedule(new_host):
         PeriodicTask.objects.create(name="report", task="shop.report", interval=interval)
     """)
     new_host.query("CREATE FUNCTION deadletters_weekly_report() RETURNS int RETURN 1")
-    before = read_state()
+    before = read_traces()
     new_host.manage("migrate")
     new_host.evaluate("""
         from django.contrib.auth.models import Group, Permission
@@ -369,12 +418,10 @@ def test_removal_restores_the_schema_permissions_and_schedule(new_host):
     assert "queues.W010" not in new_host.run_guide("Unapply the migrations", "install.md")
     new_host.query(read_guide_block("Drop the extension", "install.md"))
 
-    assert read_state() == before
+    assert read_traces() == before
 
 
-def test_database_of_the_baseline_can_be_removed_without_upgrading(old_host):
-    old_host.run_guide("Unapply the migrations", "install.md")
-    old_host.query(read_guide_block("Drop the extension", "install.md"))
+def test_documented_commands_drop_the_tables_of_optional_apps_that_are_not_wanted(upgraded_host, migrated_database):
+    upgraded_host.run_guide("Drop the optional tables", "upgrade.md")
 
-    assert "CREATE" not in dump_schema(old_host.database, *ONLY_OURS)
-    assert old_host.query("TABLE auth_group") == old_host.query("TABLE django_celery_beat_periodictask") == []
+    assert_same_schema(upgraded_host.database, migrated_database)

@@ -31,16 +31,15 @@ def read_output(host):
     return (host.directory / "processes.log").read_text()
 
 
-def migrate_and_deliver(host):
-    """Run `migrate`, wait for a message to succeed, and check that the worker has logged only its one line."""
+def migrate_and_deliver(host, remedy):
+    """Run `migrate`, wait for a message to succeed, and check that the worker has logged `remedy` once."""
     host.manage("migrate")
     host.evaluate("from queues import send; send('shop.Order', 1)")
     queued = "SELECT 1 FROM wh_inbox WHERE message_type = 'shop.Order'"
     eventually(lambda: not host.query(queued), "the message is handled")
 
     output = read_output(host)
-    [line] = [line for line in output.splitlines() if "database_not_ready" in line]
-    assert "`manage.py migrate`" in line
+    assert output.count(remedy) == 1
     assert "does not exist" not in output
 
 
@@ -51,7 +50,8 @@ def test_celery_worker_runs_only_the_tasks_of_the_project_until_an_old_database_
     old_host.evaluate(SEND_TASKS)
     eventually(lambda: "pong" in read_output(old_host), "the project's own task has run")
 
-    migrate_and_deliver(old_host)
+    old_host.run_upgrade_file()
+    migrate_and_deliver(old_host, "upgrade-from-0.6.0.sql")
 
     eventually(lambda: old_host.query("SELECT 1 FROM wh_service_instances WHERE metadata ? 'is_busy'"), "it reports")
 
@@ -63,4 +63,4 @@ def test_command_waits_until_an_empty_database_is_migrated(new_host, command):
     new_host.start("manage", "queues", *command)
     eventually(lambda: "database_" in read_output(new_host), "the command has found the database unusable")
 
-    migrate_and_deliver(new_host)
+    migrate_and_deliver(new_host, "`manage.py migrate`")
