@@ -213,12 +213,17 @@ def _plan_removal(connection: BaseDatabaseWrapper, migrations: Sequence[Migratio
         _refuse_to_drop(definitions.find_host_dependents(connection, tables))
         definitions.uninstall(connection, first.app_label)
 
+    def delete(*_: Any) -> None:
+        # Django deletes the record only afterwards. Until then, signal receivers would take the app for migrated, and
+        # query its dropped tables.
+        MigrationRecorder(connection).record_unapplied(last.app_label, last.name)
+        _delete_related_rows(last.app_label)
+
     # Django unapplies operations in reverse order. So `uninstall` is appended to run first, and `delete` is prepended
     # to run last.
     first.operations = [*first.operations, RunPython(RunPython.noop, uninstall)]  # type: ignore[misc]
     if connection.alias == DEFAULT_DB_ALIAS:
-        delete = RunPython(RunPython.noop, lambda *_: _delete_related_rows(last.app_label))
-        last.operations = [delete, *last.operations]  # type: ignore[misc]
+        last.operations = [RunPython(RunPython.noop, delete), *last.operations]  # type: ignore[misc]
 
 
 def _delete_related_rows(app_label: str) -> None:
