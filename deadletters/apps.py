@@ -14,7 +14,7 @@ class DeadLettersConfig(AppConfig):
 
     def ready(self) -> None:
         """Connect the dashboard to `migrate`, `loaddata`, Celery's workers and the `queues` app."""
-        from deadletters import bootstrap, checks, fixtures, tasks  # noqa: F401 - registers checks and tasks
+        from deadletters import bootstrap, checks, conf, fixtures, tasks  # noqa: F401 - registers checks and tasks
         from deadletters.client.connecting import connect_by_default
         from deadletters.connectors.transport import ConnectorTransport
         from deadletters.lifecycle import pauses, sql
@@ -25,6 +25,7 @@ class DeadLettersConfig(AppConfig):
         from queues.transports import routes
         from queues.workers import schedule
 
+        conf.reject_settings_of_missing_apps()
         periodic.register(self.label, "deadletters.periodic_work.list_jobs")
         schedule.register(RECOVERY_SCHEDULE)  # Celery beat sends `tasks.recover_due`.
         definitions.register(self.label, sql.render_definitions)  # `migrate` installs these SQL functions.

@@ -235,10 +235,15 @@ def conf() -> Conf:
         if name not in known_names:
             known_keys = ", ".join(sorted(key.upper() for key in known_names))
             raise InvalidSetting(name.upper(), value, f"a known setting: {known_keys}")
-        app_name = OPTIONAL_SETTINGS.get(name)
-        if app_name and not apps.is_installed(app_name):  # The value may be a secret.
-            raise InvalidSetting(name.upper(), MASK, f'unset unless INSTALLED_APPS has "{app_name}"')
     return Conf(**{name: value for name, value in values.items() if name not in OPTIONAL_SETTINGS})
+
+
+def reject_settings_of_missing_apps() -> None:
+    """Raise InvalidSetting if a key belongs to an optional app that is not installed. Its value may be a secret."""
+    for name in _read_setting():
+        app_name = OPTIONAL_SETTINGS.get(name)
+        if app_name and not apps.is_installed(app_name):
+            raise InvalidSetting(name.upper(), MASK, f'unset unless INSTALLED_APPS has "{app_name}"')
 
 
 def get_app_settings(app_name: str) -> dict[str, Any]:

@@ -29,6 +29,7 @@ from django.db.models.signals import pre_migrate
 from kombu.exceptions import OperationalError as BrokerError
 
 from deadletters.conf import conf
+from deadletters.contrib.alerts.conf import alerts_conf
 from deadletters.standalone.celery import app
 from deadletters.standalone.embedded.exceptions import StartupError, report_errors
 from deadletters.standalone.embedded.paths import write_private
@@ -81,6 +82,7 @@ def load_settings() -> None:
     use_settings()
     try:
         conf()
+        alerts_conf()
         queues_conf()
     except InvalidSetting as exc:
         raise StartupError(f"Invalid setting: {exc}.") from exc
