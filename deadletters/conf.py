@@ -243,7 +243,7 @@ def reject_settings_of_missing_apps() -> None:
     for name in _read_setting():
         app_name = OPTIONAL_SETTINGS.get(name)
         if app_name and not apps.is_installed(app_name):
-            raise InvalidSetting(name.upper(), MASK, f'unset unless INSTALLED_APPS has "{app_name}"')
+            raise InvalidSetting(name.upper(), MASK, f'removed, or "{app_name}" must be added to INSTALLED_APPS')
 
 
 def get_app_settings(app_name: str) -> dict[str, Any]:

@@ -9,7 +9,7 @@ collect_erasure_steps = Signal()
 """Asks for further steps of an erasure. Receivers get the erasure's `steps`, and return a list of `Step` objects."""
 
 originals_erased = Signal()
-"""Sent in an erasure's transaction, so that receivers can erase their quotations of the data that it has deleted.
+"""Sent in an erasure's transaction, so that receivers can erase their copies of the data that it has deleted.
 
 Receivers get `steps`, the `groups` whose sample letter was deleted, and the deleted `notes`.
 """

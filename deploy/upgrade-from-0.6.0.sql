@@ -80,8 +80,8 @@ BEGIN
                            TO deadletters_recovery_policies_first_delay_seconds_check;
     END IF;
 
-    -- So did NOT NULL constraints, which have names since PostgreSQL 18. A default name is TABLE_COLUMN_not_null, where
-    -- the longer part is shortened until the two parts fit in 53 characters.
+    -- Since PostgreSQL 18, NOT NULL constraints have names, which a rename also leaves behind. A default name is
+    -- TABLE_COLUMN_not_null, where the longer part is shortened until the two parts fit in 53 characters.
     FOR v_constraint IN
         SELECT t.oid::regclass AS table_name, c.conname AS old_name, new_name
           FROM pg_constraint c

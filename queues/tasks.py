@@ -3,8 +3,7 @@
 The tasks carry no messages. They only tell a worker to look at the database:
 
 - `drain` runs the due messages of a source.
-- `tick` and `run_due` *poll*: they send a `drain` task for each source that has due messages, and run the periodic jobs
-  that are due.
+- `tick` and `run_due` poll.
 
 Because all state is in the database, it is safe for a task to be lost, late, repeated or interrupted.
 

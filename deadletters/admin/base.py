@@ -28,7 +28,7 @@ from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.urls import NoReverseMatch, URLPattern
 from django.views.decorators.csrf import csrf_exempt, csrf_protect
 
-from deadletters.admin import features
+from deadletters.admin import lazy
 from deadletters.admin.forms import OptimisticLockForm, serialize_row
 from deadletters.audit import log
 from deadletters.base import permissions
@@ -186,7 +186,7 @@ class TriageAdmin(ReadOnlyAdmin):
             heading: self.build_columns(fields) for heading, fields in self.readonly_fieldsets.items()
         }
 
-    def call_service(self, obj: Any, **kwargs: Any) -> "features.letter_services.ChangeSet":
+    def call_service(self, obj: Any, **kwargs: Any) -> "lazy.letter_services.ChangeSet":
         """Call the model's triage service. `kwargs` are `user`, `changes`, `reason` and `row_version`."""
         raise NotImplementedError
 

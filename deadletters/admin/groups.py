@@ -11,7 +11,7 @@ from django.contrib import admin
 from django.db.models import Q
 from django.utils import timezone
 
-from deadletters.admin import features
+from deadletters.admin import lazy
 from deadletters.admin.base import TriageAdmin
 from deadletters.admin.columns import (
     MAX_RELATED_ROWS,
@@ -84,7 +84,7 @@ class FailureGroupAdmin(TriageAdmin):
     def prepare_rows(self, rows: Sequence[FailureGroup]) -> None:
         for group in rows:
             # This recomputes a missing or stale title and error pattern, without saving them.
-            features.descriptions.described(group)
+            lazy.descriptions.described(group)
 
     def get_search_filter(self, term: str) -> Q:
         """Return a condition that matches a group by its ID or by one of its error fingerprints."""
@@ -94,8 +94,8 @@ class FailureGroupAdmin(TriageAdmin):
     def get_sources(self, obj: FailureGroup) -> list[str] | None:
         return counts.count_by_group([obj.pk])[obj.pk].sources
 
-    def call_service(self, obj: FailureGroup, **kwargs: Any) -> "features.letter_services.ChangeSet":
-        return features.group_services.change_group(group_id=obj.pk, **kwargs)
+    def call_service(self, obj: FailureGroup, **kwargs: Any) -> "lazy.letter_services.ChangeSet":
+        return lazy.group_services.change_group(group_id=obj.pk, **kwargs)
 
     @admin.display(description="sample letter")
     def sample(self, group: FailureGroup) -> str:

@@ -13,7 +13,7 @@ from django.db.models import Q, QuerySet
 from django.http import HttpRequest
 from django.template.loader import render_to_string
 
-from deadletters.admin import features
+from deadletters.admin import lazy
 from deadletters.admin.base import TriageAdmin
 from deadletters.admin.columns import (
     MAX_RELATED_ROWS,
@@ -135,7 +135,7 @@ class DeadLetterAdmin(TriageAdmin):
     def get_search_filter(self, term: str) -> Q:
         """Return a condition that matches letters by `search_fields` or by a subject, such as "order 1042"."""
         condition = super().get_search_filter(term)
-        subject_keys = [subject.key for subject in features.subject_listing.find_exact(SubjectFilter(q=term))]
+        subject_keys = [subject.key for subject in lazy.subject_listing.find_exact(SubjectFilter(q=term))]
         if not subject_keys:
             return condition
         # With OR instead of UNION, PostgreSQL would read every letter.
@@ -144,9 +144,8 @@ class DeadLetterAdmin(TriageAdmin):
         return Q(pk__in=ids_by_subject.union(ids_by_field))
 
     def prepare_rows(self, rows: Sequence[Any]) -> None:
-        for row in features.letter_rows.with_subjects(
-            rows
-        ):  # Also sets each letter's `error_line`, which the pages show as "Error".
+        # This also sets each letter's `error_line`, which the pages show as "Error".
+        for row in lazy.letter_rows.with_subjects(rows):
             vars(row.letter)["first_subject"] = row.subject
 
     def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
@@ -185,9 +184,9 @@ class DeadLetterAdmin(TriageAdmin):
             field.help_text += render_to_string("deadletters/components/released_messages.html", context)
         return form_class
 
-    def call_service(self, obj: DeadLetter, **kwargs: Any) -> "features.letter_services.ChangeSet":
+    def call_service(self, obj: DeadLetter, **kwargs: Any) -> "lazy.letter_services.ChangeSet":
         action = kwargs["changes"].pop("action", "")
-        return features.letter_services.change_letter(dead_letter_id=obj.pk, action=action, **kwargs)
+        return lazy.letter_services.change_letter(dead_letter_id=obj.pk, action=action, **kwargs)
 
     @admin.display(description="subject")
     def subject(self, letter: Any) -> str | None:

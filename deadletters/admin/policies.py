@@ -19,7 +19,7 @@ from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.utils import timezone
 
-from deadletters.admin import features
+from deadletters.admin import lazy
 from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.columns import comment
 from deadletters.admin.forms import OptimisticLockForm
@@ -59,7 +59,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
 
     @property
     def form(self) -> Any:  # type: ignore[override]
-        return features.policy_forms.PolicyForm
+        return lazy.policy_forms.PolicyForm
 
     @admin.display(description="source")
     def source_name(self, policy: RecoveryPolicy) -> str | None:
@@ -68,8 +68,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
     @admin.display(description="error")
     def error(self, policy: RecoveryPolicy) -> str | None:
         return (
-            mask_and_truncate(features.policy_preview.format_error(policy.error_class, policy.error_code), MAX_LINE)
-            or None
+            mask_and_truncate(lazy.policy_preview.format_error(policy.error_class, policy.error_code), MAX_LINE) or None
         )
 
     @admin.display(description="reason")
@@ -77,7 +76,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
         return (
             None
             if policy.failure_reason is None
-            else features.policy_forms.describe_reason(policy.source, policy.failure_reason)
+            else lazy.policy_forms.describe_reason(policy.source, policy.failure_reason)
         )
 
     @admin.display(description="after a deploy")
@@ -89,11 +88,9 @@ class RecoveryPolicyAdmin(AuditedAdmin):
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         if obj and self.has_change_permission(request, obj):
-            return [
-                *features.policy_forms.FIELDS,
-                "version",
-            ]  # With the hidden field `version`, the service detects a concurrent change.
-        return list(features.policy_forms.FIELDS)
+            # With the hidden field `version`, the service detects a concurrent change.
+            return [*lazy.policy_forms.FIELDS, "version"]
+        return list(lazy.policy_forms.FIELDS)
 
     def get_changeform_initial_data(self, request: HttpRequest) -> dict[str, Any]:
         return {}  # Ignore initial values in the URL, so that a link cannot preselect automatic recovery.
@@ -102,7 +99,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
         try:
             return super().changeform_view(request, *args, **kwargs)
         except StaleChange:
-            self.message_user(request, features.policy_forms.STALE_MESSAGE, messages.ERROR)
+            self.message_user(request, lazy.policy_forms.STALE_MESSAGE, messages.ERROR)
             return HttpResponseRedirect(request.get_full_path())
 
     def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
@@ -114,7 +111,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
         form = context["adminform"].form
         if form.is_bound and not form.errors:
             before = RecoveryPolicy.objects.filter(pk=form.instance.pk).first()
-            features.policy_services.authorize_save(request.user, before, form.instance)
+            lazy.policy_services.authorize_save(request.user, before, form.instance)
         # Compute the preview from the real values now. The superclass replaces `form.instance` with a masked copy.
         context["preview"] = form.preview
         return super().render_change_form(request, context, *args, **kwargs)
@@ -125,27 +122,25 @@ class RecoveryPolicyAdmin(AuditedAdmin):
         """Add the effects of deleting the policy to the confirmation page."""
         policy = self.get_object(request, unquote(object_id)) if request.method == "GET" else None
         effects = (
-            features.policy_preview.describe_deletion(policy)
+            lazy.policy_preview.describe_deletion(policy)
             if policy and self.has_delete_permission(request, policy)
             else []
         )
         return super().delete_view(request, object_id, {**(extra_context or {}), "effects": effects})
 
     def save_model(self, request: HttpRequest, obj: Any, form: Any, change: Any) -> None:
-        cancellation = features.policy_services.save_policy(
-            obj, user=request.user, version=form.cleaned_data["version"]
-        )
+        cancellation = lazy.policy_services.save_policy(obj, user=request.user, version=form.cleaned_data["version"])
         self._report_cancellation(request, cancellation)
 
     def delete_model(self, request: HttpRequest, obj: Any) -> None:
-        self._report_cancellation(request, features.policy_services.delete_policy(obj.pk, user=request.user))
+        self._report_cancellation(request, lazy.policy_services.delete_policy(obj.pk, user=request.user))
 
     def delete_queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         cancellation = Cancellation()
         # Unlike the superclass, do not lock the rows. `delete_policy()` takes one lock that covers all policies, and
         # that lock must come before any row lock.
         for policy in queryset:
-            cancellation |= features.policy_services.delete_policy(policy.pk, user=request.user)
+            cancellation |= lazy.policy_services.delete_policy(policy.pk, user=request.user)
         self._report_cancellation(request, cancellation)
 
     def _report_cancellation(self, request: HttpRequest, cancellation: Cancellation) -> None:
@@ -179,12 +174,12 @@ class PauseForm(OptimisticLockForm):
         # A type or destination that the queue does not know is probably a typo. Check this only for a new pause.
         allow_unknown = bool(self.instance.pk or cleaned.get("allow_unknown"))
         try:
-            features.pause_services.check_pause(**target, until=until, allow_unknown=allow_unknown)
+            lazy.pause_services.check_pause(**target, until=until, allow_unknown=allow_unknown)
         except ValidationError as exc:
             add_service_error(self, exc)
             return
         is_new = self.instance.pk is None
-        if is_new and features.pause_services.has_paused(
+        if is_new and lazy.pause_services.has_paused(
             self.username, source=target["source"], value=target["value"] or ""
         ):
             raise ValidationError("You have already paused this.", code="unique")
@@ -224,22 +219,20 @@ class SourcePauseAdmin(AuditedAdmin):
         return form
 
     def get_sources(self, obj: SourcePause) -> list[str] | None:
-        return features.pause_services.get_affected_sources(obj.source, obj.value.strip())
+        return lazy.pause_services.get_affected_sources(obj.source, obj.value.strip())
 
     def save_model(self, request: HttpRequest, obj: Any, form: Any, change: Any) -> None:
         if change:
-            features.pause_services.change_pause(pause_id=obj.pk, user=request.user, reason=obj.reason, until=obj.until)
+            lazy.pause_services.change_pause(pause_id=obj.pk, user=request.user, reason=obj.reason, until=obj.until)
             return
         values = {name: getattr(obj, name) for name in (*self.immutable_fields, "reason", "until")}
-        pause = features.pause_services.pause(
-            **values, user=request.user, allow_unknown=form.cleaned_data["allow_unknown"]
-        )
+        pause = lazy.pause_services.pause(**values, user=request.user, allow_unknown=form.cleaned_data["allow_unknown"])
         obj.pk = pause.pk
         obj.refresh_from_db()
 
     def delete_model(self, request: HttpRequest, obj: Any) -> None:
         with suppress(SourcePause.DoesNotExist):  # Another user has already resumed it.
-            features.pause_services.resume(pause_id=obj.pk, user=request.user)
+            lazy.pause_services.resume(pause_id=obj.pk, user=request.user)
 
 
 class LegalHoldForm(OptimisticLockForm):

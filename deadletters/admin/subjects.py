@@ -7,7 +7,7 @@ from django import forms
 from django.contrib import admin
 from django.http import HttpRequest
 
-from deadletters.admin import features
+from deadletters.admin import lazy
 from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.forms import OptimisticLockForm
 from deadletters.models import SubjectRule
@@ -34,19 +34,19 @@ class SubjectRuleForm(OptimisticLockForm):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         if isinstance(field := self.fields.get("source"), forms.ChoiceField):  # A read-only page has no fields.
-            field.choices = features.sources.get_source_choices(self.instance.source)
+            field.choices = lazy.sources.get_source_choices(self.instance.source)
 
     def clean(self) -> None:
         super().clean()
         # The instance still has its stored values.
         is_changed = bool(self.instance.pk and set(self.changed_data) - {"row_digest"})
-        if is_changed and features.subject_holds.relies_on_rules(self.instance.subject_type):
+        if is_changed and lazy.subject_holds.relies_on_rules(self.instance.subject_type):
             self.add_error(None, forms.ValidationError(NEEDED_BY_HOLD, code="legal_hold"))
 
     def is_valid(self) -> bool:
         is_valid = super().is_valid()
         if is_valid and PREVIEW_BUTTON in self.data:
-            self.preview = features.subject_fields.preview_rule(self.instance)
+            self.preview = lazy.subject_fields.preview_rule(self.instance)
         return is_valid and PREVIEW_BUTTON not in self.data
 
 
@@ -64,7 +64,5 @@ class SubjectRuleAdmin(AuditedAdmin):
     def get_deleted_objects(self, objs: Any, request: HttpRequest) -> Any:
         """List the rules that a legal hold needs as protected, so that the admin refuses to delete them."""
         deleted, counts, missing_permissions, protected = super().get_deleted_objects(objs, request)
-        needed = [
-            f"{rule}. {NEEDED_BY_HOLD}" for rule in objs if features.subject_holds.relies_on_rules(rule.subject_type)
-        ]
+        needed = [f"{rule}. {NEEDED_BY_HOLD}" for rule in objs if lazy.subject_holds.relies_on_rules(rule.subject_type)]
         return deleted, counts, missing_permissions, [*protected, *needed]

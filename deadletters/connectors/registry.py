@@ -67,8 +67,9 @@ def _create_connector(name: str, config: Any) -> Connector:
         backend = import_string(str(config["BACKEND"]))
     except (ImportError, TypeError, ValueError) as error:
         raise ImproperlyConfigured(
-            f"{setting}: the BACKEND {mask_text(str(config['BACKEND']))} cannot be imported. Correct it, install it "
-            f"and what it needs, or remove the connector. {mask_text(str(error))}"
+            f"{setting}: the BACKEND {mask_text(str(config['BACKEND']))} cannot be imported. Correct the path, "
+            "install the package that it needs, or remove the connector. The connectors for brokers are in "
+            f"deadletters.contrib. {mask_text(str(error))}"
         ) from error
     try:
         connector = backend(name, **config.get("OPTIONS", {}))

@@ -198,7 +198,7 @@ class DeadLetterStore(Protocol):
     def count_given_up_events(self, limit: int) -> dict[str, int]:
         """Count the events that are missing from each perspective because their letters were given up.
 
-        A letter is *given up* if it is closed or deleted without being recovered.
+        This includes every letter that was closed or deleted without being recovered.
 
         Returns:
             The count by `Perspective.key`, capped at `limit`. A perspective is omitted if it has applied all its

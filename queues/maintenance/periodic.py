@@ -64,7 +64,7 @@ _job_lists: dict[str, str] = {}
 def register(app_label: str, list_jobs: str) -> None:
     """Have workers run an app's periodic jobs. Call this in `AppConfig.ready()`.
 
-    `list_jobs` is the dotted path of a function that returns the jobs, so that only their users import their code.
+    `list_jobs` is the dotted path of a function that returns the jobs, which is imported only when they are needed.
     """
     _job_lists[app_label] = list_jobs
 
@@ -131,8 +131,9 @@ class PeriodicJobState:
 
 
 def get_periodic_jobs() -> list[PeriodicJob]:
-    """Return the periodic jobs of all apps, in the order of `list_app_labels`."""
-    paths = [_job_lists[label] for label in list_app_labels() if label in _job_lists]
+    """Return the periodic jobs of all apps, ending with the maintenance of the queues."""
+    labels = [label for label in list_app_labels() if label != "queues"]
+    paths = [_job_lists[label] for label in [*labels, "queues"] if label in _job_lists]
     return [job for path in paths for job in import_string(path)()]
 
 

@@ -109,7 +109,9 @@ def _poll(
             with log_failure():  # The periodic jobs must still run, because one of them may report the stalled queues.
                 polling.wake_due_sources(set(SOURCES).difference(draining))
             due_jobs = periodic.find_due(celery_queues, beside_handlers=bool(draining))
-        runner.start_runs(sorted(due_jobs, key=lambda state: state.job is not first))
+        preferred = [state for state in due_jobs if state.job is first]
+        others = [state for state in due_jobs if state.job is not first]
+        runner.start_runs([*preferred, *others])
     merging.since_poll.restart()
 
 

@@ -14,7 +14,7 @@ from queues.workers import renames
 MAX_LANES = 1_000
 SCAN_LIMIT = 5_000
 
-# Lists the lanes of a table, that is, its message types or destinations. For a stream, `queues_list_lanes_*` returns
+# Lists the lanes of a table. For a stream, `queues_list_lanes_*` returns
 # only the lane of the first message, and only once a drainer has seen the stream. So the second SELECT also reads up to
 # SCAN_LIMIT messages of streams directly.
 _LANES_SQL = """

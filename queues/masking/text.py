@@ -1,7 +1,7 @@
 """Mask secrets in free text, and decide which fields of a payload or its headers are secret.
 
-Start at `mask_text`. It asks the rules in `queues.masking.secrets` for the (start, end) offsets, or *spans*, of the
-secrets in a text, and replaces each span with `MASK`. The text is untrusted, so a `Budget` limits that work.
+Start at `mask_text`. It asks the rules in `queues.masking.secrets` for the spans of the secrets in a text, and
+replaces each span with `MASK`. The text is untrusted, so a `Budget` limits that work.
 `find_secret_keys` and `is_secret_item` apply the rules to structured data.
 
 Masking is a heuristic based on field names and well-known formats. The MASK_KEYS and MASK_PATTERNS settings add to the

@@ -32,6 +32,7 @@ from queues.models import Perspective, Stage
 from queues.perspectives.missing import SubscriptionKind, find_missing_in_build
 from queues.perspectives.subscriptions import find_reused_names
 from queues.routers import list_app_labels
+from queues.setup.definitions import list_missing_apps
 from queues.setup.migrating import describe_drift, is_migrated, reject_old_database
 from queues.store import partitions
 from queues.transports.kombu import KombuTransport
@@ -237,6 +238,10 @@ def check_schema(*, databases: Sequence[str] | None = None, **_: Any) -> list[Ch
     if conf().delivery_log_months_ahead and not partitions.exists_for_next_month():
         message = "The delivery log has no partition for next month. Attempts are not logged in a month without one."
         return [checks.Warning(message, hint=hint, id="queues.W011")]
+    if missing := ", ".join(list_missing_apps(connection)):
+        message = f"The database still runs the triggers and functions of {missing}, which is not installed."
+        hint = "Install the app again, and migrate it to zero. If another project uses it, silence this check."
+        return [checks.Warning(message, hint=hint, id="queues.W020")]
     return []
 
 

@@ -167,6 +167,13 @@ def find_drift(connection: BaseDatabaseWrapper, app_labels: Sequence[str]) -> li
     return sorted(changed | {installed.name for installed in _find_obsolete(owned, definitions)})
 
 
+def list_missing_apps(connection: BaseDatabaseWrapper) -> list[str]:
+    """Return the labels of the optional apps that have objects in the database, but are not installed."""
+    with _open_schema(connection) as (cursor, schema):
+        labels = {installed.app_label for installed in _list_installed(cursor, schema) if installed.app_label}
+    return sorted(labels - {*CORE_APPS, *list_app_labels()})
+
+
 def install(connection: BaseDatabaseWrapper, app_labels: Sequence[str]) -> None:
     """Create, replace and drop objects until the database matches the apps' definitions, in one transaction.
 

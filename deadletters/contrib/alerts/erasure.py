@@ -28,7 +28,7 @@ def list_steps(steps: Steps, **_: Any) -> list[Step]:
     ]
 
 
-def erase_quotations(steps: Steps, groups: Sequence[FailureGroup], **_: Any) -> None:
+def erase_copies(steps: Steps, groups: Sequence[FailureGroup], **_: Any) -> None:
     """Receive `originals_erased`. A notification about a group quotes the group's sample letter."""
     if not groups:
         return

@@ -17,4 +17,4 @@ class APIConfig(AppConfig):
         register(checks.check_urls, Tags.urls)
         periodic.register(self.label, "deadletters.contrib.api.periodic_work.list_jobs")
         signals.collect_erasure_steps.connect(erasure.list_steps)
-        signals.originals_erased.connect(erasure.erase_quotations)
+        signals.originals_erased.connect(erasure.erase_copies)

@@ -25,7 +25,7 @@ def list_steps(steps: Steps, **_: Any) -> list[Step]:
     return [Step("api_responses", IdempotencyKey.objects.all(), partial(_erase_mentions, steps))]
 
 
-def erase_quotations(steps: Steps, groups: Sequence[FailureGroup], notes: Sequence[Note], **_: Any) -> None:
+def erase_copies(steps: Steps, groups: Sequence[FailureGroup], notes: Sequence[Note], **_: Any) -> None:
     """Receive `originals_erased`, and erase the responses that quote one of the groups or notes."""
     responses = IdempotencyKey.objects.all()
     about_notes = responses.filter(content__in=[dump_json(NOTE.serialize(note)) for note in notes])

@@ -254,7 +254,7 @@ class JointPauseForm(ActionForm):
         choices={target: target for target in (RECOVERY, *SOURCES)},
         initial=[RECOVERY],
         widget=forms.CheckboxSelectMultiple(attrs={"autocomplete": "off"}),  # A restored tick could move.
-        help_text=_("Work that has started still finishes, and alerts are still sent."),
+        help_text=_("Work that has started still finishes."),
         required=False,
     )
     reason = ReasonField(label=_("Reason"), help_text=_("Shown on every page."), max_length=MAX_REASON_LENGTH)

@@ -156,7 +156,7 @@ def test_triage_sets_and_clears_fields():
         (["--owner=x"], "--group"),
         (["ID"], "--owner"),
         (["--group=ID", "--mute-until=soon"], "--mute-until"),
-        (["ID", "--mute-until=2099-01-01T12:00"], "mute its group"),
+        (["ID", "--mute-until=2099-01-01T12:00"], "Mute"),
         (["ID", "--ticket=x"], "Ticket"),
         (["--group=ID", "--decision=retry"], "--decision"),
         (["--group=ID", "--decision=give_up"], "none or hold"),

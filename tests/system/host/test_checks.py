@@ -19,7 +19,8 @@ from django.utils import translation
 from psycopg import IsolationLevel
 
 from deadletters.admin import register_models
-from deadletters.web.common.http import get_login_url, get_parent_page
+from deadletters.web.common.http import get_parent_page
+from deadletters.web.common.routing import get_login_url
 from queues.conf import DEFAULT_CELERY_QUEUES, conf
 from queues.core.exceptions import InvalidSetting
 

@@ -56,10 +56,12 @@ def test_project_without_alerts_leaves_them_alone_in_a_shared_database(host):
     host.append("mysite/settings.py", ADD_ALERTS)
     host.manage("migrate")
     schema = dump_schema(host.database)
+    assert "queues.W020" not in host.manage("check", "--database", "default").stderr
 
     host.append("mysite/settings.py", REMOVE_ALERTS)
-    host.manage("migrate")
+    warnings = host.manage("migrate").stderr
 
+    assert "functions of deadletters_alerts" in warnings
     assert host.evaluate(DESCRIBE)["drift"] is None
     assert dump_schema(host.database) == schema
 

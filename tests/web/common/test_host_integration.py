@@ -95,7 +95,7 @@ def test_existing_leads_get_a_new_permission_once_even_if_migrate_then_fails():
 
     granted.model.objects.all().delete()
     pre_migrate.send(config, app_config=config, using="default", apps=apps, plan=[], verbosity=0)
-    after_migrate(config, using="default")
+    after_migrate(using="default")
     assert not granted.all()
 
 

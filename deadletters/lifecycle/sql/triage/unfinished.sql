@@ -81,7 +81,7 @@ RETURNS TABLE (
       FROM letters GROUP BY 1, 2, 3, 4, 5, 6, 8, 9
 $$;
 
--- Returns the groups whose run by a policy has waited DEFAULT_OUTAGE_MINUTES for a success, each with the affected
+-- Returns the groups for which a policy's run has waited DEFAULT_OUTAGE_MINUTES for a success, each with the affected
 -- source ('' for all).
 CREATE FUNCTION deadletters_list_waiting_groups(p_now timestamptz) RETURNS TABLE (group_id uuid, source text)
 LANGUAGE sql STABLE AS $$

@@ -1,7 +1,6 @@
 """Find the queued messages that will run once letters stop blocking their streams.
 
-The messages of a stream run in order, so a dead letter can block the later ones. Each such *block* is a row of
-`queues_stream_blocks`. Giving up or purging the letter removes its block, which *releases* the waiting messages. This
+Giving up or purging a letter removes its row from `queues_stream_blocks`, which *releases* the waiting messages. This
 module counts those messages beforehand, so that the operator can be told about the effect.
 """
 
