@@ -7,6 +7,8 @@ Terms:
 - *Triage fields* are the fields of a letter or group that operators edit, such as its owner.
 """
 
+from importlib import import_module
+from importlib.util import find_spec
 from typing import Any
 
 from django.apps import apps
@@ -27,7 +29,11 @@ def register_models(site: admin.AdminSite, *, base: "type[admin.ModelAdmin[Any]]
         base: The `ModelAdmin` class of an admin theme. If given, it becomes a base class of each model admin, and
             models that the site already has are registered again. By default, those models are left as they are.
     """
-    models = [model for label in list_app_labels() for model in apps.get_app_config(label).get_models()]
+    app_configs = [apps.get_app_config(label) for label in list_app_labels()]
+    for app_config in app_configs:
+        if find_spec(f"{app_config.name}.admin"):
+            import_module(f"{app_config.name}.admin")  # With SimpleAdminConfig, Django does not import it.
+    models = [model for app_config in app_configs for model in app_config.get_models()]
     for model in models:
         if not admin.site.is_registered(model):  # The admin classes are taken from the default site.
             continue
