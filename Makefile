@@ -155,20 +155,10 @@ clean:
 	rm -rf .venv .venv-* .retest build dist .complexipy_cache .mypy_cache .ruff_cache .pytest_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
-$(RUNNABLE): requirements-run.lock pyproject.toml
-	@for python in $(PYTHONS); do \
-	  if "$$python" -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null; then found="$$python"; break; fi; \
-	done; \
-	if [ -z "$$found" ]; then echo "Python 3.11 to 3.14 is required. Tried: $(PYTHONS)." >&2; exit 1; fi; \
-	"$$found" -m venv --clear .venv >/dev/null 2>&1 || \
-	  { "$$found" -m venv --clear --without-pip .venv && "$$found" -m pip --python $(PY) install -q pip; } || \
-	  { echo "Cannot create .venv: $$found needs ensurepip or pip (Debian: apt-get install python3-venv)." >&2; exit 1; }
-	@echo "Installing into .venv (once) ..."
-	@$(PIP) --require-hashes -r requirements-run.lock
-	@$(PIP) --no-deps --no-build-isolation --no-index -e .
+$(RUNNABLE): requirements-run.lock requirements-uv.lock pyproject.toml
+	@.ci/install run $(PYTHONS)
 	@touch $@
 
 $(INSTALLED): $(RUNNABLE) requirements.lock
-	@echo "Installing the development tools (once) ..."
-	@$(PIP) --require-hashes -r requirements.lock
+	@.ci/install dev
 	@touch $@

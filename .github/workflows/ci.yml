@@ -77,7 +77,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        lock: [requirements-run.lock, requirements.lock]
+        lock: [requirements-run.lock, requirements-uv.lock, requirements.lock]
     steps:
       - uses: actions/checkout@v5
         with:

@@ -90,6 +90,10 @@ def test_lock_pins_every_dependency_with_hashes(filename: str, extra_names: list
     assert all("--hash=sha256:" in entry for entry in re.split(r"\n(?=\w)", lock))
 
 
+def test_uv_is_pinned_with_hashes() -> None:
+    assert re.fullmatch(r"uv==[\d.]+( \\\n +--hash=sha256:\w+)+\n", (ROOT / "requirements-uv.lock").read_text())
+
+
 def test_requirements_leave_versions_and_builds_to_the_host():
     """Each has a floor, which `.ci/run` tests, and no extra. Only Celery has an upper bound."""
     extras = PYPROJECT["project"]["optional-dependencies"]
