@@ -3,18 +3,19 @@
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 from django.apps import apps
-from django.conf import settings
+from django.conf import global_settings, settings
 from django.contrib.auth import get_user_model
+from django.contrib.auth.models import Group
 from django.contrib.staticfiles.storage import staticfiles_storage
 from django.core import checks
 from django.core.checks import CheckMessage, register
 from django.core.exceptions import ImproperlyConfigured, ValidationError
 from django.template import TemplateDoesNotExist, engines
 from django.template.backends.django import DjangoTemplates
-from django.urls import NoReverseMatch, URLResolver, get_resolver, reverse
+from django.urls import NoReverseMatch, URLResolver, get_resolver, get_script_prefix, reverse
 
 from deadletters.base.display import links
 from deadletters.conf import conf
@@ -24,7 +25,13 @@ from deadletters.connectors.brokers import BrokerConnector
 from deadletters.connectors.registry import get_connectors
 from deadletters.contents.payloads.decoders import check_decoders
 from deadletters.contents.subjects.rules import list_configured_rules
-from deadletters.web.common.routing import get_login_url, has_middleware, is_reachable, resolve_path
+from deadletters.web.common.routing import (
+    find_default_login_url,
+    get_login_url,
+    has_middleware,
+    is_reachable,
+    resolve_path,
+)
 
 REQUIRED_APPS = ("django.contrib.auth", "django.contrib.messages", "django.contrib.postgres", "django_htmx")
 REQUIRED_MIDDLEWARE = (
@@ -181,15 +188,20 @@ def _check_templates() -> list[CheckMessage]:
 
 
 def _check_login_url() -> list[CheckMessage]:
-    """Warn if LOGIN_URL is a path on this site that matches no URL pattern."""
-    try:
-        url = urlsplit(get_login_url())
-        if url.netloc or is_reachable(url.path):
+    """Warn if LOGIN_URL is a path that lacks the script prefix, or that no URL pattern serves."""
+    if settings.LOGIN_URL == global_settings.LOGIN_URL:
+        if find_default_login_url():
             return []
-    except NoReverseMatch:
-        pass
-    message = f"LOGIN_URL ({settings.LOGIN_URL}) matches no URL pattern, so users cannot sign in to the dashboard."
-    hint = "Set it to your login page. If another server or a middleware answers that URL, silence this check."
+    else:
+        with suppress(NoReverseMatch):
+            url = urlsplit(get_login_url())
+            if url.netloc or (unquote(url.path).startswith(get_script_prefix()) and is_reachable(url.path)):
+                return []
+    message = f"LOGIN_URL ({settings.LOGIN_URL}) is no page of this project, so users cannot sign in to the dashboard."
+    hint = (
+        "Set it to the URL name of your login page. If another server, a middleware or a catch-all pattern serves "
+        "that page, silence this check."
+    )
     return [checks.Warning(message, hint=hint, id="deadletters.W002")]
 
 

@@ -31,13 +31,19 @@ def resolve_path(path: str) -> ResolverMatch | None:
 
 def is_reachable(path: str) -> bool:
     """Return True if a path reaches a view, possibly after Django has redirected to add a slash or a language."""
+    return bool(_list_routes(path))
+
+
+def _list_routes(path: str) -> set[str]:
+    """Return the URL patterns that match a path, or a path that Django may redirect it to."""
     paths = [_get_path_info(path)]
     if settings.APPEND_SLASH and not path.endswith("/"):
         paths.append(f"{paths[0]}/")
     if has_middleware("django.middleware.locale.LocaleMiddleware"):
         language = translation.get_language() or settings.LANGUAGE_CODE
         paths += [f"/{language}{candidate}" for candidate in paths]
-    return any(resolve_path(get_script_prefix() + candidate[1:]) for candidate in paths)
+    matches = [resolve_path(get_script_prefix() + candidate[1:]) for candidate in paths]
+    return {match.route for match in matches if match}
 
 
 def _get_path_info(path: str) -> str:
@@ -45,13 +51,22 @@ def _get_path_info(path: str) -> str:
     return "/" + unquote(path).removeprefix(get_script_prefix()).removeprefix("/")
 
 
-def get_login_url() -> str:
-    """Return the URL of the login page, which is normally the LOGIN_URL setting.
+def find_default_login_url() -> str | None:
+    """Return the login page of a project that has kept Django's default LOGIN_URL, or None if it has no such page.
 
-    A project may have kept Django's default LOGIN_URL without serving that path. The admin's login page is then used
-    instead.
+    The project may not serve that path, and the admin's login page is then used instead. A catch-all pattern, as in a
+    CMS, matches the path but answers 404. It is recognised because it also matches a page that cannot exist.
     """
-    if settings.LOGIN_URL == global_settings.LOGIN_URL and not is_reachable(global_settings.LOGIN_URL):
-        with suppress(NoReverseMatch):
-            return reverse("admin:login")
+    path = get_script_prefix() + global_settings.LOGIN_URL.removeprefix("/")
+    if _list_routes(path) - _list_routes(f"{get_script_prefix()}accounts/nosuchpage/"):
+        return path
+    with suppress(NoReverseMatch):
+        return reverse("admin:login")
+    return None
+
+
+def get_login_url() -> str:
+    """Return the URL of the login page, which is normally the LOGIN_URL setting."""
+    if settings.LOGIN_URL == global_settings.LOGIN_URL:
+        return find_default_login_url() or global_settings.LOGIN_URL
     return resolve_url(settings.LOGIN_URL)

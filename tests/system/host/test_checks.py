@@ -175,6 +175,38 @@ def test_login_url_may_redirect_to_its_page(route, settings, script_prefix, url)
         assert get_login_url() == settings.LOGIN_URL
 
 
+@pytest.mark.parametrize("pattern", [r".*", r"^((?:[\w\-]+/)*)$", r"^(?P<slug>.+)/$", r"^accounts/(?P<name>\w+)/$"])
+def test_catch_all_pattern_is_not_taken_for_the_default_login_page(route, pattern):
+    catch_all = re_path(pattern, HttpResponse)
+
+    route(DASHBOARD, path("admin/", admin.site.urls), catch_all)
+    assert get_login_url() == "/admin/login/"
+    assert get_check_ids() == set()
+
+    route(DASHBOARD, catch_all)
+    assert get_check_ids() == {"deadletters.W002"}
+
+    route(DASHBOARD, path("admin/", admin.site.urls), LOGIN, catch_all)
+    assert get_login_url() == "/accounts/login/"
+
+
+def test_chosen_login_url_may_be_a_page_of_a_cms(route, settings):
+    route(DASHBOARD, path("admin/", admin.site.urls), CATCH_ALL)
+    settings.LOGIN_URL = "/members/"
+
+    assert get_login_url() == "/members/"
+    assert get_check_ids() == set()
+
+
+def test_login_page_is_below_the_script_prefix(route, settings):
+    route(DASHBOARD, LOGIN, path("login/", HttpResponse))
+
+    with override_script_prefix("/shop/"):
+        assert get_login_url() == "/shop/accounts/login/"
+        settings.LOGIN_URL = "/login/"
+        assert get_check_ids() == {"deadletters.W002"}
+
+
 def test_login_url_is_reported_if_nothing_redirects_it(route, settings):
     route(DASHBOARD, *i18n_patterns(LOGIN))
     settings.MIDDLEWARE = [name for name in settings.MIDDLEWARE if name != LOCALE_MIDDLEWARE]
