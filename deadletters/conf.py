@@ -103,7 +103,7 @@ class Conf:
     """The bearer token for the metrics endpoint. Without a token, only signed-in users can read the metrics."""
 
     base_url: str = ""
-    """The scheme and host of the dashboard, such as "https://shop.example", for links that leave the dashboard."""
+    """The scheme, host and any script prefix, such as "https://shop.example", for links that leave the dashboard."""
 
     web_threads: int = 4
     """The number of threads in each web process. A service that uploads failures may occupy up to half of them."""
@@ -159,8 +159,8 @@ def _check_environment(name: object) -> None:
 
 
 def check_base_url(base_url: object) -> None:
-    if not re.fullmatch(r"https?://[^/\s]+/?", str(base_url)):
-        raise InvalidSetting("BASE_URL", base_url, "the dashboard's scheme and host, such as https://shop.example")
+    if not re.fullmatch(r"https?://([^/?#\[\]\s]+|\[[\da-fA-F:.]+\](:\d+)?)(/[^?#\s]*)?", str(base_url)):
+        raise InvalidSetting("BASE_URL", base_url, "a URL such as https://shop.example or https://shop.example/ops")
 
 
 def _check_deploy_retry_days(days: object) -> None:

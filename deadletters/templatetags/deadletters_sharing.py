@@ -2,7 +2,7 @@
 
 from django import template
 
-from deadletters.conf import conf
+from deadletters.base.urls import build_public_url
 from deadletters.models import DeadLetter, FailureGroup
 from deadletters.triage.letters import sharing
 from deadletters.triage.letters.queries.delivery_log import has_log_entries
@@ -15,6 +15,5 @@ register.filter(has_log_entries)
 @register.simple_tag(takes_context=True)
 def failure_markdown(context: template.RequestContext, letter: DeadLetter, target: DeadLetter | FailureGroup) -> str:
     """Return a letter's masked failure as Markdown. It links to `target`, which is the letter itself or its group."""
-    base_url = conf().base_url or context.request.build_absolute_uri("/")
-    url = base_url.rstrip("/") + target.get_absolute_url()
+    url = build_public_url(target.get_absolute_url(), context.request)
     return sharing.format_markdown(url, sharing.describe_failure(letter))

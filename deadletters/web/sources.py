@@ -24,8 +24,8 @@ from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange
 from deadletters.base.fields import ReasonField
 from deadletters.base.source_permissions import get_allowed_sources
+from deadletters.base.urls import build_public_url
 from deadletters.common.text import escape_controls, excerpt
-from deadletters.conf import conf
 from deadletters.connectors.remote import services
 from deadletters.models import RemoteSource
 from deadletters.reports.sources import get_sources
@@ -233,5 +233,4 @@ def _get_client_url(request: HttpRequest) -> str:
         return ""
     if not path.endswith("/api/v1/"):
         return ""
-    path = path.removesuffix("api/v1/")
-    return f"{conf().base_url.rstrip('/')}{path}" if conf().base_url else request.build_absolute_uri(path)
+    return build_public_url(path.removesuffix("api/v1/"), request)

@@ -12,9 +12,9 @@ from uuid import UUID
 
 from django.urls import NoReverseMatch
 
+from deadletters.base.urls import build_public_url
 from deadletters.client import check_task
 from deadletters.common.failures.reasons import FailureReason
-from deadletters.conf import conf
 from deadletters.connectors.base import Connector
 from deadletters.models import DeadLetter, SourceWorker
 from deadletters.models.sources import IS_LIVE_SQL, MAX_VARIANTS
@@ -136,7 +136,7 @@ def describe_check(source: str, task_id: UUID) -> dict[str, Any]:
     if letter := letters.only("pk").first():
         url = str(letter.pk)  # The fallback if this runs in a worker whose settings lack the dashboard's URLs.
         with suppress(NoReverseMatch, AttributeError):
-            url = conf().base_url.rstrip("/") + letter.get_absolute_url()
+            url = build_public_url(letter.get_absolute_url())
     fields = ("name", "destinations", "brokers", "checks", "spool_id", "warnings")
     return {"source": source, "workers": list(workers.values(*fields)), "letter_url": url}
 

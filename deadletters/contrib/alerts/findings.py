@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from hashlib import sha256
 
+from deadletters.base.urls import build_public_url
 from deadletters.common.text import excerpt
 from deadletters.conf import conf
 from deadletters.contrib.alerts.channels import Notification
@@ -139,7 +140,7 @@ def build_notification(rule: AlertRule, finding: Finding) -> Notification:
     return Notification(
         title=excerpt(" ".join(mask_text(title).split()), MAX_TITLE_LENGTH),
         body=f"{text}\n\n{footer}".strip(),
-        link="\n".join(conf().base_url.rstrip("/") + path for path in (finding.path, *finding.more_paths) if path),
+        link="\n".join(build_public_url(path) for path in (finding.path, *finding.more_paths) if path),
         key=f"deadletters-{key}",
         needs_person=bool(finding.waits) or finding.action not in WITHOUT_OPERATOR,
         is_success=finding.is_success,

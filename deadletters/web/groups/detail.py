@@ -31,7 +31,7 @@ from deadletters.base.display.sections import load_section
 from deadletters.base.exceptions import StaleChange, error_message
 from deadletters.base.filters import AuditFilter, LetterFilter
 from deadletters.base.source_permissions import explain_selection_refusal, get_allowed_sources
-from deadletters.conf import conf
+from deadletters.base.urls import build_public_url
 from deadletters.models import FailureGroup, RecoveryStatus
 from deadletters.recovery.queries.runs import list_group_runs, list_waiting_runs
 from deadletters.recovery.queries.untried import find_untried
@@ -347,8 +347,7 @@ def _render_page(
     if source:  # The group's own sample letter may come from another source.
         sample_id = next((letter.pk for letter in newest.letters), None)
     sample = lookup.get_sample_letter(sample_id)
-    base_url = conf().base_url or request.build_absolute_uri("/")
-    group_url = base_url.rstrip("/") + group.get_absolute_url()
+    group_url = build_public_url(group.get_absolute_url(), request)
     all_ids = lookup.list_ids(group)  # Includes the IDs of the groups that were merged into this one.
     context = {
         **header,

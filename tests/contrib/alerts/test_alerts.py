@@ -104,6 +104,16 @@ def test_new_group_reaches_a_webhook_and_a_mail_server_once(settings, webhooks, 
         assert "hunter2" not in text
 
 
+def test_link_has_the_script_name_although_the_thread_serves_no_request(settings, webhooks, fail):
+    settings.FORCE_SCRIPT_NAME = "/ops"
+    create_rule(AlertKind.INCIDENT)
+    group = fail()
+
+    check()
+
+    assert f"{BASE_URL}/ops/groups/{group.pk}" in webhooks[0]["message"]
+
+
 def test_groups_from_before_the_rule_are_not_new(webhooks, fail):
     fail()
     FailureGroup.objects.update(state_at=timezone.now() - timedelta(hours=2))
