@@ -106,7 +106,16 @@ def check_apps(**_: Any) -> list[CheckMessage]:
         message = "The user model does not support Django's permissions and groups."
         hint = "Add django.contrib.auth.models.PermissionsMixin to its base classes."
         messages.append(checks.Error(message, hint=hint, id="deadletters.E002"))
+    elif not _has_django_groups():
+        message = "The user model has groups of its own, which the default groups, source limits and owners cannot use."
+        hint = "Run the stand-alone product beside this project instead. See docs/how-to/install.md."
+        messages.append(checks.Warning(message, hint=hint, id="deadletters.W009"))
     return messages
+
+
+def _has_django_groups() -> bool:
+    fields = get_user_model()._meta.many_to_many
+    return any(field.name == "groups" and field.related_model is Group for field in fields)
 
 
 @register(checks.Tags.urls)

@@ -296,6 +296,7 @@ class DeadLetter(models.Model):
     class Meta:
         db_table = "wh_dead_letters"
         required_db_vendor = "postgresql"
+        required_db_features = ["supports_covering_indexes"]
         verbose_name = "dead letter"
         permissions = [
             ("triage", "Can write notes and triage dead letters"),
@@ -723,6 +724,7 @@ class Occurrence(models.Model):
     class Meta:
         db_table = "deadletters_occurrences"
         required_db_vendor = "postgresql"
+        required_db_features = ["supports_covering_indexes"]
         constraints = [
             models.UniqueConstraint(name="deadletters_occurrences_numbered", fields=["dead_letter", "number"]),
             models.CheckConstraint(

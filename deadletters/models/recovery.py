@@ -92,6 +92,7 @@ class RecoveryPolicy(models.Model):
     class Meta:
         db_table = "deadletters_recovery_policies"
         required_db_vendor = "postgresql"
+        required_db_features = ["supports_nulls_distinct_unique_constraints"]
         verbose_name = "recovery policy"
         verbose_name_plural = "recovery policies"
         ordering = ["is_default", "position", "id"]

@@ -213,6 +213,7 @@ class InboxMessage(PayloadRow):
     class Meta:
         db_table = "wh_inbox"
         required_db_vendor = "postgresql"
+        required_db_features = ["supports_covering_indexes"]
         verbose_name = "inbox message"
         constraints = work_constraints("wh_inbox", "received_at", "chain_emitted_at")
         indexes = [*work_indexes("wh_inbox", "message_type"), *message_indexes("wh_inbox", "message_type")]
@@ -229,6 +230,7 @@ class OutboxMessage(PayloadRow):
     class Meta:
         db_table = "wh_outbox"
         required_db_vendor = "postgresql"
+        required_db_features = ["supports_covering_indexes"]
         verbose_name = "outbox message"
         constraints = work_constraints("wh_outbox", "created_at", "published_at")
         indexes = [
@@ -252,6 +254,7 @@ class PerspectiveEvent(WorkRow):
     class Meta:
         db_table = "wh_perspective_events"
         required_db_vendor = "postgresql"
+        required_db_features = ["supports_covering_indexes"]
         verbose_name = "perspective event"
         constraints = [
             *work_constraints("wh_perspective_events", "created_at", "claimed_at"),

@@ -333,6 +333,43 @@ def test_unsuitable_project_is_reported(new_host):
     assert [name for name in expected if name not in output] == []
 
 
+@pytest.mark.slow
+def test_models_cause_no_warnings_on_sqlite(new_host):
+    new_host.append(
+        "mysite/settings.py",
+        """
+        INSTALLED_APPS += ["deadletters.contrib.alerts"]
+        DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}}
+        """,
+    )
+
+    output = new_host.manage("check", "--database", "default").stderr
+
+    assert "queues.W002" in output
+    assert "(models." not in output
+    assert "(fields." not in output
+
+
+@pytest.mark.slow
+def test_group_model_of_the_host_is_reported(new_host):
+    new_host.append(
+        "shop/models.py",
+        """
+        from django.contrib.auth.models import AbstractUser
+        from django.db import models
+
+        class Team(models.Model):
+            pass
+
+        class User(AbstractUser):
+            groups = models.ManyToManyField(Team)
+        """,
+    )
+    new_host.append("mysite/settings.py", 'AUTH_USER_MODEL = "shop.User"')
+
+    assert "deadletters.W009" in new_host.manage("check").stderr
+
+
 def test_every_model_is_skipped_on_other_databases():
     models = [model for label in ("queues", "deadletters") for model in apps.get_app_config(label).get_models()]
 
