@@ -1,6 +1,7 @@
 """The command line: `python -m deadletters.standalone`, also installed as `deadletters`."""
 
 import argparse
+import os
 import signal
 import sys
 from collections.abc import Sequence
@@ -32,6 +33,8 @@ def _run_subcommand(options: argparse.Namespace) -> int:
     if options.command == "run":
         from deadletters.standalone.run import run
 
+        _override_variable("DEADLETTERS_PORT", options.port)
+        _override_variable("DEADLETTERS_DATA_DIR", options.data_dir)
         return run()
     from deadletters.standalone import backups, commands, with_services
 
@@ -55,6 +58,13 @@ def _run_subcommand(options: argparse.Namespace) -> int:
     return 0
 
 
+def _override_variable(name: str, option: object) -> None:
+    """Put an option's value in the environment, where the child processes also read it."""
+    if option is not None:
+        os.environ[name] = str(option)
+        os.environ.pop(f"{name}_FILE", None)  # It would take precedence.
+
+
 def _require_standalone_extra() -> None:
     if not all(map(find_spec, EXTRA_MODULES)):
         raise StartupError("This command needs the `standalone` extra. In the repository: pip install '.[standalone]'")
@@ -65,17 +75,32 @@ def _exit_on_signal(signum: int, _frame: FrameType | None) -> NoReturn:
     raise SystemExit(128 + signum)
 
 
+def _parse_port(text: str) -> int:
+    if not (text.isdecimal() and 1 <= int(text) <= 65535):
+        raise argparse.ArgumentTypeError(f"{text!r} is not an integer from 1 to 65535")
+    return int(text)
+
+
 def _parse_arguments(arguments: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="deadletters", description="A dashboard for dead letters.")
     commands = parser.add_subparsers(dest="command", required=True)
-    commands.add_parser("run", help="start the database, broker, web server, worker and beat on this machine")
+    run = commands.add_parser("run", help="start the database, broker, web server, worker and beat on this machine")
+    run.add_argument("--port", type=_parse_port, help="the dashboard's port (default: DEADLETTERS_PORT or 8300)")
+    run.add_argument(
+        "--data-dir",
+        metavar="DIRECTORY",
+        help="where to keep the database, logs and secrets (default: DEADLETTERS_DATA_DIR, or else "
+        "~/.local/share/deadletters on Linux, and /var/lib/deadletters as root); other commands, such as `backup`, "
+        "need the same directory in DEADLETTERS_DATA_DIR",
+    )
+
     commands.add_parser("migrate", help="create or upgrade the database schema")
     commands.add_parser("backup", help="dump the database to a file").add_argument("file", type=Path)
     commands.add_parser("restore", help="restore a dump into an empty database").add_argument("file", type=Path)
 
     web = commands.add_parser("web", help="serve the dashboard")
     web.add_argument("--bind", metavar="ADDRESS", help="IP address (default: DEADLETTERS_BIND or 127.0.0.1)")
-    web.add_argument("--port", type=int, help="port (default: DEADLETTERS_PORT or 8300)")
+    web.add_argument("--port", type=_parse_port, help="port (default: DEADLETTERS_PORT or 8300)")
     web.add_argument("--workers", type=int, default=1, help="number of processes (default: %(default)s)")
 
     forwarding = {

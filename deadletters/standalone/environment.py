@@ -30,6 +30,8 @@ MIN_SECRET_KEY_LENGTH = 50
 ADMIN_USERNAME = "admin"
 DEFAULT_PORT = 8300
 DEMO_QUEUE = "shop"
+PROGRESS_PREFIX = "Progress: "
+"""Marks the lines in the output of `prepare` that `deadletters run` shows at once."""
 INVALID_ALERT_URL = (
     "DEADLETTERS_ALERT_URL: use an Apprise URL, such as slack://A/B/C or, for a webhook, jsons://host/path."
 )
@@ -166,7 +168,8 @@ def check_port(address: str, port: int) -> None:
     except (OSError, OverflowError) as exc:
         reason = os.strerror(exc.errno).lower() if isinstance(exc, OSError) and exc.errno else exc
         raise StartupError(
-            f"Cannot listen on {address} port {port} ({reason}): change DEADLETTERS_PORT or DEADLETTERS_BIND."
+            f"Cannot listen on {address} port {port} ({reason}). Choose another port with --port or DEADLETTERS_PORT, "
+            "or another address with DEADLETTERS_BIND."
         ) from None
 
 

@@ -33,7 +33,7 @@ from deadletters.contrib.alerts.conf import alerts_conf
 from deadletters.standalone.celery import app
 from deadletters.standalone.embedded.exceptions import StartupError, report_errors
 from deadletters.standalone.embedded.paths import write_private
-from deadletters.standalone.environment import ADMIN_USERNAME, INVALID_ALERT_URL, env, use_settings
+from deadletters.standalone.environment import ADMIN_USERNAME, INVALID_ALERT_URL, PROGRESS_PREFIX, env, use_settings
 from queues.conf import conf as queues_conf
 from queues.core.exceptions import InvalidSetting
 from queues.core.registry import registry
@@ -50,12 +50,14 @@ def main() -> int:
     try:
         load_settings()
         django.setup()
+        pre_migrate.connect(_report_migrations, sender=apps.get_app_config("queues"))
         migrate()
         with _migration_lock():
             password = ensure_admin_user(settings.DATA_DIR / "login")
         collect_static(Path(settings.STATIC_ROOT))
         _check_broker()
         if apps.is_installed("deadletters.standalone.demo"):
+            _report_progress("Preparing the demo")
             call_command("demo_history")
     except ModuleNotFoundError as exc:
         raise StartupError(f"{exc}. Install it, or check DEADLETTERS_APPS.") from exc
@@ -64,6 +66,17 @@ def main() -> int:
         sys.stderr.write(f"Warning: {name} is not a setting. Did you mean {similar}?\n")
     sys.stdout.write(json.dumps({"password": password, "time_limit": get_longest_time_limit()}) + "\n")
     return 0
+
+
+def _report_progress(step: str) -> None:
+    sys.stdout.write(f"{PROGRESS_PREFIX}{step} ...\n")
+    sys.stdout.flush()
+
+
+def _report_migrations(plan: Any, **_: Any) -> None:
+    """Announce the planned migrations, if there are any. This is a `pre_migrate` receiver."""
+    if plan:
+        _report_progress("Applying 1 migration" if len(plan) == 1 else f"Applying {len(plan)} migrations")
 
 
 def get_longest_time_limit() -> float:

@@ -14,6 +14,7 @@ import os
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from pathlib import Path
 
@@ -34,6 +35,7 @@ from deadletters.standalone.embedded.urls import secret_key
 from deadletters.standalone.environment import (
     ADMIN_USERNAME,
     DEFAULT_PORT,
+    PROGRESS_PREFIX,
     check_port,
     database_settings,
     env,
@@ -72,10 +74,10 @@ def run() -> int:
         environment = DEFAULT_VARIABLES | os.environ | services.environment | _children_environment(paths)
         supervisor = Supervisor(services=services, children=[], report=_log)
         try:
+            if programs := " and ".join(str(server.program) for server in services.servers()):
+                _log(f"Starting {programs} in {paths.data} ...")
             services.start()
             password, time_limit = _prepare(environment)
-            for server in services.servers():
-                _log(f"Using {server.program}.")
             if external_database_url:
                 _log(f"Using the database {database_settings(external_database_url)['NAME']} at DATABASE_URL.")
             elif is_temporary(paths.data):
@@ -84,6 +86,7 @@ def run() -> int:
                     "restarts or the container is replaced. To keep it, put DEADLETTERS_DATA_DIR on a volume."
                 )
             supervisor.children = _build_children(paths, environment, time_limit, demo=demo)
+            _log("Starting the web server, the worker and beat ...")
             _start(supervisor, paths, local_address, port)
             if demo:
                 login = f"user: {ADMIN_USERNAME}  password: {password or 'changed by you'}"
@@ -123,16 +126,30 @@ def _prepare(environment: dict[str, str]) -> tuple[str | None, float]:
         the most seconds that any task may run.
     """
     command = [sys.executable, "-m", "deadletters.standalone.prepare"]
-    result = subprocess.run(command, env=environment, capture_output=True, text=True, errors="replace", check=False)
-    lines = [line for line in result.stderr.splitlines() if line.strip()]
+    last_line = ""
+    # Errors go to a file, because a second pipe could fill up while this process waits for the first.
+    with tempfile.TemporaryFile("w+", errors="replace") as error_file:
+        with subprocess.Popen(
+            command, env=environment, stdout=subprocess.PIPE, stderr=error_file, text=True, errors="replace"
+        ) as process:
+            try:
+                for last_line in process.stdout or ():
+                    if last_line.startswith(PROGRESS_PREFIX):
+                        _log(last_line.removeprefix(PROGRESS_PREFIX).strip())
+            except BaseException:  # Such as Ctrl-C, which must not wait for the remaining steps.
+                process.kill()
+                raise
+        error_file.seek(0)
+        errors = error_file.read()
+    lines = [line for line in errors.splitlines() if line.strip()]
     # Show a crash in full. An expected error is on the last line, after any warnings.
-    if result.returncode and "Traceback" in result.stderr:
+    if process.returncode and "Traceback" in errors:
         raise StartupError("\n".join(lines))
-    if result.returncode:
-        raise StartupError(lines[-1] if lines else f"The set-up exited with code {result.returncode}.")
+    if process.returncode:
+        raise StartupError(lines[-1] if lines else f"The set-up exited with code {process.returncode}.")
     for line in lines:
         _log(line)
-    output = json.loads(result.stdout.splitlines()[-1])
+    output = json.loads(last_line)
     return output["password"], output["time_limit"]
 
 

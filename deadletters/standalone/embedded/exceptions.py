@@ -15,6 +15,7 @@ PATH_ERRNOS = DISK_FULL_ERRNOS | {
     errno.EFBIG,
 }
 """Errors that the user can fix by repairing or changing the data directory."""
+CHOOSE_DATA_DIR = "choose another directory with DEADLETTERS_DATA_DIR or `run --data-dir`"
 
 
 class StartupError(Exception):
@@ -33,18 +34,20 @@ def report_errors(command: Callable[[], int], *, join_lines: bool = False) -> in
     except OSError as exc:
         if exc.errno not in PATH_ERRNOS:
             raise
-        message = str(path_error(Path(exc.filename or "the data directory"), exc))
+        path = Path(exc.filename or "the data directory")
+        message = str(path_error(path, exc, alternative="choose another location"))
     if join_lines:
         message = " ".join(message.splitlines())
     sys.stderr.write(message + "\n")
     return 1
 
 
-def path_error(path: Path, exc: OSError) -> StartupError:
-    """Return an error that explains why a path cannot be used."""
+def path_error(path: Path, exc: OSError, *, alternative: str = CHOOSE_DATA_DIR) -> StartupError:
+    """Return an error that explains why a path cannot be used. Pass `alternative` for a path outside the data."""
     if exc.errno in DISK_FULL_ERRNOS:
         return disk_full_error(path)
-    return StartupError(f"{path} cannot be used: {(exc.strerror or str(exc)).lower()}.")
+    reason = (exc.strerror or str(exc)).lower()
+    return StartupError(f"{path} cannot be used: {reason}. Make it writable for this user, or {alternative}.")
 
 
 def disk_full_error(path: Path) -> StartupError:

@@ -20,10 +20,11 @@ import pytest
 from bs4 import BeautifulSoup
 from django.urls import reverse
 
+from deadletters.standalone.__main__ import main
 from deadletters.standalone.embedded import processes
 from deadletters.standalone.embedded.paths import cache_dir
 from deadletters.standalone.embedded.urls import database_url
-from tests.support.launcher import TIMEOUT_SECONDS, Starter, server_pids, wait_until
+from tests.support.launcher import TIMEOUT_SECONDS, Starter, get_free_port, server_pids, wait_until
 
 SLOW_HANDLER = """
 import time
@@ -185,7 +186,37 @@ def test_run_reports_port_in_use(start: Starter) -> None:
     assert output.count("\n") == 1
     assert str(port) in output
     assert "DEADLETTERS_PORT" in output
+    assert "--port" in output
     assert process.returncode == 1
+
+
+def test_run_says_how_to_choose_another_data_directory(run_failing: Callable[..., str]) -> None:
+    (line,) = run_failing("run", DEADLETTERS_DATA_DIR="/dev/null/data").splitlines()
+
+    assert "--data-dir" in line
+
+
+@pytest.mark.parametrize("command", ["run", "web"])
+@pytest.mark.parametrize("port", ["0", "65536", "http"])
+def test_invalid_port_option_is_named(capsys: pytest.CaptureFixture[str], command: str, port: str) -> None:
+    with pytest.raises(SystemExit):
+        main([command, "--port", port])
+
+    assert "65535" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_run_prefers_its_options_and_shows_its_progress(start: Starter, shared_tmp: Path) -> None:
+    port, data = get_free_port(), shared_tmp / "chosen"
+    process = start("run", "--port", str(port), "--data-dir", str(data))
+
+    match = wait_for_start(process)
+
+    assert re.search(r"PostgreSQL.*\d+ migrations.*web server", match.string, re.DOTALL)
+    assert can_sign_in(f"http://127.0.0.1:{port}/", "admin", read_password(data))
+    assert not (shared_tmp / "data").exists()
+    process.terminate()
+    read_output(process)
 
 
 @pytest.mark.parametrize(
@@ -204,8 +235,9 @@ def test_run_reports_port_in_use(start: Starter) -> None:
     ],
 )
 def test_run_names_invalid_variable(run_failing: Callable[..., str], name: str, value: str) -> None:
-    (line,) = run_failing("run", **{name: value}).splitlines()
+    *progress, line = run_failing("run", **{name: value}).splitlines()
 
+    assert all(step.endswith(" ...") for step in progress)
     assert line.startswith((f"{name}: ", "/dev/null/data cannot be used: "))
 
 
@@ -298,7 +330,7 @@ def test_run_refuses_a_database_of_another_version(start: Starter, migration: st
 
     process = start("run")
 
-    (line,) = read_output(process).splitlines()
+    _progress, line = read_output(process).splitlines()
     assert process.returncode == 1
     assert advice in line
     assert psql("SELECT tablename FROM pg_tables WHERE schemaname = 'public'") == "django_migrations\n"
