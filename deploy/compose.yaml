@@ -14,6 +14,8 @@ x-deadletters: &deadletters
     DATABASE_URL: postgresql://deadletters:${POSTGRES_PASSWORD:?set it in deploy/.env}@postgres/deadletters
     CELERY_BROKER_URL: redis://valkey
     DEADLETTERS_SECRET_KEY: ${DEADLETTERS_SECRET_KEY:?set it in deploy/.env}
+    # Other containers reach the dashboard at http://web:8300.
+    DEADLETTERS_ALLOWED_HOSTS: "${DEADLETTERS_ALLOWED_HOSTS:-127.0.0.1,localhost,[::1]},web"
   depends_on:
     migrate: {condition: service_completed_successfully}
     valkey: {condition: service_healthy}

@@ -5,6 +5,7 @@ and otherwise the embedded PostgreSQL server in the data directory.
 """
 
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -58,12 +59,7 @@ def _use_database(paths: DataPaths) -> Iterator[tuple[Path, str]]:
     An embedded server that is not running is started before the `with` block, and stopped afterwards.
     """
     if external_url := get_external_database_url():
-        if version := get_requested_version():  # From DEADLETTERS_POSTGRES_VERSION.
-            yield find_program([POSTGRES], version, None).path.parent, external_url
-        else:
-            # Use the embedded server's programs. Their version matches any data that is left in the data directory, so
-            # they may be too old for the external server.
-            yield Postgres(paths=paths, server_user=None).bin_dir, external_url
+        yield _find_client_programs(paths), external_url
         return
     postgres = Postgres(paths=paths, server_user=get_server_user(paths))
     if paths.postgres.exists() and postgres.is_ready():  # The embedded server is already running.
@@ -76,6 +72,24 @@ def _use_database(paths: DataPaths) -> Iterator[tuple[Path, str]]:
             yield postgres.bin_dir, database_url(paths.data)
         finally:
             services.stop()
+
+
+def _find_client_programs(paths: DataPaths) -> Path:
+    """Return the directory of the `pg_dump` and `pg_restore` to use for an external database."""
+    version = get_requested_version()  # From DEADLETTERS_POSTGRES_VERSION.
+    try:
+        if version:
+            return find_program([POSTGRES], version, None).path.parent
+        # Use the embedded server's programs. Their version matches any data that is left in the data directory, so
+        # they may be too old for the external server.
+        return Postgres(paths=paths, server_user=None).bin_dir
+    except StartupError as exc:
+        if pg_dump := shutil.which("pg_dump"):  # The client programs can be installed without a server.
+            return Path(pg_dump).parent
+        raise StartupError(
+            "pg_dump and pg_restore are not installed. Install PostgreSQL's client programs. With Docker Compose, run "
+            "them in the `postgres` container instead, as docs/how-to/backup.md shows."
+        ) from exc
 
 
 def _run(program: Path, url: str, *arguments: str) -> None:

@@ -217,10 +217,13 @@ def get_base_url(allowed_hosts: list[str], *, is_https: bool) -> str:
     notifications. The guess uses the first public name in `allowed_hosts`, and falls back to 127.0.0.1.
     """
     if url := env.text("DEADLETTERS_BASE_URL"):
+        if "/" in url.partition("://")[2].rstrip("/"):
+            raise SystemExit("DEADLETTERS_BASE_URL: remove the path. The dashboard is served at the root of its host.")
         return url
     if not env.text("DEADLETTERS_ALERT_URL"):
         return ""
-    public_hosts = [host for host in allowed_hosts if host not in ("*", "localhost", "127.0.0.1", "[::1]")]
+    local_hosts = ("*", "localhost", "127.0.0.1", "[::1]", "web")  # "web" is the service in deploy/compose.yaml.
+    public_hosts = [host for host in allowed_hosts if host not in local_hosts]
     host = public_hosts[0].lstrip(".") if public_hosts else "127.0.0.1"
     port = env.number("DEADLETTERS_PORT", default=DEFAULT_PORT, minimum=1, maximum=65535)
     return f"https://{host}" if is_https else f"http://{host}:{port}"

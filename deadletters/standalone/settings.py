@@ -339,6 +339,14 @@ def filter_out_worker_429s(record: logging.LogRecord) -> bool:
     return LOG_LEVEL == "DEBUG" or not is_worker_429
 
 
+def name_allowed_hosts_variable(record: logging.LogRecord) -> bool:
+    """Make Django's advice about a refused host name the environment variable instead of the setting."""
+    record.msg = record.getMessage().replace(" to ALLOWED_HOSTS", " to DEADLETTERS_ALLOWED_HOSTS")
+    record.args = ()
+    record.exc_info = None  # The traceback would end with the original advice.
+    return True
+
+
 # LOGGING must not contain a lambda. Granian pickles it for worker processes that are not forked, as on Python 3.14.
 LOGGING = {
     "version": 1,
@@ -355,6 +363,7 @@ LOGGING = {
     "filters": {
         "no_ticks": {"()": "django.utils.log.CallbackFilter", "callback": filter_out_ticks},
         "no_waits": {"()": "django.utils.log.CallbackFilter", "callback": filter_out_worker_429s},
+        "host_advice": {"()": "django.utils.log.CallbackFilter", "callback": name_allowed_hosts_variable},
     },
     "handlers": {
         # Write to the original stderr, because Celery replaces `sys.stderr` with an object that logs.
@@ -363,6 +372,7 @@ LOGGING = {
     "loggers": {
         "django": {"handlers": []},  # Django's own handler would repeat each record when DEBUG is on.
         "django.request": {"filters": ["no_waits"]},
+        "django.security.DisallowedHost": {"filters": ["host_advice"]},
         # Keep these two loggers above DEBUG, where they would log the secret parts of an alert channel's URL.
         **{name: {"level": "INFO" if LOG_LEVEL == "DEBUG" else LOG_LEVEL} for name in ("apprise", "urllib3")},
         # At INFO, each of the next three loggers writes a line per `queues.tick` task: 50,000 lines on an idle day.

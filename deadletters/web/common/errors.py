@@ -3,7 +3,7 @@
 from http import HTTPStatus
 from typing import Any
 
-from django.core.exceptions import RequestDataTooBig
+from django.core.exceptions import DisallowedHost, RequestDataTooBig
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import render
 from django.utils.cache import add_never_cache_headers, patch_vary_headers
@@ -45,6 +45,8 @@ def bad_request(request: HttpRequest, exception: Exception) -> HttpResponse:
     if isinstance(exception, RequestDataTooBig):
         message = _("The form is too large. Nothing was changed. Shorten the text and try again.")
         return error_response(request, ERROR_TEMPLATE, message, status=413, title=_("Request too large"))
+    if isinstance(exception, DisallowedHost):
+        return invalid_request(request, _("This host name is not allowed. The server's log says how to allow it."))
     return invalid_request(request, _("The request was invalid. Nothing was changed."))
 
 

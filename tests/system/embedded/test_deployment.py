@@ -5,12 +5,16 @@ import re
 import shutil
 import subprocess
 import sys
+import urllib.error
 import urllib.request
 
 import psycopg
 import pytest
 import yaml
 
+from deadletters.standalone import backups
+from deadletters.standalone.embedded.exceptions import StartupError
+from deadletters.standalone.environment import get_base_url
 from tests.support.host_project import ROOT, create_database, get_conninfo
 from tests.support.launcher import TIMEOUT_SECONDS, get_free_port, run_broker, wait_until
 from tests.support.pgbouncer import run_pgbouncer
@@ -57,6 +61,7 @@ def deployment(shared_tmp, monkeypatch):
             "DATABASE_URL": f"postgresql://app@127.0.0.1:{port}/{database}",
             "CELERY_BROKER_URL": broker_url,
             "DEADLETTERS_SECRET_KEY": "test" * 16,
+            "DEADLETTERS_ALLOWED_HOSTS": "127.0.0.1,web",
         }
         assert variables.keys() == SERVICES["web"]["environment"].keys()
         variables |= {
@@ -102,6 +107,12 @@ def test_separate_processes_recover_a_letter_behind_pgbouncer(deployment, start,
     page = urllib.request.Request(f"http://127.0.0.1:{port}/accounts/login/", headers={"X-Forwarded-Proto": "https"})
     with urllib.request.urlopen(page) as response:
         assert response.status == 200
+    page = urllib.request.Request(page.full_url, headers=page.headers | {"Host": "other:8300"})
+    with pytest.raises(urllib.error.HTTPError) as refusal:
+        urllib.request.urlopen(page)
+    with refusal.value as response:
+        assert response.status == 400
+        assert b"host name" in response.read()
 
     for process in processes.values():
         process.terminate()
@@ -112,6 +123,7 @@ def test_separate_processes_recover_a_letter_behind_pgbouncer(deployment, start,
     lines["worker"] = [line for line in lines["worker"] if line and not line.startswith("worker: Warm shutdown")]
     events = {name: [json.loads(line)["event"] for line in lines[name]] for name in lines}
     assert all(events.values())
+    assert [event for event in events["web"] if "'other' to DEADLETTERS_ALLOWED_HOSTS" in event]
     assert "charging" in events["worker"]
     assert not [event for event in events["beat"] if "queues.tick" in event]
 
@@ -184,3 +196,45 @@ def test_compose_file_is_valid(tmp_path):
     assert ":secret@postgres/" in worker["environment"]["DATABASE_URL"]
     (volume,) = worker["volumes"]
     assert f"ENV DEADLETTERS_DATA_DIR={volume['target']}\n" in (ROOT / "deploy" / "Dockerfile").read_text()
+
+
+@pytest.mark.needs("docker-compose")
+@pytest.mark.parametrize(
+    ("line", "base_url"),
+    [("", "http://127.0.0.1:8300"), ("DEADLETTERS_ALLOWED_HOSTS=letters.example", "http://letters.example:8300")],
+)
+def test_other_containers_may_request_web_but_alerts_do_not_link_to_it(tmp_path, monkeypatch, line, base_url):
+    shutil.copy(ROOT / "deploy" / "compose.yaml", tmp_path)
+    (tmp_path / ".env").write_text(f"POSTGRES_PASSWORD=secret\nDEADLETTERS_SECRET_KEY=key\n{line}\n")
+    monkeypatch.setenv("DEADLETTERS_ALERT_URL", "json://127.0.0.1:9")
+
+    output = subprocess.check_output(["docker-compose", "config", "--format", "json"], cwd=tmp_path)
+
+    hosts = json.loads(output)["services"]["web"]["environment"]["DEADLETTERS_ALLOWED_HOSTS"].split(",")
+    assert "web" in hosts
+    assert get_base_url(hosts, is_https=False) == base_url
+
+
+def test_base_url_with_a_path_is_refused(monkeypatch):
+    monkeypatch.setenv("DEADLETTERS_BASE_URL", "https://shop.example/ops")
+
+    with pytest.raises(SystemExit, match="DEADLETTERS_BASE_URL"):
+        get_base_url([], is_https=True)
+
+
+def test_backup_without_a_local_server_needs_only_pg_dump(tmp_path, monkeypatch):
+    monkeypatch.setattr("deadletters.standalone.embedded.binaries._list_installed", lambda _package: [])
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("DEADLETTERS_THIRD_PARTY_SERVERS", "off")
+    monkeypatch.setenv("DEADLETTERS_CACHE_DIR", str(tmp_path / "cache"))
+    monkeypatch.setenv("DEADLETTERS_DATA_DIR", str(tmp_path / "data"))
+    monkeypatch.setenv("DATABASE_URL", "postgresql://postgres/deadletters")
+
+    with pytest.raises(StartupError, match=r"pg_dump.*Compose") as error:
+        backups.backup(tmp_path / "dump")
+    assert "DATABASE_URL" not in str(error.value)
+
+    (tmp_path / "pg_dump").write_text("#!/bin/sh\n")
+    (tmp_path / "pg_dump").chmod(0o755)
+    backups.backup(tmp_path / "dump")
+    assert (tmp_path / "dump").exists()
