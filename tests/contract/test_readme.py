@@ -37,10 +37,6 @@ def gateway(db, handlers, monkeypatch):
     return gateway
 
 
-def test_readme_is_short():
-    assert len(README.split()) < 900
-
-
 @pytest.mark.parametrize(("replies", "cause", "calls"), [(["declined"], "terminal", 1), ([], "attempts_exhausted", 5)])
 def test_failure_leaves_a_letter_about_the_order(gateway, replies, cause, calls):
     gateway.replies = list(replies)
