@@ -45,12 +45,17 @@ nav:
       - how-to/sqs.md
       - how-to/other-languages.md
       - how-to/webhook.md
+      - how-to/files.md
       - how-to/receipts.md
       - how-to/subject-rules.md
       - how-to/decoders.md
   - Built-in queues:
       - how-to/workers.md
       - how-to/handlers.md
+      - how-to/sending.md
+      - how-to/retries.md
+      - how-to/hooks.md
+      - how-to/throughput.md
       - how-to/outbox.md
       - how-to/perspectives.md
       - how-to/recipes.md
@@ -70,6 +75,7 @@ nav:
       - how-to/metrics.md
       - how-to/api.md
       - how-to/links.md
+      - how-to/translate.md
   - Reference:
       - limits.md
       - reference/settings.md
@@ -77,6 +83,7 @@ nav:
       - reference/api.md
       - reference/tables.md
       - reference/lifecycle.md
+      - reference/incidents.md
       - reference/protocol.md
       - reference/connectors.md
       - reference/formats.md

@@ -1,4 +1,4 @@
-"""Read failed messages from a JSON Lines file. The format is described in `docs/how-to/webhook.md`."""
+"""Read failed messages from a JSON Lines file. The format is described in `docs/how-to/files.md`."""
 
 import hashlib
 from collections.abc import Iterator

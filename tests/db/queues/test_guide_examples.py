@@ -74,7 +74,9 @@ def run_examples(example_models, gateway):
 @pytest.fixture
 def order(run_examples):
     """An order whose message is queued for the guide's handler and hook."""
-    return run_examples("handlers.md", "Handler", "Hook", "Send")["order"]
+    run_examples("handlers.md", "Handler")
+    run_examples("hooks.md", "Hook")
+    return run_examples("sending.md", "Send")["order"]
 
 
 def test_handler_pays_the_order(order):
@@ -188,13 +190,13 @@ def test_timeout_is_retried_up_to_the_handlers_cap(gateway):
 
 @pytest.mark.parametrize(("error", "action"), [(InvalidCard, ErrorAction.TERMINAL), (TimeoutError, ErrorAction.RETRY)])
 def test_classifier_makes_only_its_exception_terminal(run_examples, error, action):
-    classify = run_examples("handlers.md", "Classifier")["classify"]
+    classify = run_examples("retries.md", "Classifier")["classify"]
 
     assert classify_error(error(), [classify]).action is action
 
 
 def test_messages_share_their_stream(run_examples):
-    run_examples("handlers.md", "Stream")
+    run_examples("sending.md", "Stream")
 
     first, second = InboxMessage.objects.all()
     assert first.stream_id is not None
@@ -202,7 +204,7 @@ def test_messages_share_their_stream(run_examples):
 
 
 def test_duplicate_is_ignored(run_examples):
-    receipt = run_examples("handlers.md", "Duplicates", "Duplicates", event={"id": "evt-1"})["receipt"]
+    receipt = run_examples("sending.md", "Duplicates", "Duplicates", event={"id": "evt-1"})["receipt"]
 
     assert not receipt.is_new
     assert InboxMessage.objects.count() == 1
@@ -252,12 +254,12 @@ def test_perspective_adds_up_the_existing_events(run_examples, example_models):
 
 
 def test_reminder_is_cancelled(run_examples):
-    assert run_examples("handlers.md", "Cancel")["is_cancelled"]
+    assert run_examples("sending.md", "Cancel")["is_cancelled"]
     assert not InboxMessage.objects.exists()
 
 
 def test_each_handler_has_its_own_backoff(run_examples, gateway):
-    run_examples("handlers.md", "Backoff")
+    run_examples("retries.md", "Backoff")
     gateway.send_mail.side_effect = gateway.post.side_effect = ConnectionRefusedError
     send("webhooks.Deliver", {})
     send("mail.SendLoginCode", {})

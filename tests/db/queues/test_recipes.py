@@ -1,6 +1,7 @@
 """The code of each recipe solves its problem, and the warnings beside it are true."""
 
 import json
+import threading
 from datetime import timedelta
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -22,6 +23,7 @@ from queues.models import InboxMessage
 from tests.support.clock import Timeline, advance
 from tests.support.deploys import ORDER, Shop
 from tests.support.host_project import read_guide_block
+from tests.support.threads import TIMEOUT, drain_threaded
 from tests.support.waiting import create_policy
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("handlers")]
@@ -107,6 +109,7 @@ def load(example_models, monkeypatch):
     def run(*titles):
         namespace = {"__name__": "shop.handlers", "TIME_ZONE": "UTC", **example_models}
         namespace |= {"mailer": Mock(), "search": Mock(), "gateway": Gateway(), "storage": Mock()}
+        namespace["importer"] = Mock()
         namespace["get_access_token"] = Mock(side_effect=lambda: uuid4().hex)
         for title in titles:
             exec(read_guide_block(title, "recipes.md"), namespace)
@@ -345,6 +348,75 @@ def test_each_retry_of_a_request_has_a_new_token_and_the_same_idempotency_key(wa
     assert len({request.headers["Authorization"] for request in warehouse.requests}) == 3
     assert {request.headers["Idempotency-Key"] for request in warehouse.requests} == {str(receipt.message_id)}
     assert DeadLetter.objects.get().failure_reason == FailureReason.THROTTLED
+
+
+@pytest.fixture
+def crm(load, settings, monkeypatch):
+    """Load the recipe for a rate limit, with an API that accepts `quota` more requests and then answers 429."""
+    service = SimpleNamespace(quota=0, retry_after="60", accepted=[], refusal_count=0)
+
+    def reply(request):
+        if service.quota == 0:
+            service.refusal_count += 1
+            return httpx.Response(429, headers={"Retry-After": service.retry_after})
+        service.quota -= 1
+        service.accepted.append(json.loads(request.content)["customer_id"])
+        return httpx.Response(200)
+
+    settings.CRM_URL = "http://127.0.0.1/customers"
+    service.queue_customer_sync = load("Rate limit").queue_customer_sync
+    with httpx.Client(transport=httpx.MockTransport(reply)) as client:
+        monkeypatch.setattr(httpx, "post", client.post)
+        yield service
+
+
+@pytest.mark.parametrize("retry_after", ["60", "Mon, 04 Jan 2027 12:00:00 GMT", ""])
+def test_backlog_finishes_with_one_refused_request_in_each_minute(crm, retry_after):
+    crm.retry_after = retry_after
+    for customer_id in range(30):
+        crm.queue_customer_sync(customer_id)
+
+    for _ in range(6):
+        crm.quota = 5
+        testing.drain()
+        advance(seconds=61)
+
+    assert crm.accepted == list(range(30))
+    assert crm.refusal_count == 5
+    assert not InboxMessage.objects.exists()
+    assert not DeadLetter.objects.exists()
+
+
+def test_backlog_outlasts_more_refusals_than_the_setting_max_delays_allows(crm, configure):
+    configure(MAX_DELAYS=2)
+    crm.queue_customer_sync(7)
+    crm.queue_customer_sync(8)
+    for _ in range(4):
+        assert testing.drain().counts == {"delayed": 1}
+        advance(seconds=61)
+
+    crm.quota = 2
+    testing.drain()
+
+    assert crm.accepted == [7, 8]
+
+
+def test_tenant_does_not_wait_for_the_older_backlog_of_another(load):
+    small_tenant_has_run = threading.Event()
+
+    def import_row(tenant_id, row_id):
+        if tenant_id == "small":
+            small_tenant_has_run.set()
+        # Each row of the large tenant keeps its thread until the small tenant has had one.
+        assert small_tenant_has_run.wait(TIMEOUT)
+
+    recipe = load("Tenants")
+    recipe.importer.import_row.side_effect = import_row
+    for row_id in range(20):
+        recipe.queue_import("large", row_id)
+    recipe.queue_import("small", 0)
+
+    assert drain_threaded().counts == {"success": 21}
 
 
 def test_last_step_is_sent_once_after_the_failed_part_is_recovered(load, operator):

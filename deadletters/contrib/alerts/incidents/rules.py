@@ -11,7 +11,7 @@ An incident becomes an emergency for one of five reasons (`Emergency`):
 Start reading at `decide`. The functions from `is_quiet` onwards answer three related questions: whether a failure
 continues an incident, whether a letter leaves its incident, and which page an emergency joins. Every function is pure.
 
-`docs/how-to/alerts.md` describes these rules for operators.
+`docs/reference/incidents.md` describes these rules for operators.
 """
 
 from collections import defaultdict
