@@ -49,6 +49,7 @@ nav:
       - how-to/receipts.md
       - how-to/subject-rules.md
       - how-to/decoders.md
+      - how-to/write-a-connector.md
   - Built-in queues:
       - how-to/workers.md
       - how-to/handlers.md

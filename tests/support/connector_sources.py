@@ -284,7 +284,7 @@ class CelerySource:
 
 
 class FolderSource:
-    """The "inbox" and "failed" folders that the example connector in `docs/reference/connectors.md` uses.
+    """The "inbox" and "failed" folders that the example connector in `docs/how-to/write-a-connector.md` uses.
 
     Each message is a file, with its headers as JSON on the first line and its body after that line.
     """
