@@ -51,6 +51,7 @@ FIND_INVISIBLE_CONTROLS = """[...document.querySelectorAll("#content :is(input, 
 @pytest.fixture(params=["django", "unfold"])
 def shop(request, tmp_path, migrated_database):
     with create_host_project(tmp_path, template=migrated_database) as host:
+        host.append("mysite/settings.py", "INSTALLED_APPS += ['deadletters.contrib.alerts']")
         host.append("shop/models.py", MODELS)
         host.append("shop/handlers.py", HANDLERS)
         host.append("shop/admin.py", PAYMENT_ADMIN)  # It is registered first, but is not where an order links back to.
@@ -109,8 +110,9 @@ def test_failed_order_is_found_from_its_admin_annotated_and_recovered(shop, page
 
 def test_our_admin_pages_keep_their_controls_and_notices(shop, page):
     ((letter_id,),) = shop.query("SELECT dead_letter_id FROM wh_dead_letters")
-    for url in (f"deadletter/{letter_id}/change/", "alertrule/add/", "recoverypolicy/add/", "subjectrule/add/"):
-        page.goto(f"/admin/deadletters/{url}")
+    models = ["deadletters_alerts/alertrule", "deadletters/recoverypolicy", "deadletters/subjectrule"]
+    for url in [f"deadletters/deadletter/{letter_id}/change/", *(f"{model}/add/" for model in models)]:
+        page.goto(f"/admin/{url}")
         assert page.evaluate(FIND_INVISIBLE_CONTROLS) == []
         assert page.title().startswith("[development] ")
         expect(page.get_by_label("Environment")).to_be_visible()

@@ -165,7 +165,8 @@ def test_wheel_replaces_the_oldest_release(wheels, python, name, tmp_path):
     old.mkdir()
     subprocess.run(["tar", "-xf", archive, "-C", old], check=True)
     install(python, build_client_wheel(tmp_path / "wheel", old / SOURCES[name].relative_to(ROOT)))
-    site = run_client(python)
+    (site,) = python.parents[1].glob("lib/*/site-packages")
+    assert run_client(python).is_relative_to(site)
 
     install(python, wheels[name])
 

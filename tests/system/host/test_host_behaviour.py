@@ -411,11 +411,13 @@ def test_project_without_the_admin_can_recover_and_add_a_site_for_deadletters(ho
     assert host.evaluate(FAIL_AND_RECOVER) == {"status": RecoveryStatus.RECOVERED, "other_links": []}
 
     host.append("mysite/settings.py", read_guide_block("Admin app"))
+    host.append("mysite/settings.py", 'INSTALLED_APPS += ["deadletters.contrib.alerts"]')
     host.append("mysite/urls.py", read_guide_block("Admin site for Deadletters"))
     host.manage("migrate")
     result = host.evaluate("""
         client = sign_in()
-        pages = [f"deadletters/{name}/add/" for name in ("alertrule", "recoverypolicy", "legalhold")] + ["auth/user/"]
+        models = ["deadletters_alerts/alertrule", "deadletters/recoverypolicy", "deadletters/legalhold"]
+        pages = [*(f"{model}/add/" for model in models), "auth/user/"]
         result = {
             "statuses": [client.get(f"/dead-letters-admin/{page}").status_code for page in pages],
             "is_linked": 'href="/dead-letters-admin/"' in client.get("/dead-letters/").text,
