@@ -21,6 +21,7 @@ from deadletters import signals
 from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
 from deadletters.contents.subjects.queries import get_subject_key
+from deadletters.erasure import notifications
 from deadletters.erasure.copies import Copies, list_messages
 from deadletters.erasure.mentions import Mentions, join_columns, list_text_fields
 from deadletters.models import (
@@ -40,7 +41,7 @@ from deadletters.models import (
     SubjectDelta,
 )
 from deadletters.triage.letters.services.purge import purge_letters
-from queues.models import DeliveryLogEntry
+from queues.models import DeliveryLogEntry, OutboxMessage
 from queues.routers import list_app_labels
 
 PURGE_BATCH_SIZE = 500
@@ -135,6 +136,8 @@ class Steps:
         yield Step("saved_views", SavedView.objects.all(), copies.erase_saved_views)
         yield Step("lifted_holds", LegalHold.objects.all(), copies.erase_lifted_holds)
         yield Step("delivery_log", DeliveryLogEntry.objects.all(), copies.erase_delivery_log)
+        yield Step("queued_alerts", OutboxMessage.objects.all(), partial(notifications.erase_queued, copies))
+        yield Step("failed_alerts", DeadLetter.objects.all(), self.purge_notifications)
         responses: list[tuple[Any, Any]] = signals.collect_erasure_steps.send(Steps, steps=self)
         for _receiver, optional_steps in responses:
             yield from optional_steps
@@ -153,6 +156,10 @@ class Steps:
         """Delete the letters that `links` point to, and return the number of deleted letters."""
         letter_ids = list(links.values_list("dead_letter", flat=True))
         return len(self.purge(DeadLetter.objects.filter(pk__in=letter_ids)))
+
+    def purge_notifications(self, letters: QuerySet[DeadLetter]) -> int:
+        """Delete the notifications among `letters` that mention the subject, and return their number."""
+        return len(self.purge(notifications.select_failed(self.copies, letters)))
 
     def purge(self, letters: QuerySet[DeadLetter]) -> set[UUID]:
         """Delete letters and the data that was copied from them. Return the ids of the deleted letters.
@@ -190,6 +197,9 @@ class Steps:
         self.add_erased("runs", self.copies.erase_unused_patches(purged))
         self.add_erased("groups", len(groups))
         self.add_erased("delivery_log", self.copies.erase_attempts(purged_messages))
+        if groups:  # A notification about a group quotes the group's sample letter.
+            self.add_erased("queued_alerts", notifications.erase_queued_about(groups))
+            self.add_erased("failed_alerts", len(self.purge(notifications.select_failed_about(groups))))
         signals.originals_erased.send(Steps, steps=self, groups=groups, notes=deleted_notes)
         return purged
 

@@ -33,6 +33,9 @@ from queues.models.fields import TIMESTAMP_RANGE, JSONTextField, timestamps_in_r
 TYPE_PREFIX = 200
 OWNER_PREFIX = 200
 
+ALERT_MESSAGE_TYPE = "deadletters.Alert"
+"""The type of the outbox messages that carry notifications. Alert rules ignore the outbox's letters of this type."""
+
 EARLIEST_TIME = TIMESTAMP_RANGE[0]
 """The earliest time that a letter can have.
 

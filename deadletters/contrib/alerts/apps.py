@@ -24,4 +24,3 @@ class AlertsConfig(AppConfig):
         signals.collect_overview_context.connect(receivers.get_overview_context)
         signals.group_inherited.connect(receivers.copy_alerts)
         signals.collect_erasure_steps.connect(erasure.list_steps)
-        signals.originals_erased.connect(erasure.erase_copies)

@@ -21,7 +21,8 @@ from django.db.models.functions import Now
 from deadletters.audit import log
 from deadletters.conf import conf
 from deadletters.contrib.alerts.conf import alerts_conf
-from deadletters.contrib.alerts.models import ALERT_MESSAGE_TYPE, ALERT_PREFIX, AlertRule
+from deadletters.contrib.alerts.models import ALERT_PREFIX, AlertRule
+from deadletters.models.letters import ALERT_MESSAGE_TYPE
 from queues import publish
 from queues.core.exceptions import Unpublishable
 from queues.transports.base import OutgoingMessage

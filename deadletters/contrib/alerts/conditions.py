@@ -41,7 +41,7 @@ from deadletters.connectors.celery.workers import WorkerSummary, has_workers, su
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.contents.errors.fingerprints import VERSION
 from deadletters.contrib.alerts.findings import Finding, format_letters
-from deadletters.contrib.alerts.models import ALERT_MESSAGE_TYPE, AlertKind, AlertRule
+from deadletters.contrib.alerts.models import AlertKind, AlertRule
 from deadletters.lifecycle.rules import HOLD_DECISIONS
 from deadletters.models import (
     ConnectorState,
@@ -60,7 +60,7 @@ from deadletters.models import (
     SourceCount,
     SourceToken,
 )
-from deadletters.models.letters import EARLIEST_TIME
+from deadletters.models.letters import ALERT_MESSAGE_TYPE, EARLIEST_TIME
 from deadletters.models.reception import DATABASE
 from deadletters.models.recovery import HAS_FAILED, IS_UNTRIED
 from deadletters.models.run_reasons import StopReason

@@ -9,9 +9,9 @@ from typing import NamedTuple
 from uuid import UUID
 
 from deadletters.contrib.alerts.conf import alerts_conf
-from deadletters.contrib.alerts.models import ALERT_MESSAGE_TYPE, ALERT_PREFIX
+from deadletters.contrib.alerts.models import ALERT_PREFIX
 from deadletters.lifecycle.rules import HELD, OPEN, RECOVERING
-from deadletters.models.letters import TYPE_PREFIX
+from deadletters.models.letters import ALERT_MESSAGE_TYPE, TYPE_PREFIX
 from queues.core.messages import stream_uuid
 from queues.db import fetch_all
 

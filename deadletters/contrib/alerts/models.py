@@ -18,8 +18,6 @@ from queues.masking.text import mask_text
 
 ALERT_PREFIX = "alert:"
 """A channel's outbox destination is its name with this prefix."""
-ALERT_MESSAGE_TYPE = "deadletters.Alert"
-"""The type of the outbox messages that carry notifications. Alert rules ignore the outbox's letters of this type."""
 
 
 class AlertKind(models.TextChoices):

@@ -15,8 +15,9 @@ from deadletters.common.text import excerpt
 from deadletters.contrib.alerts import findings
 from deadletters.contrib.alerts.conditions import add_source, matches_type
 from deadletters.contrib.alerts.findings import Finding
-from deadletters.contrib.alerts.models import ALERT_MESSAGE_TYPE, ALERT_PREFIX, AlertRule
+from deadletters.contrib.alerts.models import ALERT_PREFIX, AlertRule
 from deadletters.lifecycle.rules import HELD, OPEN, RECOVERING
+from deadletters.models.letters import ALERT_MESSAGE_TYPE
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SHORT_NAMES, STOPPED_UNTIL
 from queues.db import Row, fetch_all
 from queues.masking.text import mask_text

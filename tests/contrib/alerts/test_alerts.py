@@ -16,7 +16,7 @@ from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector
 from deadletters.connectors.remote.services import remove_source
 from deadletters.contrib.alerts import periodic_work
-from deadletters.contrib.alerts.models import ALERT_MESSAGE_TYPE, Alert, AlertKind, AlertRule, IncidentScope
+from deadletters.contrib.alerts.models import Alert, AlertKind, AlertRule, IncidentScope
 from deadletters.contrib.alerts.services import REARM_AFTER, check_rules
 from deadletters.models import (
     ConnectorState,
@@ -27,6 +27,7 @@ from deadletters.models import (
     RunState,
     SourceWorker,
 )
+from deadletters.models.letters import ALERT_MESSAGE_TYPE
 from deadletters.triage.groups import rollup
 from deadletters.triage.groups.merging import merge_groups
 from deadletters.triage.groups.services import change_group

@@ -12,7 +12,6 @@ from deadletters.contrib.alerts.defaults import create_default_alert_rules
 from deadletters.contrib.alerts.incidents import assignment, changes, reading
 from deadletters.contrib.alerts.incidents import check as incident_check
 from deadletters.contrib.alerts.models import (
-    ALERT_MESSAGE_TYPE,
     Alert,
     AlertKind,
     AlertRule,
@@ -36,6 +35,7 @@ from deadletters.models import (
     RunState,
     TaskCount,
 )
+from deadletters.models.letters import ALERT_MESSAGE_TYPE
 from deadletters.triage.groups.merging import merge_groups, unmerge_group
 from deadletters.triage.groups.refingerprint import update_groups
 from deadletters.triage.letters.services import recover

@@ -24,6 +24,12 @@ DESCRIBE = """
         "has_permission": Group.objects.filter(permissions__codename="add_alertrule").exists(),
     }
 """
+LEAVE_NOTIFICATIONS = """
+    import queues
+
+    for order in ("A-1001", "A-2002"):
+        queues.publish("deadletters.Alert", {"title": f"Order {order} failed"}, destination="alert:chat")
+"""
 PAUSE_OUTBOX = "INSERT INTO queues_pauses (source, kind, value, paused_by) VALUES ('wh_outbox', 'source', '', 'olga')"
 
 
@@ -109,10 +115,13 @@ def test_pages_jobs_and_erasure_work_without_contrib(host, tmp_path):
         urls += [reverse("deadletters:payload_edit", args=[letter.pk])]
         result = {url: client.get(url).status_code for url in urls}
     """)
+    host.evaluate(LEAVE_NOTIFICATIONS)
     host.manage("dead_letters", "erase", "--subject", "order:A-1001", "--comment", "Requested", "--yes")
 
     assert statuses == dict.fromkeys(statuses, 200)
     assert host.query("SELECT count(*) FROM wh_dead_letters") == [(0,)]
+    titles = host.query("SELECT event_data ->> 'title' FROM wh_outbox")
+    assert sorted(titles) == [("Check Deadletters",), ("Order A-2002 failed",)]
 
 
 def test_start_of_django_imports_neither_contrib_nor_the_services(host):

@@ -2,8 +2,9 @@
 
 from pathlib import Path
 
-from deadletters.contrib.alerts.models import ALERT_MESSAGE_TYPE, ALERT_PREFIX
+from deadletters.contrib.alerts.models import ALERT_PREFIX
 from deadletters.lifecycle import sql as lifecycle_sql
+from deadletters.models.letters import ALERT_MESSAGE_TYPE
 from queues.sql import render_files
 
 SQL_DIR = Path(__file__).parent
