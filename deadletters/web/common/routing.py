@@ -54,15 +54,24 @@ def _get_path_info(path: str) -> str:
 def find_default_login_url() -> str | None:
     """Return the login page of a project that has kept Django's default LOGIN_URL, or None if it has no such page.
 
-    The project may not serve that path, and the admin's login page is then used instead. A catch-all pattern, as in a
-    CMS, matches the path but answers 404. It is recognised because it also matches a page that cannot exist.
+    The project may not serve that path, and the admin's login page is then used instead.
     """
-    path = get_script_prefix() + global_settings.LOGIN_URL.removeprefix("/")
-    if _list_routes(path) - _list_routes(f"{get_script_prefix()}accounts/nosuchpage/"):
-        return path
-    with suppress(NoReverseMatch):
-        return reverse("admin:login")
-    return None
+    paths = [get_script_prefix() + global_settings.LOGIN_URL.removeprefix("/")]
+    # This middleware redirects to LOGIN_URL before our views can choose another page.
+    if not has_middleware("django.contrib.auth.middleware.LoginRequiredMiddleware"):
+        with suppress(NoReverseMatch):
+            paths.append(reverse("admin:login"))
+    return next(filter(_has_own_pattern, paths), None)
+
+
+def _has_own_pattern(path: str) -> bool:
+    """Return True if a URL pattern other than a catch-all matches a path.
+
+    A catch-all pattern, as in a CMS, matches the path but answers 404. It is recognised because it also matches a
+    neighbouring page that cannot exist.
+    """
+    parent, _slash, _name = path.rstrip("/").rpartition("/")
+    return bool(_list_routes(path) - _list_routes(f"{parent}/nosuchpage/"))
 
 
 def get_login_url() -> str:

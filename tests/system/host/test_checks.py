@@ -190,6 +190,22 @@ def test_catch_all_pattern_is_not_taken_for_the_default_login_page(route, patter
     assert get_login_url() == "/accounts/login/"
 
 
+def test_admin_behind_a_catch_all_pattern_is_no_login_page(route):
+    route(DASHBOARD, CATCH_ALL, path("admin/", admin.site.urls))
+
+    assert get_check_ids() == {"deadletters.W002"}
+
+
+def test_middleware_that_redirects_to_the_default_login_page_needs_that_page(route, settings):
+    settings.MIDDLEWARE = [*settings.MIDDLEWARE, "django.contrib.auth.middleware.LoginRequiredMiddleware"]
+
+    route(DASHBOARD, path("admin/", admin.site.urls))
+    assert get_check_ids() == {"deadletters.W002"}
+
+    route(DASHBOARD, path("admin/", admin.site.urls), LOGIN)
+    assert get_check_ids() == set()
+
+
 def test_chosen_login_url_may_be_a_page_of_a_cms(route, settings):
     route(DASHBOARD, path("admin/", admin.site.urls), CATCH_ALL)
     settings.LOGIN_URL = "/members/"
