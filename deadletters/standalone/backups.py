@@ -38,18 +38,26 @@ def backup(file: Path) -> None:
         dump.touch(mode=0o600)
         _run(bin_dir / "pg_dump", url, "--format=custom", f"--file={dump}")
         dump.replace(file)
+    sys.stdout.write(f"Backed up {_describe_database(paths)} to {file}.\n")
 
 
 def restore(file: Path) -> None:
     """Restore the dump in `file`, in one transaction. Raises StartupError if the tables already exist."""
     if not file.is_file():
         raise StartupError(f"{file} is not a file.")
-    with _use_database(DataPaths(data=data_dir(env.text("DEADLETTERS_DATA_DIR")))) as (bin_dir, url):
+    paths = DataPaths(data=data_dir(env.text("DEADLETTERS_DATA_DIR")))
+    with _use_database(paths) as (bin_dir, url):
         _run(bin_dir / "pg_restore", url, "--no-owner", "--single-transaction", str(file.absolute()))
     sys.stderr.write(
-        "Restored. If the dashboard has run since this backup, run `migrate` and `dead_letters after-restore` before "
-        "you start it, or finished recoveries are repeated. See docs/how-to/backup.md.\n"
+        f"Restored {_describe_database(paths)}. If the dashboard has run since this backup, run `migrate` and "
+        "`dead_letters after-restore` before you start it, or finished recoveries are repeated. See "
+        "docs/how-to/backup.md.\n"
     )
+
+
+def _describe_database(paths: DataPaths) -> str:
+    """Name the database, which may not be the one that an earlier `run --data-dir` used."""
+    return "the database at DATABASE_URL" if get_external_database_url() else f"the database in {paths.data}"
 
 
 @contextmanager

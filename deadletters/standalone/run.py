@@ -96,7 +96,7 @@ def run() -> int:
                 _log(f"Serving {url}{password_hint}")
             supervisor.run_forever()
         except (KeyboardInterrupt, SystemExit):
-            _log("Stopping once the running handlers have finished. A second signal interrupts them.")
+            _log("Stopping once any running handlers have finished. A second signal interrupts them.")
         finally:
             supervisor.stop()
     return 0

@@ -46,6 +46,8 @@ def path_error(path: Path, exc: OSError, *, alternative: str = CHOOSE_DATA_DIR) 
     """Return an error that explains why a path cannot be used. Pass `alternative` for a path outside the data."""
     if exc.errno in DISK_FULL_ERRNOS:
         return disk_full_error(path)
+    if exc.errno in {errno.EEXIST, errno.ENOTDIR}:
+        return StartupError(f"{path} cannot be used: a file is in the way. Move that file, or {alternative}.")
     reason = (exc.strerror or str(exc)).lower()
     return StartupError(f"{path} cannot be used: {reason}. Make it writable for this user, or {alternative}.")
 

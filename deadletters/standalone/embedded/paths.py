@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from stat import S_ISDIR
+from stat import S_IMODE, S_ISDIR
 
-from deadletters.standalone.embedded.exceptions import StartupError, path_error
+from deadletters.standalone.embedded.exceptions import CHOOSE_DATA_DIR, StartupError, path_error
 
 SYSTEM_DATA_DIR = Path("/var/lib/deadletters")
 SYSTEM_CACHE_DIR = Path("/var/cache/deadletters")
@@ -27,7 +27,10 @@ def data_dir(configured: str) -> Path:
     `configured` is the value of DEADLETTERS_DATA_DIR. If it is empty, the platform's default location is used.
     """
     if configured:
-        return Path(configured).expanduser().resolve()
+        try:
+            return Path(configured).expanduser().resolve()
+        except RuntimeError as exc:  # An unknown ~user, or a loop of symlinks.
+            raise StartupError(f"{configured} leads to no directory. Correct it, or {CHOOSE_DATA_DIR}.") from exc
     if os.geteuid() == 0:
         return SYSTEM_DATA_DIR
     home = _get_home("DEADLETTERS_DATA_DIR")
@@ -127,7 +130,7 @@ def ensure_private_dir(path: Path, *, mode: int = 0o700, owner: tuple[int, int] 
             owner_uid, _owner_gid = owner
             allowed_uids.add(owner_uid)
         if not S_ISDIR(stat.st_mode) or stat.st_uid not in allowed_uids:
-            raise StartupError(f"{path} is a symlink or belongs to another user. Change DEADLETTERS_DATA_DIR.")
+            raise StartupError(f"{path} is a symlink or belongs to another user, so {CHOOSE_DATA_DIR}.")
         path.chmod(mode)
         if owner is not None:
             os.chown(path, *owner)
@@ -145,7 +148,7 @@ def make_data_dir(data: Path) -> Path:
         return ensure_private_dir(data)
     try:
         data.mkdir(mode=0o711, parents=True, exist_ok=True)
-        data.chmod(data.stat().st_mode & 0o777 | 0o111)
+        data.chmod(S_IMODE(data.stat().st_mode) | 0o111)
     except OSError as exc:
         raise path_error(data, exc) from exc
     return data

@@ -14,6 +14,7 @@ import urllib.request
 from collections.abc import Callable
 from http.cookiejar import CookieJar
 from pathlib import Path
+from stat import S_IMODE
 
 import psycopg
 import pytest
@@ -22,7 +23,7 @@ from django.urls import reverse
 
 from deadletters.standalone.__main__ import main
 from deadletters.standalone.embedded import processes
-from deadletters.standalone.embedded.paths import cache_dir
+from deadletters.standalone.embedded.paths import cache_dir, make_data_dir
 from deadletters.standalone.embedded.urls import database_url
 from tests.support.launcher import TIMEOUT_SECONDS, Starter, get_free_port, server_pids, wait_until
 
@@ -190,10 +191,21 @@ def test_run_reports_port_in_use(start: Starter) -> None:
     assert process.returncode == 1
 
 
-def test_run_says_how_to_choose_another_data_directory(run_failing: Callable[..., str]) -> None:
-    (line,) = run_failing("run", DEADLETTERS_DATA_DIR="/dev/null/data").splitlines()
+@pytest.mark.parametrize("data", ["/dev/null/data", __file__, "~no-such-user/data"], ids=["below", "file", "home"])
+def test_run_says_how_to_choose_another_data_directory(run_failing: Callable[..., str], data: str) -> None:
+    (line,) = run_failing("run", DEADLETTERS_DATA_DIR=data).splitlines()
 
     assert "--data-dir" in line
+    assert "writable" not in line
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="An ordinary user's data directory is made private.")
+def test_shared_data_directory_keeps_its_sticky_bit(tmp_path: Path) -> None:
+    tmp_path.chmod(0o1777)
+
+    make_data_dir(tmp_path)
+
+    assert S_IMODE(tmp_path.stat().st_mode) == 0o1777
 
 
 @pytest.mark.parametrize("command", ["run", "web"])
@@ -395,7 +407,7 @@ def test_restore_fills_only_an_empty_database(start: Starter, shared_tmp: Path) 
     dump, other = shared_tmp / "dump", {"DEADLETTERS_DATA_DIR": str(shared_tmp / "other")}
     assert finish("backup", str(dump))[1] == 1  # There is no database yet.
     finish(*psql, "CREATE TABLE sample AS SELECT 42")
-    assert finish("backup", str(dump)) == ("", 0)
+    assert finish("backup", str(dump)) == (f"Backed up the database in {shared_tmp / 'data'} to {dump}.\n", 0)
     assert finish("backup", str(dump), DATABASE_URL="postgresql://127.0.0.1:1/name")[1] == 1
 
     output, code = finish("restore", str(dump), **other)
@@ -418,7 +430,8 @@ def test_backup_of_an_external_database_uses_the_requested_version(start: Starte
 
     process = start("services", "--", "sh", "-c", script, sys.executable, str(moved), str(dump))
 
-    assert (read_output(process), process.returncode, dump.exists()) == ("", 0, True)
+    assert read_output(process) == f"Backed up the database at DATABASE_URL to {dump}.\n"
+    assert (process.returncode, dump.exists()) == (0, True)
 
 
 @pytest.mark.slow
