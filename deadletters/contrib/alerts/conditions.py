@@ -233,23 +233,35 @@ def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     # If the deploy has fixed some letters, it may have fixed the untried ones too, however old they are.
     may_have_fixed = Exists(items.filter(IS_UNTRIED)) & Exists(items.filter(state=ItemState.RECOVERED))
     runs = runs.exclude(HAS_FAILED, ~has_new_problem, ~has_new_untried, ~may_have_fixed, kind=RunKind.BUILD_RETRY)
-    for run in runs.order_by("-finished_at")[:MAX_FINDINGS]:
+    reported = list(runs.order_by("-finished_at")[:MAX_FINDINGS])
+    groups = FailureGroup.objects.filter(pk__in=[run.group_id for run in reported if run.group_id])
+    errors = {
+        group.pk: name_error(group, [group_type.name for group_type in types])
+        for group, types in _list_types(rule, groups)
+    }
+    for run in reported:
         letters = _get_letters(rule).filter(pk__in=run.items.values("dead_letter_id"))
         # A rule with a message type needs a matching letter in the run. `_get_letters` compares only the stored type,
         # so check the masked type too (see `matches_type`).
         names = letters.values_list("message_type", flat=True)[:1]
         if rule.message_type and not any(matches_type(rule, name) for name in names):
             continue
-        detail = run.pause_message or run.stop_message
-        if run.kind == RunKind.BUILD_RETRY and (untried := run.items.filter(IS_UNTRIED).count()):
-            detail = f"The retry after a deploy left {format_letters(untried)} untried. It {detail}."
-        yield Finding(
-            key=f"{run.pk}:paused" if run.pause_reason else str(run.pk),
-            summary="A run has paused" if run.pause_reason else "A run has stopped",
-            detail=detail,
-            path=run.get_absolute_url(),
-            sources=run.sources or (),
-        )
+        yield _describe_run(run, errors.get(run.group_id))
+
+
+def _describe_run(run: RecoveryRun, error: str | None) -> Finding:
+    """Return the finding for a stopped or paused run. `error` names its group, if it is limited to one."""
+    detail = run.pause_message or run.stop_message
+    if run.kind == RunKind.BUILD_RETRY and (untried := run.items.filter(IS_UNTRIED).count()):
+        detail = f"The retry after a deploy left {format_letters(untried)} untried. It {detail}."
+    summary = "A run has paused" if run.pause_reason else "A run has stopped"
+    return Finding(
+        key=f"{run.pk}:paused" if run.pause_reason else str(run.pk),
+        summary=f"{summary}: {error}" if error else summary,
+        detail=detail,
+        path=run.get_absolute_url(),
+        sources=run.sources or (),
+    )
 
 
 def _select_previous_start(rule: AlertRule) -> Coalesce:

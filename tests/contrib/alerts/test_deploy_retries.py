@@ -56,7 +56,9 @@ def test_untried_letters_are_announced_once_and_counted_on_their_group(shop, tim
 
     (notification,) = [notification for _minute, notification in timeline.sent["default"]]
     assert f"left {40 - len(shop.list_called('2.0'))} letters untried" in notification.body
-    page = admin_client.get(FailureGroup.objects.get().get_absolute_url())
+    group = FailureGroup.objects.get()
+    assert notification.title.endswith(f": {group.title} in {group.message_type}")
+    page = admin_client.get(group.get_absolute_url())
     assert f"left {40 - len(shop.list_called('2.1'))} letters untried" in get_text(page, "[data-untried]")
 
 
