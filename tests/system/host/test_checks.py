@@ -62,6 +62,7 @@ def route(settings, monkeypatch):
 
 
 def get_check_ids(**options):
+    options.setdefault("databases", [])  # By default, Django 6.1 lets checks query every database.
     messages = [
         message for message in run_checks(**options) if (message.id or "").startswith(("queues.", "deadletters."))
     ]
@@ -302,7 +303,8 @@ def test_deploy_check_lists_the_missing_broker_options(monkeypatch, scheme, opti
 
 def read_hint(check_id):
     """Return the dictionary that a deployment check says to add."""
-    (hint,) = [message.hint for message in run_checks(include_deployment_checks=True) if message.id == check_id]
+    messages = run_checks(include_deployment_checks=True, databases=[])
+    (hint,) = [message.hint for message in messages if message.id == check_id]
     return literal_eval(hint[hint.index("{") : hint.index("}") + 1])
 
 
