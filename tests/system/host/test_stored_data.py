@@ -1,0 +1,150 @@
+"""The databases of versions 0.7.0 and 0.8.0, and an archive and a spool of 0.8.0, open whole.
+
+The code of those versions has written the files beside this module. Never edit them. Both databases are the output of
+`pg_dump --no-owner`, for a project with the optional apps, and have the same contents:
+
+| Letters                        | State                                                                                |
+|--------------------------------|--------------------------------------------------------------------------------------|
+| Orders 1, 2 and 3              | Recovered; held, with a note; given up. Order 3 has the customer 70033.              |
+| Order 4                        | Open, with a note. Its subject "document" had the ID `"d" * 600 + "1"`, which is cut |
+| Orders 5, 7 and 10 (outbox)    | Open, in streams that they do not block                                              |
+| Orders 6 and 31 (an event)     | Open, and blocking their streams                                                     |
+| Orders 20 (Celery), 40 (file)  | Open, like the one letter of the remote source "shipping"                            |
+
+Queued: orders 11, 14 and 15 (one stream), 16 (outbox) and 32 (an event), and in the stream of a letter 12 (behind 5),
+13 (behind 6), 17 (behind 10), 18 (behind 7) and 33 (behind 31). In 0.8.0, the task `queues.send` has sent 7 and 18.
+
+Order 0 has succeeded, and its message ID `UUID(int=1)` is remembered. The customer has a note and a legal hold. Order 99
+is erased. The archive has order 98, with a note. The spool has the Celery tasks of orders 21 and 22.
+"""
+
+import gzip
+import tarfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from deadletters.models import RecoveryStatus
+from tests.support.host_project import HostProject, create_host_project, load_dump
+
+pytestmark = [pytest.mark.slow, pytest.mark.essential]
+
+DATA = Path(__file__).parent
+SETTINGS = """
+INSTALLED_APPS += ["knox", "deadletters.contrib.alerts", "deadletters.contrib.api"]
+QUEUES |= {"ROUTES": {"billing": "inbox", "refunds": "inbox"}}
+DEADLETTERS["ERASURE_KEYS"] = ["k" * 16]
+DEADLETTERS["SUBJECT_RULES"] = [{"subject": "order", "id": "body.order"}]
+DEADLETTERS["CONNECTORS"]["celery"] = {
+    "BACKEND": "deadletters.connectors.celery.CeleryConnector",
+    "OPTIONS": {"spool_dir": BASE_DIR / "spool"},
+}
+"""
+HANDLERS = """
+from django.db import connection
+from queues import handles, projects
+
+def record(message):
+    connection.cursor().execute("INSERT INTO handled (order_id) VALUES (%s)", [message.payload["order"]])
+
+handles("shop.ChargeCard")(record)
+handles("shop.ReserveStock", after_death="hold")(record)
+handles("carts.ClearOld")(record)
+projects("totals", "shop.OrderPlaced", independent_streams=True)(record)
+"""
+OPEN_LETTERS = """
+from deadletters.models import DeadLetter
+
+client = sign_in()
+responses = [client.get(letter.get_absolute_url()) for letter in DeadLetter.objects.all()]
+assert {response.status_code for response in responses} == {200}
+result = [response.content.decode() for response in responses]
+"""
+CONTENTS = [
+    "SELECT dead_letter_id, recovery_status, hold_reason, envelope::text, error_text FROM wh_dead_letters",
+    "SELECT dead_letter_id, type, id FROM deadletters_subjects",
+    "SELECT id, dead_letter_id, subject_key, text FROM deadletters_notes",
+    "SELECT subject_type, subject_id, lifted_at FROM deadletters_legal_holds",
+]
+
+
+@pytest.fixture
+def stored_host(tmp_path: Path, version: str) -> Iterator[HostProject]:
+    """A project with this version's code, and the database of `version` before its upgrade."""
+    with create_host_project(tmp_path) as host:
+        load_dump(host.database, gzip.decompress((DATA / f"{version}.sql.gz").read_bytes()).decode())
+        host.append("mysite/settings.py", SETTINGS)
+        host.append("shop/handlers.py", HANDLERS)
+        host.query("CREATE TABLE handled (position serial, order_id int)")
+        yield host
+
+
+def read_handled(host):
+    return [order for (order,) in host.query("SELECT order_id FROM handled ORDER BY position")]
+
+
+@pytest.mark.parametrize("version", ["0.7.0", "0.8.0"])
+def test_every_letter_opens_and_every_queued_message_runs_after_the_upgrade(stored_host):
+    before = [set(stored_host.query(query)) for query in CONTENTS]
+
+    stored_host.manage("migrate")
+
+    assert [set(stored_host.query(query)) for query in CONTENTS] == before
+    pages = stored_host.evaluate(f"""{OPEN_LETTERS}
+from uuid import UUID
+from django.core.management import call_command
+from queues import send
+
+assert not send("shop.ChargeCard", {{"order": 0}}, message_id=UUID(int=1)).is_new
+for _pass in range(2):  # The outbox sends to the inbox.
+    call_command("queues", "drain", "all", "--until-empty")
+""")
+    assert len(pages) == 12
+    assert sum("Refunded by hand" in page for page in pages) == 1
+    handled = read_handled(stored_host)
+    assert sorted(handled) == [11, 12, 14, 15, 16, 17, 18, 32]
+    assert handled.index(14) < handled.index(15)
+
+    stored_host.evaluate("""
+        from django.core.management import call_command
+        from deadletters.models import DeadLetter
+
+        for letter in DeadLetter.objects.filter(message_type__in=["shop.ReserveStock", "shop.OrderPlaced"]):
+            call_command("dead_letters", "recover", str(letter.pk))
+        call_command("queues", "drain", "all", "--until-empty")
+    """)
+
+    unblocked = read_handled(stored_host)[len(handled) :]
+    assert [order for order in unblocked if order < 30] == [6, 13]
+    assert [order for order in unblocked if order > 30] == [31, 33]
+    assert stored_host.query("SELECT FROM wh_inbox UNION SELECT FROM wh_outbox") == []
+
+
+@pytest.mark.parametrize("version", ["0.8.0"])
+def test_archive_and_unsent_spool_become_letters(stored_host, tmp_path):
+    with tarfile.open(DATA / "0.8.0-spool.tar.gz") as spool:
+        spool.extractall(tmp_path / "unsent", filter="data")
+    stored_host.manage("migrate")
+    old_ids = [letter_id for (letter_id,) in stored_host.query("SELECT dead_letter_id FROM wh_dead_letters")]
+
+    pages = stored_host.evaluate(f"""
+import shutil
+from django.core.management import call_command
+from deadletters.connectors.registry import get_connector
+
+shutil.copytree("unsent", get_connector("celery").capture.spool.directory)
+call_command("dead_letters", "import", "celery")
+call_command("dead_letters", "unarchive", {str(DATA / "0.8.0-archive.jsonl.gz")!r})
+{OPEN_LETTERS}""")
+
+    new_letters = stored_host.query(
+        "SELECT message_type, recovery_status FROM wh_dead_letters WHERE dead_letter_id <> ALL (%s) ORDER BY 1",
+        [old_ids],
+    )
+    assert new_letters == [
+        ("shop.ChargeCard", RecoveryStatus.PERMANENTLY_FAILED),
+        ("shop.tasks.ship", RecoveryStatus.PENDING),
+        ("shop.tasks.ship", RecoveryStatus.PENDING),
+    ]
+    assert sum("A test order" in page for page in pages) == 1
