@@ -32,7 +32,6 @@ from queues.logs import get_logger
 from queues.store import messages
 from queues.transports.consumers import BATCH_GAP_SECONDS, open_consumer
 from queues.transports.incoming import IncomingMessage
-from queues.transports.kombu import default_url
 from queues.workers import heartbeat, wakeups
 
 log = get_logger(__name__)
@@ -71,7 +70,7 @@ def receive(
     failures = 0
     while not stop.is_set():
         try:
-            with closing(open_consumer(url or default_url(), queue, declare=declare)) as consumer:
+            with closing(open_consumer(url or "", queue, declare=declare)) as consumer:
                 while not stop.is_set():
                     if batch := consumer.fetch(wait=fetch_seconds):
                         counts = store_batch(batch, queue)

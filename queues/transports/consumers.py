@@ -17,6 +17,7 @@ from amqp.exceptions import AMQPNotImplementedError, ChannelError, NotAllowed, N
 from kombu.connection import Connection
 from kombu.entity import Exchange, Queue
 from kombu.messaging import Consumer as KombuConsumer
+from redis import Redis
 from redis.exceptions import AuthenticationError, NoPermissionError
 
 from deadletters.common.connections import HEARTBEAT_SECONDS
@@ -62,7 +63,7 @@ def open_consumer(url: str, queue: str, *, declare: bool = False) -> Consumer:
     """Connect to a broker and return a consumer for one of its queues.
 
     Args:
-        url: The broker URL.
+        url: The broker URL, or "" for Celery's broker.
         queue: The name of the queue.
         declare: If the queue does not exist, create it and bind it to an exchange with the same name.
 
@@ -186,8 +187,10 @@ class RedisConsumer:
 
     def __init__(self, connection: Connection, channel: Any, queue: str) -> None:
         self._connection = connection
-        self._client = channel.client
-        self._keys = [f"{queue}{channel.sep}{priority}" if priority else queue for priority in channel.priority_steps]
+        # kombu's client adds `global_keyprefix` only to the commands that kombu uses, which exclude LREM and BLMOVE.
+        self._client: Any = Redis(connection_pool=channel.client.connection_pool)
+        key = f"{channel.global_keyprefix}{queue}"
+        self._keys = [f"{key}{channel.sep}{priority}" if priority else key for priority in channel.priority_steps]
         self._peek_script = self._client.register_script(_PEEK_SCRIPT)
 
     def fetch(self, *, wait: float) -> list[IncomingMessage]:

@@ -2,10 +2,11 @@
 
 import os
 from collections import deque
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import ClassVar
+from ssl import CERT_NONE, CERT_REQUIRED
+from typing import Any, ClassVar
 
 from amqp.exceptions import MessageNacked, NotFound
 from celery import current_app
@@ -27,7 +28,7 @@ class KombuTransport:
     """Publishes to an existing queue on a broker, or to an existing exchange of RabbitMQ.
 
     Args:
-        url: The broker URL. Defaults to Celery's broker.
+        url: The broker URL. Defaults to Celery's broker, with Celery's settings for connections.
         queue: The queue name. Defaults to the message's destination.
         exchange: The exchange to publish to, instead of a queue.
         routing_key: The routing key for the exchange, which may be empty. Defaults to the message's type.
@@ -53,7 +54,8 @@ class KombuTransport:
         if any(len(name.encode()) > MAX_NAME_BYTES for name in (self.exchange, self.routing_key or "")):
             return f'Shorten "exchange" and "routing_key" to at most {MAX_NAME_BYTES} bytes each.'
         with suppress(ImportError, AttributeError, KeyError, ValueError):  # Celery's URL is invalid, or has no client.
-            if (self.url or default_url()).lower().startswith(("amqp://", "amqps://", "pyamqp://")):
+            url = self.url or current_app.connection_for_write().as_uri()
+            if url.lower().startswith(("amqp://", "amqps://", "pyamqp://")):
                 return ""
         return (
             'Only RabbitMQ confirms that an exchange has routed a message. Set "url", which defaults to '
@@ -95,7 +97,8 @@ class KombuTransport:
             ) from None
 
     def _send(self, message: OutgoingMessage, routing_key: str) -> None:
-        url = self.url or default_url()
+        # Celery's URL can be a list. Its pool is separate from that of an equal `url`, which has other settings.
+        pool_key = self.url or f"default {current_app.conf.broker_write_url}"
         properties = {
             "content_type": cloudevents.CONTENT_TYPE,
             "content_encoding": "utf-8",
@@ -103,7 +106,7 @@ class KombuTransport:
             "priority": 0,
             "message_id": str(message.message_id),
         }
-        with borrow_publisher(url, partial(create_connection, url)) as publisher:
+        with borrow_publisher(pool_key, partial(create_connection, self.url)) as publisher:
             publisher.send(
                 cloudevents.get_body(message),
                 exchange=Exchange(self.exchange),
@@ -146,18 +149,56 @@ def borrow_publisher(key: Hashable, connect: Callable[[], Connection]) -> Iterat
     pool.append(publisher)
 
 
-def default_url() -> str:
-    """Return the URL of Celery's broker, including the password."""
-    return str(current_app.connection_for_write().as_uri(include_password=True))
+def create_connection(
+    url: str = "", *, heartbeat_seconds: int = 0, timeout: float | None = None, ssl: Mapping[str, Any] | None = None
+) -> Connection:
+    """Return an unopened connection to a broker.
 
-
-def create_connection(url: str, *, heartbeat_seconds: int = 0, timeout: float | None = None) -> Connection:
-    """Return an unopened connection whose operations time out, by default after TRANSPORT_TIMEOUT_SECONDS."""
+    Args:
+        url: The broker URL. With TLS, the server's certificate and host name are verified. Without a URL, connect as
+            Celery does, with its TLS settings, transport options and failover hosts.
+        heartbeat_seconds: The interval of AMQP heartbeats, or 0 for none.
+        timeout: The seconds after which an operation times out. Defaults to TRANSPORT_TIMEOUT_SECONDS.
+        ssl: The client library's TLS options for `url`, such as py-amqp's `ca_certs`.
+    """
     timeout = timeout or conf().transport_timeout_seconds
-    connection = Connection(url, connect_timeout=timeout, heartbeat=heartbeat_seconds)
+    options = {"connect_timeout": timeout, "heartbeat": heartbeat_seconds}
+    connection: Connection
+    if url:
+        # Unless `ssl` is set, kombu turns off all verification for rediss://.
+        connection = _VerifiedConnection(url, ssl=dict(ssl) if ssl else "rediss://" in url.lower(), **options)
+    else:
+        connection = current_app.connection_for_write(**options)
     timeouts = get_broker_timeouts(timeout).get(connection.transport.driver_type, {})
-    connection.transport_options = {"socket_keepalive": True, **timeouts}
+    connection.transport_options = {"socket_keepalive": True, **(connection.transport_options or {}), **timeouts}
     return connection
+
+
+class _VerifiedConnection(Connection):
+    """A connection that verifies the certificate and the name of each failover host, if it uses TLS.
+
+    py-amqp checks the name only if it is given a `server_hostname`, and redis-py before version 6 only on request.
+    """
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._require_verification()
+
+    def switch(self, conn_str: str) -> None:
+        super().switch(conn_str)  # Resets `ssl` for the next host.
+        self._require_verification()
+
+    def _require_verification(self) -> None:
+        driver = self.transport.driver_type  # Creating the transport of amqps:// sets `ssl`, so do that first.
+        if not self.ssl:
+            return
+        options: dict[str, Any] = self.ssl if isinstance(self.ssl, dict) else {}
+        defaults: dict[str, Any] = {}
+        if driver == "amqp":
+            defaults = {"cert_reqs": CERT_REQUIRED, "server_hostname": self.hostname}
+        elif driver == "redis":
+            defaults = {"ssl_cert_reqs": CERT_REQUIRED, "ssl_check_hostname": options.get("ssl_cert_reqs") != CERT_NONE}
+        self.ssl: Any = defaults | options
 
 
 def close_all() -> None:

@@ -30,7 +30,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 from hashlib import sha256
 from itertools import islice
-from ssl import CERT_REQUIRED
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
@@ -147,12 +146,9 @@ class _Session:
     """A broker connection, used by one thread at a time."""
 
     def __init__(self, url: str, ssl: Mapping[str, Any], timeout: float | None = None) -> None:
-        self.connection = connection = create_connection(url, timeout=timeout)
+        self.connection = connection = create_connection(url, timeout=timeout, ssl=ssl)
         framing = {"frame_handler": wire.create_frame_handler, "frame_writer": wire.create_frame_writer}
         connection.transport_options = {**(connection.transport_options or {}), **framing}
-        if urlsplit(url).scheme == "amqps":
-            # kombu does not verify the server's certificate by default.
-            connection.ssl = {"cert_reqs": CERT_REQUIRED, "server_hostname": connection.hostname, **ssl}
         try:
             self.channel = open_channel(connection)
             # `inspect` needs its own channel. Looking up a missing queue closes the channel, which would return the

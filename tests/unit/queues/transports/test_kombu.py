@@ -135,7 +135,7 @@ def test_forked_process_does_not_use_or_close_parent_connection(queue):
 
 
 def test_url_defaults_to_celery_broker(queue, monkeypatch):
-    monkeypatch.setattr(kombu, "default_url", lambda: URL)
+    monkeypatch.setenv("CELERY_BROKER_WRITE_URL", URL)
     KombuTransport().publish(build_outgoing(queue.name))
 
     assert queue.get(no_ack=True) is not None
