@@ -262,13 +262,13 @@ class Store:
         """Create dead letters for messages from a broker that cannot be stored in the inbox."""
         creation.add_rejected(messages)
 
-    def find_unrecovered(self, source: str, source_ids: Sequence[UUID]) -> set[UUID]:
-        """Return the message IDs among `source_ids` that have an unrecovered letter.
+    def find_unrecovered(self, source: str, source_ids: Sequence[UUID]) -> dict[UUID, str]:
+        """Return the message type of each of `source_ids` that has an unrecovered letter.
 
         Editing a payload can give its message a new ID, so the letters' original IDs are matched too.
         """
         rows = fetch_all("SELECT * FROM deadletters_find_unrecovered(%s, %s::uuid[])", [source, uuid_array(source_ids)])
-        return {message_id for (message_id,) in rows}
+        return dict(rows)
 
 
 def _mark_recovered(attempts: Sequence[RecoveryAttempt]) -> int:

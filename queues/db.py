@@ -5,14 +5,15 @@ get a connect timeout and TCP keepalives, so that the client and the server each
 """
 
 from collections import namedtuple
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import lru_cache
 from typing import Any
 from uuid import UUID
 from weakref import WeakSet
 
 from django.core.exceptions import ImproperlyConfigured
-from django.db import DEFAULT_DB_ALIAS, connection, connections
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, connection, connections, transaction
 from django.db.backends.utils import CursorWrapper
 
 from deadletters.common.connections import KEEPALIVES, get_database_options
@@ -39,6 +40,21 @@ def require_postgresql() -> None:
             f"The queues need PostgreSQL, but the default database is {connection.display_name}. Use PostgreSQL in "
             'DATABASES["default"]. In a test, you can instead mock this call, and run handlers with testing.run().'
         )
+
+
+@contextmanager
+def roll_back_on_error() -> Iterator[None]:
+    """Make a database error roll the caller's transaction back even if the caller catches it, as `Model.save` does.
+
+    Otherwise the caller's rows could commit without their message, or Django could take the COMMIT of an aborted
+    transaction for a success, and run the on_commit() callbacks.
+    """
+    try:
+        yield
+    except DatabaseError:
+        if connection.in_atomic_block:
+            transaction.set_rollback(True)
+        raise
 
 
 def _open_cursor() -> CursorWrapper:

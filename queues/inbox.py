@@ -88,7 +88,8 @@ def send(
         A `Receipt` with the message's ID. Its `is_new` is False if `message_id` was a duplicate.
 
     Raises:
-        InvalidMessage: An argument is invalid. For the payload, the error names the offending field.
+        InvalidMessage: An argument is invalid, or `message_id` belongs to a message of another type. For the payload,
+            the error names the offending field.
 
     Example:
         with transaction.atomic():

@@ -65,7 +65,7 @@ def publish(
 
     Raises:
         InvalidMessage: An argument is invalid. For the payload, the error names the offending field. Also raised if
-            the outbox has a message with this ID for another destination.
+            the outbox has a message with this ID that has another type or destination.
 
     Example:
         publish("orders.Paid", {"order_id": 1042}, destination="warehouse.orders")

@@ -10,8 +10,10 @@ import threading
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import closing
+from dataclasses import replace
 from datetime import timedelta
 from random import random
+from uuid import uuid5
 
 from django.db import DataError, IntegrityError, InterfaceError, OperationalError, connection, transaction
 from psycopg.errors import ReadOnlySqlTransaction
@@ -24,7 +26,7 @@ from queues.conf import conf, dead_letter_store
 from queues.core.backoff import backoff
 from queues.core.classifiers import is_unavailable
 from queues.core.dead_letters import RejectedMessage
-from queues.core.exceptions import InvalidMessage
+from queues.core.exceptions import IdConflict, InvalidMessage
 from queues.core.messages import MAX_NAME_LENGTH, stream_uuid
 from queues.core.payloads import build_placeholder
 from queues.inbox import build_row
@@ -132,14 +134,23 @@ def store_batch(batch: Sequence[IncomingMessage], queue: str) -> Counter[str]:
             unreadable = _store_rejected(rejected) if rejected else 0
             if stored:
                 wakeups.wake_for_types(row.message_type for row in rows)
-    except (DataError, IntegrityError) as exc:
-        if len(batch) > 1:  # Store the messages one by one to find the one that PostgreSQL rejects.
+    except (DataError, IntegrityError, IdConflict) as exc:
+        if len(batch) > 1:  # Store the messages one by one to find the one that is refused.
             return sum((store_batch([message], queue) for message in batch), Counter())
         stored = 0
-        summary = str(exc).partition("\n")[0]  # The other lines quote the row.
-        unreadable = _store_rejected([_reject(batch[0], queue, f"the database rejected it: {summary}")])
+        unreadable = _store_rejected([_describe_refusal(batch[0], queue, exc)])
     # Unary plus drops the zero counts.
     return +Counter(stored=stored, unreadable=unreadable, seen_before=len(batch) - stored - unreadable)
+
+
+def _describe_refusal(message: IncomingMessage, queue: str, error: Exception) -> RejectedMessage:
+    """Describe a message that the inbox or the database has refused."""
+    if not isinstance(error, IdConflict):
+        summary = str(error).partition("\n")[0]  # The other lines quote the row.
+        return _reject(message, queue, f"the database rejected it: {summary}")
+    rejected = _reject(message, queue, error.reason)
+    # With the ID that is taken, the letter would be refused too. The new ID is the same after a redelivery.
+    return replace(rejected, message_id=uuid5(rejected.message_id, rejected.message_type))
 
 
 def _reject(message: IncomingMessage, queue: str, reason: str) -> RejectedMessage:
@@ -152,7 +163,7 @@ def _reject(message: IncomingMessage, queue: str, reason: str) -> RejectedMessag
     if stream := message.get_stream():
         metadata["stream"] = stream
     return RejectedMessage(
-        # Never derive the id from the content: two messages with equal content are still two messages.
+        # Never derive the id from the content alone: two messages with equal content are still two messages.
         message_id=message.get_id() or uuid7(),
         # `excerpt` appends a note when it truncates, so leave 100 characters for that.
         message_type=excerpt(message.get_type() or UNTYPED, MAX_NAME_LENGTH - 100),
@@ -175,7 +186,7 @@ def _store_rejected(rejected: Sequence[RejectedMessage]) -> int:
     If the project has no dead-letter store, the messages go to the inbox unparsed, so that they are not lost.
     """
     # `record_ids` saves the IDs for duplicate detection, and returns those that it had not saved before.
-    new_ids = messages.record_ids([message.message_id for message in rejected])
+    new_ids = messages.record_ids([(message.message_id, message.message_type) for message in rejected])
     new_by_id = {message.message_id: message for message in rejected if message.message_id in new_ids}
     new_messages = list(new_by_id.values())  # An ID that occurs twice in the batch is stored once.
     if not new_messages:

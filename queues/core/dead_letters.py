@@ -218,8 +218,8 @@ class DeadLetterStore(Protocol):
         """
         ...
 
-    def find_unrecovered(self, source: str, source_ids: Sequence[UUID]) -> set[UUID]:
-        """Return the subset of `source_ids` that have an unrecovered dead letter."""
+    def find_unrecovered(self, source: str, source_ids: Sequence[UUID]) -> Mapping[UUID, str]:
+        """Return the message type of each of `source_ids` that has an unrecovered dead letter."""
         ...
 
     def read(self, dead_letter_id: UUID) -> StoredBody | None:

@@ -21,6 +21,10 @@ class InvalidMessage(QueuesError):
         self.reason = reason
 
 
+class IdConflict(InvalidMessage):
+    """The message's ID already belongs to a message of another type."""
+
+
 class PayloadUnreadable(QueuesError):
     """A payload, or the metadata stored with it, cannot be parsed. `reason` says what is wrong."""
 

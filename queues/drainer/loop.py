@@ -39,9 +39,9 @@ from queues.drainer.threads import Threads, get_threads
 from queues.drainer.timer import Timer
 from queues.drainer.worker_threads import Worker, count_startable_workers
 from queues.logs import get_logger
-from queues.store import counters
+from queues.store import counters, renames
 from queues.store.workers import RunningMessage
-from queues.workers import heartbeat, renames
+from queues.workers import heartbeat
 from queues.workers.connections import count_handler_connections
 from queues.workers.targets import get_lane_target
 

@@ -35,7 +35,7 @@ def delete_expired() -> int:
         deletable_ids = set(ids)
         if store:
             # BROKER is the source of messages that became dead letters on receipt, before they reached the inbox.
-            deletable_ids -= store.find_unrecovered(INBOX, ids) | store.find_unrecovered(BROKER, ids)
+            deletable_ids -= {*store.find_unrecovered(INBOX, ids), *store.find_unrecovered(BROKER, ids)}
         count, _by_model = SeenMessage.objects.filter(~is_queued, pk__in=deletable_ids).delete()
         deleted += count
         # Keyset pagination: continue after this page, so that the IDs which were kept are not read again.

@@ -8,8 +8,8 @@ from queues.core.sources import INBOX, OUTBOX
 from queues.db import fetch_all
 from queues.models import Destination, ServiceInstance
 from queues.perspectives.missing import KnownHandlers
+from queues.store import renames
 from queues.transports.routes import has_route
-from queues.workers import renames
 
 MAX_LANES = 1_000
 SCAN_LIMIT = 5_000

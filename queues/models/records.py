@@ -57,10 +57,12 @@ class DeliveryLogEntry(models.Model):
 class SeenMessage(models.Model):
     """A sender-supplied message id, retained after delivery so that duplicates can be rejected.
 
-    `observation_count` is the number of times that the id was sent, including the first.
+    `observation_count` is the number of times that the id was sent, including the first. `message_type` is None if
+    version 0.8.0 or earlier has recorded the id.
     """
 
     message_id = models.UUIDField(primary_key=True)
+    message_type = models.TextField(null=True)
     first_seen_at = models.DateTimeField(db_default=Now())
     observation_count = models.IntegerField(db_default=1)
 

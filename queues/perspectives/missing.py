@@ -16,7 +16,8 @@ from queues.conf import conf
 from queues.core.hooks import get_hook_type
 from queues.core.registry import registry
 from queues.models import DeadLetterSubscription, Perspective, PerspectiveSubscription, ServiceInstance, Stage
-from queues.workers import heartbeat, renames
+from queues.store import renames
+from queues.workers import heartbeat
 
 
 class SubscriptionKind(StrEnum):

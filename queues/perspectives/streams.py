@@ -19,8 +19,8 @@ from queues.core.sources import PERSPECTIVES
 from queues.db import require_postgresql
 from queues.inbox import build_row
 from queues.models import StoredEvent
-from queues.store import events
-from queues.workers import renames, wakeups
+from queues.store import events, renames
+from queues.workers import wakeups
 
 MAX_VERSION = 2**31 - 1  # The largest value of a PostgreSQL integer column.
 
@@ -100,7 +100,7 @@ def append_event(
 
     Raises:
         VersionConflict: The stream is not at `expected_version`.
-        InvalidMessage: An argument is invalid, or `event_id` belongs to another stream.
+        InvalidMessage: An argument is invalid, or `event_id` belongs to another stream or type.
         ImproperlyConfigured: The default database is not PostgreSQL.
 
     Example:

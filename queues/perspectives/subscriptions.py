@@ -32,8 +32,8 @@ from queues.models import (
 from queues.perspectives import catch_up
 from queues.perspectives.applying import get_start_position, is_overtaken
 from queues.perspectives.missing import load_subscribed_types
-from queues.store import events
-from queues.workers import renames, wakeups
+from queues.store import events, renames
+from queues.workers import wakeups
 
 log = get_logger(__name__)
 

@@ -6,14 +6,15 @@ from uuid import UUID
 from django.db.models import QuerySet
 
 from queues.core.sources import ALL_STREAMS
-from queues.db import execute, fetch_all, fetch_value
+from queues.db import execute, fetch_all, fetch_value, roll_back_on_error
 from queues.models import StoredEvent
-from queues.store.messages import MessageRow
+from queues.store.messages import MessageRow, check_same_type
 
 PAGE_SIZE = 100
 """Events held in memory at a time while a stream is read."""
 
 
+@roll_back_on_error()
 def append(row: MessageRow, expected_version: int | None) -> tuple[str, int]:
     """Append an event to its stream.
 
@@ -27,6 +28,9 @@ def append(row: MessageRow, expected_version: int | None) -> tuple[str, int]:
         - "present" and the version of the event that already has this ID;
         - "conflict" and the stream's current version, which differs from `expected_version`;
         - "other_stream" and 0, if the ID belongs to an event of another stream.
+
+    Raises:
+        IdConflict: The ID belongs to an event of another type.
     """
     params = [
         row.message_id,
@@ -39,6 +43,9 @@ def append(row: MessageRow, expected_version: int | None) -> tuple[str, int]:
         expected_version,
     ]
     result, version = fetch_all("SELECT * FROM queues_append_event(%s, %s, %s, %s, %s, %s, %s, %s)", params)[0]
+    if result == "present":
+        earlier_type = fetch_value("SELECT event_type FROM wh_event_store WHERE event_id = %s", [row.message_id])
+        check_same_type(row.message_id, row.message_type, earlier_type)
     return result, version
 
 

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from typing import ClassVar
 
 from queues.conf import conf
+from queues.core.exceptions import IdConflict, Unpublishable
 from queues.store import messages
 from queues.transports.base import OutgoingMessage
 from queues.workers import wakeups
@@ -34,5 +35,9 @@ class InboxTransport:
             is_event=message.is_event,
             flags=message.flags,
         )
-        if messages.insert([row]):
+        try:
+            inserted_ids = messages.insert([row])
+        except IdConflict as error:
+            raise Unpublishable(f"The inbox has refused the message: {error}") from error
+        if inserted_ids:
             wakeups.wake_for_types([row.message_type])

@@ -7,6 +7,7 @@ that wraps the payload (structured mode). Plain AMQP properties are accepted too
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from hashlib import sha256
 from itertools import islice
 from typing import Any
 from uuid import UUID, uuid5
@@ -90,14 +91,17 @@ class IncomingMessage:
     def get_id(self) -> UUID | None:
         """Return the UUID by which the inbox deduplicates the message, or None if the message has no usable ID.
 
-        If the sender's ID is not a UUID, a UUID is derived from that ID and the CloudEvents `source` attribute. If the
-        sender gave no ID, `delivery_id` is used.
+        A CloudEvents ID is unique within its `source`. The AMQP `message_id` promises nothing, and senders often use an
+        entity's key for it, so it identifies a message only together with the type and the body. If the sender gave no
+        ID, `delivery_id` is used.
         """
-        sender_id = self.message_id or self._get_attribute("id")
-        if not sender_id:
+        source = safe_str(self._get_attribute("source") or "")
+        if event_id := self._get_attribute("id"):
+            return as_uuid(event_id) or uuid5(STREAM_NAMESPACE, json.dumps([source, safe_str(event_id)]))
+        if not self.message_id:
             return as_uuid(self.delivery_id)
-        source = self._get_attribute("source") or ""
-        return as_uuid(sender_id) or uuid5(STREAM_NAMESPACE, json.dumps([safe_str(source), safe_str(sender_id)]))
+        identity = [source, safe_str(self.message_id), self.get_type(), sha256(self.body).hexdigest()]
+        return uuid5(STREAM_NAMESPACE, json.dumps(identity))
 
     def get_text_headers(self) -> dict[str, str]:
         """Return the headers as strings. Numbers and tables, such as RabbitMQ's `x-death`, become JSON."""

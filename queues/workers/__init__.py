@@ -7,7 +7,6 @@
 - `connections` divides a process's database connections, and `capacity` warns if they are too many or too few.
 - `circuits` suspends publishing to a destination that is down.
 - `shutdown` lets running handlers finish when a worker stops.
-- `renames` shares renamed message types between deployed versions.
 
 Terms:
 

@@ -9,7 +9,7 @@ from uuid import UUID
 from queues.models import Perspective, ServiceInstance, Stage, StoredEvent
 from queues.perspectives.missing import KnownHandlers, MissingSubscription, SubscriptionKind, find_missing_everywhere
 from queues.perspectives.status import State, Status, get_statuses
-from queues.workers import renames
+from queues.store import renames
 
 ATTENTION_STATES = (
     State.MISSING,

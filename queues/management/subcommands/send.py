@@ -9,12 +9,11 @@ from pathlib import Path
 from typing import IO, Any
 
 from django.core.management.base import BaseCommand, CommandError
-from django.db import transaction
 
 from queues.conf import conf
-from queues.core.exceptions import InvalidMessage
+from queues.core.exceptions import IdConflict, InvalidMessage
 from queues.core.messages import NewMessage, parse_line
-from queues.inbox import send_many
+from queues.inbox import Receipt, send_many
 from queues.management.interrupts import explain_interrupt
 
 BATCH_SIZE = 200
@@ -37,8 +36,7 @@ class Command(BaseCommand):
             ):
                 messages = self._parse_messages(file)
                 while batch := list(islice(messages, BATCH_SIZE)):
-                    with transaction.atomic():
-                        receipts = send_many(batch)
+                    receipts = self._send(batch)
                     new_receipts = [receipt for receipt in receipts if receipt.is_new]
                     stored += len(new_receipts)
                     duplicates += len(receipts) - len(new_receipts)
@@ -48,7 +46,22 @@ class Command(BaseCommand):
         if self.rejected:
             sys.exit(1)
 
-    def _parse_messages(self, file: IO[bytes]) -> Iterator[NewMessage]:
+    def _send(self, lines: list[tuple[int, NewMessage]]) -> list[Receipt]:
+        """Send (line number, message) pairs. If an ID is refused, send them one by one to find its line."""
+        try:
+            return send_many([message for _number, message in lines])
+        except IdConflict as error:
+            if len(lines) > 1:
+                return [receipt for line in lines for receipt in self._send([line])]
+            ((number, _message),) = lines
+            self._reject(number, error)
+            return []
+
+    def _reject(self, number: int, error: InvalidMessage) -> None:
+        self.rejected += 1
+        self.stderr.write(f"line {number}: {error}")
+
+    def _parse_messages(self, file: IO[bytes]) -> Iterator[tuple[int, NewMessage]]:
         limits = conf().payload_limits()
         for number, line in enumerate(_read_lines(file, limits.max_bytes), start=1):
             if line == b"":
@@ -59,10 +72,9 @@ class Command(BaseCommand):
                 message = parse_line(line, limits=limits)
                 message.encode(limits)  # Validate now, because one invalid payload would fail its whole batch.
             except InvalidMessage as error:
-                self.rejected += 1
-                self.stderr.write(f"line {number}: {error}")
+                self._reject(number, error)
             else:
-                yield message
+                yield number, message
 
 
 def _read_lines(file: IO[bytes], max_bytes: int) -> Iterator[bytes | None]:

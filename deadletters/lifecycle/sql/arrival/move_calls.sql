@@ -48,16 +48,16 @@ END $$;
 -- Returns the message ids among p_source_ids that have an unrecovered letter of p_source, as its current or original id.
 --
 -- Every send with a chosen id calls this function, so both lookups are forced to use their index, as above.
-CREATE FUNCTION deadletters_find_unrecovered(p_source text, p_source_ids uuid[]) RETURNS TABLE (message_id uuid)
-LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
+CREATE FUNCTION deadletters_find_unrecovered(p_source text, p_source_ids uuid[])
+RETURNS TABLE (message_id uuid, message_type text) LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
 BEGIN
     RETURN QUERY
-    SELECT s.id FROM unnest(p_source_ids) AS s(id)
+    SELECT s.id, l.message_type::text FROM unnest(p_source_ids) AS s(id)
      CROSS JOIN LATERAL (
-           (SELECT l.source_table, l.recovery_status FROM wh_dead_letters l
+           (SELECT l.source_table, l.recovery_status, l.message_type FROM wh_dead_letters l
              WHERE l.source_id >= s.id AND l.source_id <= s.id ORDER BY l.source_id, l.source_table LIMIT 100)
            UNION ALL
-           (SELECT l.source_table, l.recovery_status FROM wh_dead_letters l
+           (SELECT l.source_table, l.recovery_status, l.message_type FROM wh_dead_letters l
              WHERE l.original_id >= s.id AND l.original_id <= s.id ORDER BY l.original_id LIMIT 100)) l
      WHERE l.source_table = p_source AND l.recovery_status <> {{RecoveryStatus.RECOVERED}};
 END $$;

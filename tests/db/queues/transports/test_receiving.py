@@ -142,7 +142,7 @@ def test_duplicate_id_is_stored_once(queue):
 
     publish_raw(queue, b"1", headers={"ce-type": "test.Paid"}, message_id=str(message_id))
     assert receive_all(queue) == {"seen_before": 1}
-    assert InboxMessage.objects.get().message_id == message_id
+    assert InboxMessage.objects.count() == 1
 
 
 @pytest.mark.django_db

@@ -45,7 +45,7 @@ def test_type_falls_back_to_header_and_property():
 
 def test_id_precedence():
     other = uuid.uuid4()
-    assert build_incoming(message_id=str(ID), headers={"ce-id": str(other)}).get_id() == ID
+    assert build_incoming(message_id=str(other), headers={"ce-id": str(ID)}).get_id() == ID
     assert build_incoming(headers={"ce-id": str(ID)}, delivery_id=str(other)).get_id() == ID
     assert build_incoming(delivery_id=str(ID)).get_id() == ID
     assert build_incoming().get_id() is None
