@@ -176,6 +176,8 @@ class ImportedMessage:
             token and `failure_id` as an earlier one is ignored, so a batch can safely be imported twice. Pass None if
             the source cannot tell failures apart. A repeat is then ignored while its letter is open or held, and
             otherwise counts as a new failure.
+        failure_alias: Another `failure_id` under which this failure may have been stored. Only reports and files
+            set it.
         is_first_fetch: True if the source knows that it has never returned this failure before. The failure is then
             never ignored as a duplicate.
         is_rejected: The consumer that reports this failure has also rejected the message. The broker may therefore
@@ -211,6 +213,7 @@ class ImportedMessage:
     token: str | None = None
     likeness: Likeness | None = None
     failure_id: str | None = ""
+    failure_alias: str | None = None
     is_first_fetch: bool = False
     is_rejected: bool = False
     headers: Mapping[str, Any] = field(default_factory=dict)

@@ -1,8 +1,10 @@
 """Read failed messages from a JSON Lines file. The format is described in `docs/how-to/files.md`."""
 
 import hashlib
+import json
 from collections.abc import Iterator
 from dataclasses import replace
+from datetime import UTC, datetime
 from typing import IO
 
 from deadletters.base.lines import UnreadableFile, read_lines
@@ -35,12 +37,14 @@ class FileSource(Connector):
     polls = False
 
 
-def validate_file(file: IO[bytes]) -> int:
+def validate_file(file: IO[bytes], connector: Connector) -> int:
     """Return the number of messages in a seekable file. Raises ConnectorError, listing any invalid lines."""
     count, errors = 0, []
     for number, line in _read_lines(file):
         try:
-            parse_line(line)
+            # Without IDs, importing an extended file would create second letters, and both could be recovered.
+            if not parse_line(line).identity and not isinstance(connector, FileSource):
+                raise ValueError('"id" is required if a connector is named')
         except (ValueError, PayloadUnreadable) as error:
             errors.append(f"Line {number}: {error}")
             if len(errors) == MAX_REPORTED_ERRORS:
@@ -106,12 +110,29 @@ def parse_line(line: bytes) -> ImportedMessage:
     raw_json = {key: text for key, (_, text) in members.items()}
     for key in values.keys() & {"headers", "properties"}:  # They are redelivered, so their numbers must not be rounded.
         values[key] = read_metadata(raw_json[key].decode(), limits.max_depth)
+    fields = read_message(values, raw_json.get("payload"))
+    if fields["failed_at"]:
+        # The same ID with another time is a new failure. Older letters know a failure by the time as it was written.
+        failure_id, failure_alias = _format_instant(fields["failed_at"]), values["failed_at"]
+    else:
+        # The API stores a report that has no time under this hash of its error and body.
+        contents = json.dumps(values.get("error")).encode() + fields["body"]
+        failure_id, failure_alias = "", hashlib.sha256(contents).hexdigest()
     return ImportedMessage(
-        **read_message(values, raw_json.get("payload")),
+        **fields,
         identity=values.get("id"),
-        failure_id=values.get("failed_at", ""),  # The same ID with another time is a new failure, not a duplicate.
+        failure_id=failure_id,
+        failure_alias=failure_alias,
         headers=values.get("headers", {}),
         properties=values.get("properties", {}),
         reason=SourceReason.TERMINAL if "source_reason" in values else FailureReason.UNKNOWN,
         stream=values.get("stream"),
     )
+
+
+def _format_instant(time: datetime) -> str:
+    """Return the same text for every spelling of an instant, such as "2027-01-05T10:15:00Z"."""
+    try:
+        return time.astimezone(UTC).isoformat().replace("+00:00", "Z")
+    except OverflowError:  # In UTC, the year would be 0 or 10000.
+        return time.isoformat()

@@ -159,7 +159,7 @@ class Arrival(NamedTuple):
             digest=digest,
             source_id=source_id,
             fallback_id=get_fallback_id(source_id, digest),
-            import_key=uuid5(NAMESPACE, json.dumps([message.identity, message.token, message.failure_id], default=str)),
+            import_key=_compute_import_key(message, message.failure_id),
             token=None,
             side=side,
             task=task,
@@ -218,7 +218,10 @@ class Candidate(NamedTuple):
         # Ignoring the report is then safe only while the letter is still open (`PENDING`) or held.
         if arrival.message.failure_id is None and self.status not in (RecoveryStatus.PENDING, RecoveryStatus.HELD):
             return False
-        return arrival.import_key in self.import_keys or arrival.import_key in self.sightings.paired
+        keys = [arrival.import_key]
+        if arrival.message.failure_alias:
+            keys.append(_compute_import_key(arrival.message, arrival.message.failure_alias))
+        return any(key in self.import_keys or key in self.sightings.paired for key in keys)
 
     def is_outdated_crash(self, message: ImportedMessage) -> bool:
         """Return True if `message` reports a worker crash that later events have made irrelevant.
@@ -448,6 +451,10 @@ def get_fallback_id(source_id: UUID, digest: str) -> UUID:
     The result is an XOR with the digest, so applying the function to a fallback ID returns the original ID.
     """
     return UUID(int=source_id.int ^ int(digest[:32] or "0", 16))
+
+
+def _compute_import_key(message: ImportedMessage, failure_id: str | None) -> UUID:
+    return uuid5(NAMESPACE, json.dumps([message.identity, message.token, failure_id], default=str))
 
 
 def _escape(identity: str) -> str:

@@ -16,11 +16,14 @@ from deadletters.base import permissions
 from deadletters.base.exceptions import field_error
 from deadletters.common.tokens import parse_token
 from deadletters.connectors.base import ImportedMessage
+from deadletters.connectors.importing.matching import Arrival
+from deadletters.connectors.importing.rows import RowBuilder
 from deadletters.connectors.importing.storage import ImportOutcome, StoredMessage, store_messages
 from deadletters.connectors.receipts import confirm_recovery, find_tokens, is_intended_consumer
 from deadletters.connectors.registry import get_connectors
 from deadletters.connectors.webhook import WebhookConnector
-from deadletters.models import DeadLetter
+from deadletters.models import DeadLetter, Occurrence
+from queues.db import fetch_all, uuid_array
 
 
 class WrongConsumerGroup(Exception):
@@ -31,7 +34,8 @@ class WrongConsumerGroup(Exception):
 def report_letter(*, user: Any, source: str, message: ImportedMessage) -> StoredMessage:
     """Store a failure that a program has reported to a webhook connector, by creating or reopening its letter.
 
-    A duplicate report changes nothing and is not audited.
+    A duplicate report changes nothing and is not audited. The failures of one message are told apart by `failed_at`,
+    or without it by their errors and bodies.
 
     Raises:
         ObjectDoesNotExist: No webhook connector has that name.
@@ -43,10 +47,30 @@ def report_letter(*, user: Any, source: str, message: ImportedMessage) -> Stored
         raise ObjectDoesNotExist
     if not message.identity:
         raise field_error("id", _("is required"), code="required")
-    (stored,) = store_messages(connector, [replace(message, destination=message.destination or source)])
+    message = replace(message, destination=message.destination or source)
+    if message.failed_at is None and not _is_stored_without_failure_id(connector, message):
+        message = replace(message, failure_id=message.failure_alias)
+    (stored,) = store_messages(connector, [message])
     if stored.outcome is not ImportOutcome.DUPLICATE:
         log.record(actor=actor, action="report", dead_letter_id=stored.dead_letter_id, after={"source": source})
     return stored
+
+
+def _is_stored_without_failure_id(connector: WebhookConnector, message: ImportedMessage) -> bool:
+    """Return True if a report without `failed_at` repeats a failure that was stored with an empty `failure_id`.
+
+    Files store such failures, as did the API up to version 0.8.0. Their keys omit the error, so compare its text.
+    """
+    arrival = Arrival.build(message, connector.kind)
+    rows = fetch_all("SELECT deadletters_find_imported(%s::uuid[]) AS id", [uuid_array(arrival.ids)])
+    if not rows:
+        return False
+    letters = DeadLetter.objects.filter(pk__in=[row.id for row in rows], source_table=connector.name)
+    if not message.token:  # A recovered message may have been edited, so its body can differ from the original.
+        letters = letters.filter(origin__digest=arrival.digest)
+    error_text = RowBuilder(connector).prepare_failure(message)[0].text if message.failure else None
+    occurrences = Occurrence.objects.filter(dead_letter__in=letters, import_key=arrival.import_key)
+    return error_text in occurrences.values_list("error_text", flat=True)
 
 
 @transaction.atomic

@@ -183,7 +183,7 @@ def _import_file(connector: Connector, path: str, bar: Any) -> Counter[ImportOut
             pipe = file
             file = stack.enter_context(TemporaryFile())
             shutil.copyfileobj(pipe, file)
-        bar.reset(total=jsonlines.validate_file(file))
+        bar.reset(total=jsonlines.validate_file(file, connector))
         for batch in jsonlines.read_batches(file, file_name=Path(path).name, connector=connector):
             counts += importer.store_batch(connector, batch)
             bar.update(len(batch.messages))

@@ -1,8 +1,10 @@
 """Reported letters, their redelivery to a webhook, and receipts."""
 
+import json
 import re
 from base64 import b64encode
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from uuid import uuid4
 
@@ -10,11 +12,15 @@ import pytest
 from django.db.models.functions import Now
 
 from deadletters.connectors import Redelivery
+from deadletters.connectors.importing.jsonlines import parse_line
+from deadletters.connectors.importing.storage import store_messages
+from deadletters.connectors.registry import get_connectors
 from deadletters.connectors.webhook import WebhookConnector
 from deadletters.models import DeadLetter, OperatorAction, RecoveryStatus
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.models import OutboxMessage
+from tests.support import shell
 from tests.support.api import WEBHOOK_SECRET
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.draining import drain
@@ -86,6 +92,73 @@ def test_reported_numbers_are_redelivered_without_rounding(webhook, redeliver, k
 
 def test_repeated_report_is_ignored(reporter, webhook):
     assert [reporter.post(PATH, REPORT).json()["outcome"] for _ in range(2)] == ["created", "duplicate"]
+    assert DeadLetter.objects.get().occurrence_count == 1
+
+
+def post_reports(reporter, *changes):
+    return [reporter.post(PATH, REPORT | change).json()["outcome"] for change in changes]
+
+
+def test_report_without_a_time_reopens_a_closed_letter_only_with_another_error(reporter, webhook, redeliver):
+    redeliver()
+    reporter.post("receipts/", {"token": webhook.messages[0]["token"]})
+    other = {"error": "ValueError: no address"}
+
+    assert post_reports(reporter, {}) == ["duplicate"]
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERED
+
+    assert post_reports(reporter, other, other, {}) == ["reopened", "duplicate", "duplicate"]
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
+
+
+def test_report_without_a_time_counts_if_its_payload_differs(reporter, webhook, redeliver):
+    redeliver()
+    again = {"token": webhook.messages[0]["token"]}
+    changed = again | {"body": "other"}
+
+    assert post_reports(reporter, again, changed, changed) == ["reopened", "reopened", "duplicate"]
+    assert post_reports(reporter, {"body": "third"}, {"body": "third"}) == ["created", "duplicate"]
+
+
+@pytest.mark.parametrize(
+    ("failed_at", "outcome"),
+    [
+        ("2020-01-02T11:15:00+01:00", "duplicate"),
+        ("2020-01-02 10:15:00.000+00:00", "duplicate"),
+        ("2020-01-02T10:15:00+01:00", "reopened"),
+        ("2020-01-02T10:15:00.001Z", "reopened"),
+    ],
+)
+def test_failure_times_are_compared_as_instants(reporter, webhook, failed_at, outcome):
+    reporter.post(PATH, REPORT | {"failed_at": "2020-01-02T10:15:00Z"})
+
+    assert post_reports(reporter, {"failed_at": failed_at}) == [outcome]
+
+
+@pytest.mark.parametrize(
+    ("fields", "change"),
+    [
+        ({}, {"error": "ValueError: no address"}),
+        ({"error": None}, {"error": "ValueError: no address"}),
+        ({"error": "ValueError: \x00" + "long " * 5_000}, {"error": None}),
+        ({"failed_at": "2020-01-02T11:15:00+01:00"}, {"failed_at": "2020-01-02T11:16:00+01:00"}),
+    ],
+    ids=["no time", "no error", "shortened error", "time"],
+)
+def test_report_stored_by_version_0_8_is_told_from_a_new_failure(reporter, webhook, fields, change):
+    message = parse_line(json.dumps(REPORT | fields).encode())
+    old_message = replace(message, destination="billing", failure_id=fields.get("failed_at", ""))
+    store_messages(get_connectors()["billing"], [old_message])
+
+    assert post_reports(reporter, fields, fields | change, fields) == ["duplicate", "reopened", "duplicate"]
+
+
+def test_file_does_not_repeat_a_reported_failure(reporter, webhook, tmp_path):
+    reporter.post(PATH, REPORT)
+    (tmp_path / "failed.jsonl").write_text(json.dumps(REPORT | {"destination": "billing"}))
+
+    assert shell.run("import", "billing", "--file", tmp_path / "failed.jsonl").code == 0
+
     assert DeadLetter.objects.get().occurrence_count == 1
 
 

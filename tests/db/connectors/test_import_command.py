@@ -85,11 +85,35 @@ def test_identical_lines_stay_separate_but_a_file_is_imported_only_once(write_fi
 
 
 def test_letters_from_a_file_are_recovered_through_the_named_connector(memory, write_file, operator):
-    shell.run("import", "memory", "--file", write_file('{"type": "a", "body": "x", "destination": "orders"}'))
+    path = write_file('{"id": "1", "type": "a", "body": "x", "destination": "orders"}')
+    shell.run("import", "memory", "--file", path)
 
     recover_and_drain(DeadLetter.objects.get(), operator)
 
     assert [(message.body, message.destination) for message in memory.redelivered] == [(b"x", "orders")]
+
+
+@pytest.mark.parametrize("identity", [{}, {"id": None}, {"id": ""}])
+def test_file_for_a_connector_needs_an_id_on_each_line(memory, write_file, identity):
+    line = {"type": "a", "body": "x", "destination": "orders"}
+    path = write_file(json.dumps(line | {"id": "1"}), json.dumps(line | identity))
+
+    result = shell.run("import", "memory", "--file", path)
+
+    assert result.code == 1
+    assert 'Line 2: "id"' in result.err
+    assert not DeadLetter.objects.exists()
+
+
+def test_extended_file_adds_only_its_new_failures(memory, write_file):
+    line = {"type": "a", "body": "x", "destination": "orders"}
+    first = json.dumps(line | {"id": "1", "failed_at": "2020-01-02T10:15:00Z"})
+    respelt = json.dumps(line | {"id": "1", "failed_at": "2020-01-02T11:15:00+01:00"})
+
+    shell.run("import", "memory", "--file", write_file(first))
+    shell.run("import", "memory", "--file", write_file(respelt, json.dumps(line | {"id": "2"})))
+
+    assert list(DeadLetter.objects.values_list("occurrence_count", flat=True)) == [1, 1]
 
 
 def test_file_with_invalid_lines_imports_nothing_and_lists_them(write_file):
