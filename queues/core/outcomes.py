@@ -128,8 +128,8 @@ class ErrorHandling:
 def classify_error(error: BaseException, classifiers: Sequence[Classifier]) -> ErrorHandling:
     """Choose the action for an exception and its chain of causes.
 
-    The action is DELAY if the chain contains a `Delay`. Otherwise, it is TERMINAL if the chain contains a `Terminal` or
-    the error is classified as permanent. In all other cases, it is RETRY.
+    The action is DELAY if the error is a `Delay` or wraps one (see `_find_delay`). Otherwise, it is TERMINAL if the
+    chain contains a `Terminal` or the error is classified as permanent. In all other cases, it is RETRY.
 
     The reason comes from the outermost exception that a classifier recognises. If that reason is an outage (one of
     OUTAGE_REASONS), two rules can change it:
@@ -139,9 +139,8 @@ def classify_error(error: BaseException, classifiers: Sequence[Classifier]) -> E
       and the connection to a fallback server was then refused.
     """
     chain = list(walk(error))  # The outermost exception, `error`, comes first.
-    for exception in chain:
-        if safe_isinstance(exception, Delay):
-            return ErrorHandling(action=ErrorAction.DELAY, delay=exception.by)
+    if (delay := _find_delay(chain)) is not None:
+        return ErrorHandling(action=ErrorAction.DELAY, delay=delay.by)
 
     is_terminal = any(safe_isinstance(exception, Terminal) for exception in chain)
     reason = FailureReason.UNKNOWN
@@ -156,6 +155,37 @@ def classify_error(error: BaseException, classifiers: Sequence[Classifier]) -> E
             break
     action = ErrorAction.TERMINAL if is_terminal else ErrorAction.RETRY
     return ErrorHandling(action=action, reason=reason)
+
+
+def _find_delay(chain: Sequence[BaseException]) -> Delay | None:
+    """Return the outermost `Delay` of a chain that no later exception has overruled, or None.
+
+    A `Terminal` overrules everything that led to it. Any other exception overrules the exception that was being
+    handled, unless it wraps that exception. For example, a KeyError in a `finally` block is a failure of its own.
+    """
+    if not any(safe_isinstance(exception, Delay) for exception in chain):
+        return None
+    overruled_ids: set[int] = set()
+    for exception in chain:
+        if id(exception) in overruled_ids:
+            continue
+        if safe_isinstance(exception, Delay):
+            return exception
+        context = safe_getattr(exception, "__context__")
+        if safe_isinstance(exception, Terminal):
+            overruled_ids.update(map(id, walk(exception)))
+        elif safe_isinstance(context, BaseException) and _is_separate_failure(exception, context):
+            overruled_ids.update(map(id, walk(context)))
+    return None
+
+
+def _is_separate_failure(exception: BaseException, context: BaseException) -> bool:
+    """Return True if `exception`, which was raised while `context` was being handled, does not wrap `context`."""
+    if safe_isinstance(exception, BaseExceptionGroup) or safe_getattr(exception, "__cause__") is not None:
+        return False  # Its members or its cause say what it wraps, and can include `context`.
+    with suppress(Exception):  # An exception class can override the attributes that `unwrap` reads.
+        return all(wrapped is not context for wrapped in unwrap(exception))
+    return True
 
 
 def _classify(exception: BaseException, classifiers: Sequence[Classifier]) -> Classification | None:

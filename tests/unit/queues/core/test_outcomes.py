@@ -1,6 +1,6 @@
 """Classifying a handler's exception, and the retry limits that apply to a message."""
 
-from collections.abc import Iterator
+from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
@@ -125,28 +125,77 @@ def test_nested_delay_is_found() -> None:
     assert classify_error(outer, CLASSIFIERS) == ErrorHandling(action=ErrorAction.DELAY, delay=HOUR)
 
 
-def test_delay_in_context_counts_unless_suppressed() -> None:
-    def while_handling(exc: Exception) -> Exception:
-        exc.__context__ = Delay(HOUR)
-        return exc
-
-    suppressed = while_handling(ValueError())
-    suppressed.__suppress_context__ = True
-
-    assert classify_error(while_handling(ValueError()), ()).action is ErrorAction.DELAY
-    assert classify_error(suppressed, ()).action is ErrorAction.RETRY
+class ServiceError(Exception): ...
 
 
-def chains_with_delay_and_terminal() -> Iterator[BaseException]:
-    yield caught(Terminal("no"), cause=Delay(HOUR))
-    yield caught(Delay(HOUR), cause=Terminal("no"))
-    yield Terminal(Delay(HOUR))
-    yield ExceptionGroup("g", [Terminal("no"), ExceptionGroup("inner", [Delay(HOUR)])])
+def raised_after_delay(build: Callable[[Delay], Any]) -> BaseException:
+    """Return what an `except Delay` block raises: the exception that `build` raises or returns."""
+    try:
+        try:
+            raise Delay(HOUR)
+        except Delay as delay:
+            raise build(delay)  # noqa: B904 - the implicit context is under test
+    except Exception as error:
+        return error
 
 
-@pytest.mark.parametrize("exc", list(chains_with_delay_and_terminal()))
-def test_delay_beats_terminal(exc: BaseException) -> None:
-    assert classify_error(exc, CLASSIFIERS) == ErrorHandling(action=ErrorAction.DELAY, delay=HOUR)
+def fail_to_clean_up(_delay: Delay) -> None:
+    raise ServiceError
+
+
+@pytest.mark.parametrize(
+    "exc",
+    [
+        raised_after_delay(lambda _: ServiceError()),
+        raised_after_delay(RuntimeError),
+        raised_after_delay(lambda delay: caught(KeyError(), cause=delay)),
+        raised_after_delay(lambda delay: ExceptionGroup("g", [delay])),
+        caught(Delay(HOUR), cause=Terminal("no")),
+        ExceptionGroup("g", [Terminal("no"), ExceptionGroup("inner", [Delay(HOUR)])]),
+    ],
+)
+def test_delay_counts_unless_it_is_overruled(exc: BaseException) -> None:
+    assert classify_error(exc, CLASSIFIERS) == DELAY
+
+
+@pytest.mark.parametrize(
+    "exc",
+    [
+        raised_after_delay(lambda _: Terminal("no")),
+        raised_after_delay(Terminal),
+        caught(Terminal("no"), cause=Delay(HOUR)),
+        caught(RuntimeError(), cause=raised_after_delay(lambda _: Terminal("no"))),
+    ],
+)
+def test_terminal_overrules_an_earlier_delay(exc: BaseException) -> None:
+    assert classify_error(exc, CLASSIFIERS).action is ErrorAction.TERMINAL
+
+
+@pytest.mark.parametrize(
+    "exc",
+    [
+        raised_after_delay(lambda _: KeyError("key")),
+        raised_after_delay(lambda _: int("x")),
+        raised_after_delay(fail_to_clean_up),
+        raised_after_delay(lambda _: caught(ServiceError())),
+        caught(ServiceError(), cause=raised_after_delay(lambda _: KeyError("key"))),
+    ],
+)
+def test_error_after_a_delay_is_a_failure(exc: BaseException) -> None:
+    assert classify_error(exc, CLASSIFIERS) == RETRY
+
+
+def test_error_in_a_finally_block_overrules_a_delay() -> None:
+    def handle() -> None:
+        try:
+            raise Delay(HOUR)
+        finally:
+            {}.pop("missing")
+
+    with pytest.raises(KeyError) as raised:
+        handle()
+
+    assert classify_error(raised.value, CLASSIFIERS) == RETRY
 
 
 @pytest.mark.parametrize(
