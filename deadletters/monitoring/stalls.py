@@ -4,15 +4,18 @@ Each check is a periodic job that raises `NoProgress` while its problem lasts. A
 so `health` then repeats its check, and shows the exception's message to operators if the problem still exists.
 """
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 from django.db.models import Q
 from django.db.models.functions import Coalesce, Greatest, Now
 
 from deadletters.live_queues.queries.depth import get_depth
+from deadletters.live_queues.queries.lanes import find_unserved_lanes
+from deadletters.live_queues.queries.workers import get_workers
 from deadletters.models import RecoveryRun
 from deadletters.recovery.dispatcher import IS_DUE
-from queues.core.sources import SHORT_NAMES
+from queues.core.registry import registry
+from queues.core.sources import INBOX, SHORT_NAMES
 from queues.maintenance import due_messages, periodic
 from queues.models import ServiceInstance
 from queues.store.controls import database_now
@@ -46,19 +49,32 @@ def check_runs() -> None:
 def check_queues() -> None:
     """Raise `NoProgress` if a built-in queue has had due messages for `PATIENCE`, and no process is draining it.
 
-    A long queue is not reported as long as some process is working on it. Nor is a handler's own `celery_queue`.
+    A long queue is not reported as long as some process is working on it. A handler's own `celery_queue` is reported
+    if no live worker consumes it.
     """
     now = database_now()
     stalled: list[str] = []
     drainers = ServiceInstance.objects.filter(last_heartbeat_at__gt=now - PATIENCE)
-    for source in sorted(due_messages.find_due_sources()):
+    due_sources = due_messages.find_due_sources()
+    for source in sorted(due_sources):
         # A process lists the queues that it drains in `metadata`. One without metadata is assumed to drain them all.
         if not drainers.filter(Q(metadata__sources__contains=[source]) | Q(metadata__isnull=True)).exists():
             due_at = get_depth(source, now=now, due_only=True).oldest_due_at
             if due_at and due_at < now - PATIENCE:
                 stalled.append(SHORT_NAMES[source])
+    if registry.dedicated_types() or INBOX in due_sources:  # A type that only another build has counts as the inbox.
+        stalled += [f'Celery queue "{name}"' for name in _find_unconsumed_queues(due_before=now - PATIENCE)]
     if stalled:
         raise NoProgress(f"Messages wait, but no worker drains the {' or the '.join(stalled)}.")
+
+
+def _find_unconsumed_queues(*, due_before: datetime) -> list[str]:
+    """Return the `celery_queue` of each type that has been due since `due_before`, and that no live worker runs."""
+    own_queues = registry.dedicated_types()
+    unserved = find_unserved_lanes(INBOX, get_workers(), now=due_before)
+    # If no live worker has a type's handler, only this process can know the type's queue.
+    names = {queue or own_queues.get(message_type, "") for message_type, queue in unserved.items()}
+    return sorted(names - {""})
 
 
 def recheck(job: periodic.PeriodicJob) -> str | None:

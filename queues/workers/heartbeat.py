@@ -145,6 +145,10 @@ class CeleryWorker(threading.Thread):
 
 @worker_init.connect  # type: ignore[untyped-decorator]
 def identify_celery_worker(sender: Any, **_: Any) -> None:
+    # Without -Q, Celery 5.5 counts every queue that the app has sent to as consumed. Selecting the queues that the
+    # worker starts with stops that, and still lets `add_consumer` and `cancel_consumer` change them.
+    queues = sender.app.amqp.queues
+    queues.select(list(queues.consume_from))
     CeleryWorker.current = CeleryWorker(sender)
 
 

@@ -214,6 +214,36 @@ def test_paused_and_new_messages_are_not_overdue(page, old_message):
     assert watch(page) == ON_TIME
 
 
+REPORT_BUILD = {"types": ["test.Report"], "dedicated_types": {"test.Report": "reports"}}
+
+
+@pytest.mark.parametrize(("has_handler", "build"), [(True, REPORT_BUILD), (True, {}), (False, REPORT_BUILD)])
+def test_dedicated_queue_is_overdue_until_a_worker_consumes_it(page, handlers, has_handler, build):
+    run_scheduled()
+    if has_handler:
+        handles("test.Report", celery_queue="reports")(lambda message: None)
+    create_worker(metadata=WORKER | build | {"celery_queues": ["inbox"]})
+    create_worker(metadata={"sources": ["wh_inbox"], "worker": "a pool process"})
+    create_message(message_type="test.Report", scheduled_for=from_now(minutes=-60))
+
+    assert watch(page) == (["stalled"], {"delivery"})
+    assert '"reports"' in get_text(page.get("/runs/"), "#overdue")
+
+    create_worker(metadata=WORKER | REPORT_BUILD | {"celery_queues": ["reports"]})
+    assert watch(page) == ON_TIME
+
+
+@pytest.mark.parametrize(("minutes", "is_paused"), [(0, False), (60, False), (-60, True)])
+def test_new_delayed_or_paused_messages_of_a_dedicated_queue_are_not_overdue(page, handlers, minutes, is_paused):
+    run_scheduled()
+    handles("test.Report", celery_queue="reports")(lambda message: None)
+    create_message(message_type="test.Report", scheduled_for=from_now(minutes=minutes))
+    if is_paused:
+        create_pause("test.Report")
+
+    assert watch(page) == ON_TIME
+
+
 def test_activities_name_existing_work():
     assert set(health.ACTIVITIES) <= {work.name for work in periodic.get_periodic_jobs()}
 

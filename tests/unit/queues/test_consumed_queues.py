@@ -1,0 +1,40 @@
+"""A worker's Celery queues do not include those that it has only sent to."""
+
+from types import SimpleNamespace
+
+import pytest
+from celery.app.amqp import Queues
+from kombu import Queue
+
+from queues import handles
+from queues.workers import heartbeat
+
+
+class OldQueues(Queues):
+    """Celery 5.5's queues, all of which count as consumed until some are selected."""
+
+    @property
+    def consume_from(self):
+        return self if self._consume_from is None else self._consume_from
+
+
+@pytest.fixture(params=[Queues, OldQueues])
+def queues(request, handlers, monkeypatch):
+    """The queues of a worker that has started without -Q."""
+    handles("test.Report", celery_queue="reports")(lambda message: None)
+    queues = request.param([Queue("inbox")])
+    monkeypatch.setattr(heartbeat.CeleryWorker, "current", None)
+    heartbeat.identify_celery_worker(SimpleNamespace(app=SimpleNamespace(amqp=SimpleNamespace(queues=queues))))
+    return queues
+
+
+def test_sending_to_a_queue_does_not_consume_it(queues):
+    assert queues["reports"].name == "reports"  # Celery's router looks up, and so adds, the queue of a task.
+
+    assert heartbeat.CeleryWorker.current.get_queues() == {"inbox"}
+
+
+def test_queue_can_be_added_after_the_start(queues):
+    queues.select_add("reports")
+
+    assert heartbeat.CeleryWorker.current.get_queues() == {"inbox", "reports"}
