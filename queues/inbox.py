@@ -221,6 +221,8 @@ def build_row(message: NewMessage, *, keep_bytes: bool = False) -> MessageRow:
         metadata["headers"] = headers
     if message.stream is not None:
         metadata["stream"] = str(message.stream)
+        if message.delay:  # Coalescing compares the delays. The due time does not show them, because it can be moved.
+            metadata["delay_seconds"] = message.delay.total_seconds()
     # The names of a task's positional arguments. The dashboard uses them to label the arguments and mask secret ones.
     if message.parameters:
         metadata["parameters"] = message.parameters

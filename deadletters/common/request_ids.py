@@ -18,10 +18,11 @@ TRACE_FORMATS = {
 For example, a "traceparent" header is "00-TRACE_ID-SPAN_ID-01".
 """
 
-_ID_HEADER = re.compile(r"(?:x-amzn-|x[-_]|ce[-_])?(?:request|correlation|trace)[-_]?id|x-cloud-trace-context")
-"""Matches lower-case header names such as "x-request-id", "correlation_id" and "traceid"."""
+_ID_HEADERS = r"(?:x-amzn-|x[-_]|ce[-_])?(?:request|correlation|trace)[-_]?id|x-cloud-trace-context"
+REQUEST_ID_HEADER = re.compile("|".join([_ID_HEADERS, *TRACE_FORMATS]))
+"""Matches lower-case header names such as "x-request-id", "correlation_id" and "traceparent"."""
 
 
 def is_request_id(name: str) -> bool:
     """Return True if `name` is a header that holds a request, correlation or trace ID. Case is ignored."""
-    return name.lower() in TRACE_FORMATS or bool(_ID_HEADER.fullmatch(name.lower()))
+    return bool(REQUEST_ID_HEADER.fullmatch(name.lower()))

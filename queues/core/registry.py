@@ -406,8 +406,8 @@ def handles(
             run. With "hold", they wait until the dead letter is resolved or the stream is unblocked.
         celery_queue: Only the Celery workers that consume this queue run the type. It must not be a queue of the
             CELERY_QUEUES setting. By default, the workers of the inbox run the type.
-        coalesce: Just before a message starts, remove the messages directly behind it in its stream that have the same
-            type and an equal payload, even if they are not yet due. It cannot be combined with `batch_commit`.
+        coalesce: Just before a message's first attempt, remove the messages directly behind it in its stream that have
+            the same type, payload and headers, and are due or have no longer a delay. It excludes `batch_commit`.
 
     Returns:
         A decorator that registers the function and returns it unchanged.

@@ -29,6 +29,11 @@ def get_trace_headers() -> dict[str, str]:
     return headers
 
 
+def list_header_names() -> list[str]:
+    """Return the names of the headers that `get_trace_headers` can return."""
+    return sorted(propagate.get_global_textmap().fields) if IS_INSTALLED else []
+
+
 def call_in_span(
     function: Callable[[], object], *, name: str, headers: Mapping[str, object], attributes: Mapping[str, str | int]
 ) -> object:

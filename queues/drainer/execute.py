@@ -93,7 +93,9 @@ class JobRunner:
             delivery.lease.record_start(delivery.row.message_id, runs_once=delivery.runs_once)
             self.session.release_connection()
         # A recovery replaces no messages. They would be lost if an operator then cancelled it or gave up its letter.
-        if self.handler and self.handler.coalesce and delivery.row.stream_id and not delivery.row.dead_letter_id:
+        # Nor does a retry, because a service that has seen its ID as an idempotency key would ignore the newer changes.
+        row = delivery.row
+        if self.handler and self.handler.coalesce and row.stream_id and not row.dead_letter_id and not row.attempts:
             self.coalesce(delivery)
 
     def coalesce(self, delivery: Delivery) -> None:

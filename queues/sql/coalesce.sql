@@ -1,7 +1,17 @@
 -- The SQL behind the handler option `coalesce`, with which one run serves a burst of equal messages.
 
--- Deletes the messages directly behind p_message in its stream that have the same type and an equal payload. Returns
+-- Returns the headers in a message's metadata, without those whose lower-case name matches p_ignored.
+CREATE FUNCTION queues_compared_headers(p_metadata jsonb, p_ignored text) RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN jsonb_typeof(p_metadata -> 'headers') = 'object'  -- An SQL client can store any JSON value.
+                THEN (SELECT jsonb_object_agg(key, value) FROM jsonb_each(p_metadata -> 'headers') WHERE lower(key) !~ p_ignored)
+                ELSE p_metadata -> 'headers' END
+$$;
+
+-- Deletes the messages directly behind p_message in its stream that have the same type, payload and headers. Returns
 -- their number, which is 0 if the stream is no longer leased with p_token.
+--
+-- A message that is not due yet is deleted only if it was sent with no longer a delay than p_message. So a debounced
+-- burst is merged, but a message for tomorrow still runs tomorrow.
 --
 -- The caller must commit before it calls the handler of p_message. Each deleted message has been committed by then, so
 -- the handler sees the data of its sender. A message that commits later stays, and gets a later run.
@@ -10,13 +20,16 @@
 -- back, or that another transaction has locked, such as cancel(). Skipping it would change the stream's order.
 --
 -- p_limit: the most messages to delete.
+-- p_ignored_headers: see queues_compared_headers.
 -- p_is_logged: add a 'superseded' entry to the delivery log for each. The delete trigger counts them as removed.
 -- Locks: the stream (shared), so that no other drainer can take it over, then messages. It never waits for a message.
 CREATE FUNCTION queues_coalesce(
-    p_token uuid, p_message uuid, p_limit integer, p_is_logged boolean, p_instance uuid, p_generation text
+    p_token uuid, p_message uuid, p_limit integer, p_ignored_headers text, p_is_logged boolean, p_instance uuid,
+    p_generation text
 ) RETURNS integer LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
     v_first wh_inbox;
+    v_headers jsonb;
     v_blocking_letter uuid;
     v_candidate uuid;
     v_superseded uuid[] := '{}';
@@ -29,6 +42,7 @@ BEGIN
         RETURN 0;
     END IF;
 
+    v_headers := queues_compared_headers(v_first.metadata, p_ignored_headers);
     FOR v_candidate IN
         SELECT w.message_id FROM wh_inbox w
          WHERE w.stream_id = v_first.stream_id AND w.processed_at IS NULL AND w.position > v_first.position
@@ -41,6 +55,9 @@ BEGIN
             AND (w.message_type = v_first.message_type AND w.event_data = v_first.event_data
                  -- If jsonb cannot hold a payload exactly, event_data is only a placeholder.
                  AND w.envelope_raw IS NOT DISTINCT FROM v_first.envelope_raw
+                 AND w.scope IS NOT DISTINCT FROM v_first.scope
+                 AND queues_compared_headers(w.metadata, p_ignored_headers) IS NOT DISTINCT FROM v_headers
+                 AND (w.scheduled_for <= clock_timestamp() OR w.metadata -> 'delay_seconds' <= v_first.metadata -> 'delay_seconds')
                  AND w.attempts = 0 AND w.dead_letter_id IS NULL AND w.scheduled_for < queues_never()) IS TRUE
             FOR UPDATE SKIP LOCKED;
         EXIT WHEN NOT FOUND;

@@ -16,6 +16,7 @@ Table and function names are built from `Queue.source`, which is one of three co
 # ruff: noqa: S608
 
 import json
+import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -25,8 +26,10 @@ from uuid import UUID
 
 from psycopg.sql import quote
 
+from deadletters.common.request_ids import REQUEST_ID_HEADER
+from deadletters.common.tokens import TOKEN_HEADER
 from queues.conf import conf
-from queues.core import tuning
+from queues.core import tracing, tuning
 from queues.core.attempts import AttemptCounters
 from queues.core.dead_letters import MessageIdentity
 from queues.core.exceptions import LeaseLost
@@ -37,6 +40,7 @@ from queues.sql import WORK_TABLES
 
 ADMISSION_BATCH_SIZE = 1000
 LANE_PAGE_SIZE = 1000
+TRANSPORT_HEADERS = ("ce-id", "ce-time", TOKEN_HEADER)
 
 
 class ClaimKind(StrEnum):
@@ -237,8 +241,11 @@ class Lease:
     def coalesce(self, message_id: UUID, *, instance_id: UUID) -> int:
         """Remove the equal messages behind an inbox message that is about to start, and return their number."""
         is_logged = conf().log_mode(self.queue.source) == "all"
-        params = [self.token, message_id, tuning.MAX_SUPERSEDED, is_logged, instance_id, conf().generation]
-        return int(fetch_value("SELECT queues_coalesce(%s, %s, %s, %s, %s, %s)", params))
+        # These headers differ between equal messages, because the sender's request or a transport has added them.
+        added_names = (re.escape(name.lower()) for name in (*tracing.list_header_names(), *TRANSPORT_HEADERS))
+        ignored = f"^(?:{'|'.join([REQUEST_ID_HEADER.pattern, *added_names])})$"
+        params = [self.token, message_id, tuning.MAX_SUPERSEDED, ignored, is_logged, instance_id, conf().generation]
+        return int(fetch_value("SELECT queues_coalesce(%s, %s, %s, %s, %s, %s, %s)", params))
 
     def lock_streams(self, stream_ids: Collection[UUID]) -> None:
         """Lock streams until the end of the transaction. Raises LeaseLost unless all are held under this lease."""

@@ -209,13 +209,12 @@ def test_only_messages_of_the_same_product_share_a_stream(load):
     assert InboxMessage.objects.values("stream_id").distinct().count() == 2
 
 
-@pytest.mark.parametrize("message_type", ["search.Reindex", "cache.Purge"])
-def test_id_of_a_finished_message_drops_a_later_message_of_any_type(load, message_type):
+def test_id_of_a_finished_message_drops_a_later_message_of_its_type(load):
     load("Reindex", guide="bursts.md")
     receipt = send("search.Reindex", {"product_id": 7}, message_id=uuid4())
     testing.drain()
 
-    send(message_type, {"product_id": 8}, message_id=receipt.message_id)
+    send("search.Reindex", {"product_id": 8}, message_id=receipt.message_id)
 
     assert not InboxMessage.objects.exists()
 

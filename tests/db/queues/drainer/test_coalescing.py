@@ -11,9 +11,9 @@ from django.db import OperationalError, connection, transaction
 from deadletters.letters import services
 from deadletters.letters.queries import timeline
 from deadletters.models import DeadLetter
-from queues import NewMessage, Terminal, cancel, handles, send, send_many, testing
+from queues import NewMessage, Terminal, cancel, handles, publish, send, send_many, testing
 from queues.core.exceptions import InvalidSetting
-from queues.core.sources import INBOX, STOPPED_UNTIL, Queue
+from queues.core.sources import INBOX, OUTBOX, STOPPED_UNTIL, Queue
 from queues.db import execute
 from queues.drainer.database import Session
 from queues.maintenance.stats import get_stats
@@ -45,8 +45,8 @@ def get_ids(messages):
 
 
 def test_burst_runs_once_and_leaves_other_streams_alone(calls, unrelated_rows):
-    first, *_ = send_burst(headers={"request": "a"})
-    send_burst(headers={"request": "b"})
+    first, *_ = send_burst(headers={"x-request-id": "a"})
+    send_burst(headers={"x-request-id": "b"})
     (other,) = send_burst(1, stream="other")
 
     assert drain().counts == {"success": 2, "superseded": 5}
@@ -60,6 +60,69 @@ def test_delayed_burst_runs_when_its_first_message_is_due(calls):
 
     with connection.cursor() as cursor:
         cursor.execute("UPDATE wh_inbox SET scheduled_for = now() WHERE message_id = %s", [first])
+
+    assert drain().counts == {"success": 1, "superseded": 2}
+
+
+@pytest.mark.parametrize(
+    ("first_delay", "second_delay", "is_merged"),
+    [(0, 86_400, False), (10, 10.5, False), (10, 10, True), (10, 9, True), (10, 0, True)],
+)
+def test_message_with_a_longer_delay_keeps_its_own_run(calls, first_delay, second_delay, is_merged):
+    (first,) = send_burst(1, delay=timedelta(seconds=first_delay))
+    send_burst(1, delay=timedelta(seconds=second_delay))
+    execute("SELECT queues_run_now_wh_inbox(%s)", [first])
+
+    drain()
+
+    assert get_ids(calls) == [first]
+    assert InboxMessage.objects.exists() is not is_merged
+
+
+def test_message_with_a_longer_delay_is_merged_once_it_is_due(calls, make_all_due):
+    send_burst(1)
+    send_burst(1, delay=timedelta(days=1))
+    make_all_due()
+
+    assert drain().counts == {"success": 1, "superseded": 1}
+
+
+def test_retry_leaves_newer_changes_to_a_message_with_another_id(make_all_due):
+    keys = []
+
+    @handles("test.N", coalesce=True)
+    def update(message):
+        keys.append(message.id)
+        if len(keys) == 1:
+            raise TimeoutError("The response was lost.")
+
+    first, _ = send_burst(2)
+    drain()
+    newer, _ = send_burst(2)
+    make_all_due()
+    drain()
+
+    assert keys == [first, first, newer]
+
+
+@pytest.mark.parametrize(
+    ("name", "call_count"), [("tenant", 3), ("tenant-request-id", 3), ("Correlation-ID", 1), ("tracestate", 1)]
+)
+def test_headers_are_compared_unless_they_identify_a_request(calls, name, call_count):
+    send_burst(1)
+    for value in "ab":
+        send_burst(1, headers={name: value})
+
+    drain()
+
+    assert len(calls) == call_count
+
+
+def test_burst_from_the_outbox_is_merged(calls, configure):
+    configure(ROUTES={"here": "inbox"})
+    for _ in range(3):
+        publish("test.N", 1, destination="here", stream="s")
+    drain(OUTBOX)
 
     assert drain().counts == {"success": 1, "superseded": 2}
 
