@@ -212,7 +212,9 @@ def build_row(message: NewMessage, *, keep_bytes: bool = False) -> MessageRow:
 
     Raises:
         InvalidMessage: The message cannot be stored.
+        Terminal: See `calling.check_may_send`.
     """
+    calling.check_may_send()
     validate(message)
     encoded = message.encode(conf().payload_limits(), encoder=get_json_encoder(), keep_bytes=keep_bytes)
     metadata: dict[str, Any] = {}

@@ -16,6 +16,8 @@ from asgiref.sync import async_to_sync
 from queues.core.exceptions import DeadLetterPurged, PayloadUnreadable
 from queues.core.hooks import DeadLetter
 from queues.core.messages import Message
+from queues.core.outcomes import Terminal
+from queues.core.registry import Projection
 
 deadline_getter: ContextVar[Callable[[], float | None]] = ContextVar("deadline_getter", default=lambda: None)
 """Holds a function that returns the deadline at which `call` cancels a coroutine.
@@ -27,6 +29,7 @@ DEADLINE_CHECK_SECONDS = 0.5
 
 current_headers: ContextVar[Mapping[str, object] | None] = ContextVar("current_headers", default=None)
 """The headers of the message that is being handled. New messages inherit the request IDs among them."""
+_is_sending_forbidden: ContextVar[bool] = ContextVar("is_sending_forbidden", default=False)
 
 
 def call_with_message(function: Callable[..., object], message: Message | DeadLetter) -> object:
@@ -39,6 +42,25 @@ def call_with_message(function: Callable[..., object], message: Message | DeadLe
         return call(function, message)
     finally:
         current_headers.reset(token)
+
+
+def call_projection(projection: Projection, event: Message) -> object:
+    """Call a projection with an event. For an old event, `check_may_send` raises unless the projection allows that."""
+    token = _is_sending_forbidden.set(event.meta.is_replay and not projection.sends_on_replay)
+    try:
+        return call_with_message(projection.handler.function, event)
+    finally:
+        _is_sending_forbidden.reset(token)
+
+
+def check_may_send() -> None:
+    """Raise `Terminal` if the caller is a projection that may not create messages or events during a replay."""
+    if _is_sending_forbidden.get():
+        raise Terminal(
+            "A perspective called send(), publish() or append_event() for an old event. Skip the call if"
+            " event.meta.is_replay is true, or pass sends_on_replay=True to @projects for a backfill. Then recover"
+            " the letter. Do not give it up, because the perspective would lack this event for good."
+        )
 
 
 def get_headers(message: Message | DeadLetter) -> Mapping[str, object]:

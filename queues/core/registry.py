@@ -122,10 +122,11 @@ class Projection:
 
     handler: Handler
     event_types: tuple[str, ...]
+    independent_streams: bool
     commutative: bool = False
     rewind: Callable[[UUID], object] | None = None
     reset: Callable[[], object] | None = None
-    independent_streams: bool | None = None
+    sends_on_replay: bool = False
     start: str = "beginning"
     former_names: tuple[str, ...] = ()
 
@@ -136,8 +137,10 @@ class Projection:
             raise InvalidSetting("event types", self.event_types, "at least one type")
         for event_type in self.event_types:
             _check_name("event type", event_type, MAX_NAME_LENGTH)
-        if not isinstance(self.independent_streams, bool | None):
+        if type(self.independent_streams) is not bool:
             raise InvalidSetting("independent_streams", self.independent_streams, "True or False")
+        if type(self.sends_on_replay) is not bool:
+            raise InvalidSetting("sends_on_replay", self.sends_on_replay, "True or False")
         if self.start not in ("beginning", "now"):
             raise InvalidSetting("start", self.start, '"beginning" or "now"')
         if contradiction := self._find_contradiction():
@@ -152,8 +155,6 @@ class Projection:
             return "has streams that share data, so one stream cannot be rewound. Replace rewind= with reset=."
         if self.is_sequential and self.handler.concurrency > 1:
             return "applies one event at a time. Remove concurrency=."
-        if self.reset and self.independent_streams is None:
-            return "has reset=, but does not say whether its streams share data. Add independent_streams=."
         if self.perspective in self.former_names:
             return "lists its own name in former_names. Remove it there."
         return None
@@ -170,7 +171,7 @@ class Projection:
     @property
     def is_sequential(self) -> bool:
         """True if the perspective applies one event at a time across all streams (`independent_streams=False`)."""
-        return self.independent_streams is False
+        return not self.independent_streams
 
 
 class Registry:
@@ -504,7 +505,7 @@ def on_dead_letter(
 def projects(
     perspective: str,
     *event_types: str,
-    independent_streams: bool | None = None,
+    independent_streams: bool,
     start: str = "beginning",
     former_names: Sequence[str] = (),
     max_attempts: Limit = UNSET,
@@ -516,6 +517,7 @@ def projects(
     commutative: bool = False,
     rewind: Callable[[UUID], object] | None = None,
     reset: Callable[[], object] | None = None,
+    sends_on_replay: bool = False,
 ) -> Callable[[HandlerFunction], HandlerFunction]:
     """Register a projection, which applies events to a perspective.
 
@@ -527,8 +529,7 @@ def projects(
         event_types: The types of event to apply. At least one is required.
         independent_streams: True if an event reads and writes only the data of its own stream, so that streams can run
             in parallel. False if streams share data, such as a daily total. The perspective then applies one event at
-            a time. If event A was committed before event B was appended, A is applied first. If the argument is
-            omitted, streams run in parallel and a system check warns.
+            a time. If event A was committed before event B was appended, A is applied first.
         start: With "beginning", workers apply the existing events to a new perspective. With "now", the perspective
             only ever receives the events that are appended after its first deploy, even in a rebuild.
         former_names: The names that the perspective had in earlier builds. It keeps the positions, queued events and
@@ -545,8 +546,9 @@ def projects(
         rewind: A function that takes a stream ID and deletes the perspective's data for that stream. It is called
             before the stream's events are applied again, by a recovery or a rebuild.
         reset: A function that deletes all of the perspective's data. It is called before the whole perspective is
-            rebuilt. If it is omitted, the rebuild calls `rewind` for every stream. Requires `independent_streams`
-            to be given.
+            rebuilt. If it is omitted, the rebuild calls `rewind` for every stream.
+        sends_on_replay: Allow `send`, `publish` and `append_event` while an old event is applied, for a backfill.
+            Otherwise such a call fails the event, because a rebuild would repeat the work for every past event.
 
     Returns:
         A decorator that registers the function and returns it unchanged.
@@ -587,6 +589,7 @@ def projects(
             rewind=rewind,
             reset=reset,
             independent_streams=independent_streams,
+            sends_on_replay=sends_on_replay,
             start=start,
             former_names=tuple(former_names),
         )

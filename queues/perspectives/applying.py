@@ -20,7 +20,7 @@ from uuid import UUID
 from django.db.models import Exists, OuterRef, QuerySet
 
 from queues.conf import UNVERSIONED, conf
-from queues.core.calling import call, call_with_message
+from queues.core.calling import call, call_projection
 from queues.core.messages import Message
 from queues.core.outcomes import Delay, Skipped, Terminal
 from queues.core.registry import Projection, registry
@@ -102,7 +102,7 @@ def _apply_in_order(projection: Projection, key: str, message: Message, cursor_v
     gap = range(cursor_version + 1, version)
     if gap and events.is_any_queued_after(key, stream_id, gap, message.meta.position):
         raise Terminal(f"Version {version} is queued ahead of an earlier event of its stream.")
-    call_with_message(projection.handler.function, message)
+    call_projection(projection, message)
     if not events.advance_cursor(key, stream_id, message.id, version):
         raise CursorConflict(f"Another transaction advanced the cursor of {key} to version {version} or later.")
     return None
@@ -162,7 +162,7 @@ def _apply_overtaken(
                 " is not commutative and has no rewind or reset function."
             )
         Perspective.objects.filter(key=perspective.key).update(rebuild_reason=RebuildReason.OVERTAKEN)
-    call_with_message(projection.handler.function, message)
+    call_projection(projection, message)
     events.advance_cursor(perspective.key, stream_id, message.id, version)
     return None
 
@@ -194,7 +194,7 @@ def _reapply_stream(projection: Projection, perspective: Perspective, message: M
     call(projection.rewind, stream_id)
     for event in events.iter_events(stream_events):
         if event.event_id == message.id:
-            call_with_message(projection.handler.function, message)
+            call_projection(projection, message)
         elif event.event_id not in dead_event_ids:
             reapply_event(projection, event)
 
@@ -227,4 +227,4 @@ def reapply_event(projection: Projection, event: StoredEvent) -> None:
     """Call a projection with an event from the event store. Does not advance the cursor."""
     # The event may be stored under another name of a renamed type. Pass the name that the projection declares.
     event_type = registry.with_other_names(projection.event_types)[event.event_type]
-    call_with_message(projection.handler.function, build_message(event, event_type))
+    call_projection(projection, build_message(event, event_type))

@@ -61,18 +61,12 @@ def check_build(projection: Projection, perspective: Perspective) -> None:
     """Check that the code of this process is able to rebuild the perspective.
 
     Raises:
-        RebuildError: The perspective subscribes to an event type that this build does not apply. Or the perspective is
-            sequential, and this build does not pass `independent_streams` to confirm or change that.
+        RebuildError: The perspective subscribes to an event type that this build does not apply.
     """
     if unknown := find_unknown_types(projection, perspective):
         raise RebuildError(
             f"{projection.perspective} also subscribes to {', '.join(unknown)}, which this build does not apply."
             " Use a build that does, or retire the subscription on the Queues page."
-        )
-    if perspective.is_sequential and projection.independent_streams is None:
-        raise RebuildError(
-            f"Another build has declared that the streams of {projection.perspective} are not independent."
-            " Use that build, or pass independent_streams= to @projects."
         )
 
 

@@ -24,7 +24,6 @@ from psycopg import IsolationLevel
 from deadletters.common.connections import HEARTBEAT_SECONDS, get_broker_timeouts
 from deadletters.common.text import escape_controls
 from queues.conf import UNVERSIONED, conf, dead_letter_store, parse_route
-from queues.core.registry import registry as handlers
 from queues.db import fetch_value, get_missing_options
 from queues.maintenance import stranded
 from queues.masking.text import mask_text
@@ -243,21 +242,6 @@ def check_schema(*, databases: Sequence[str] | None = None, **_: Any) -> list[Ch
         hint = "Install the app again, and migrate it to zero. If another project uses it, silence this check."
         return [checks.Warning(message, hint=hint, id="queues.W020")]
     return []
-
-
-@register()
-def check_perspective_declarations(**_: Any) -> list[CheckMessage]:
-    """Check that each perspective says whether its streams may run in parallel."""
-    hint = (
-        "Pass independent_streams=True to @projects if each event reads and writes only its own stream's data."
-        " Otherwise pass independent_streams=False, or concurrent events can overwrite each other's changes."
-    )
-    message = "The perspective {} does not declare whether its streams are independent."
-    return [
-        checks.Warning(message.format(projection.perspective), hint=hint, id="queues.W015")
-        for projection in handlers.projections()
-        if projection.independent_streams is None
-    ]
 
 
 @register(checks.Tags.database)

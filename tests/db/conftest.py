@@ -123,6 +123,7 @@ def project(handlers: Registry) -> Callable[..., dict[str, Any]]:
 
     def register(name: str = "totals", *event_types: str, **options: Any) -> dict[str, Any]:
         state: dict[str, Any] = {"applied": [], "raises": {}}
+        options = {"independent_streams": True, "sends_on_replay": True, **options}
 
         @projects(name, *(event_types or ("test.Happened",)), **options)
         def apply(message: Any) -> None:

@@ -160,7 +160,7 @@ def plant_in_queues() -> None:
         message_type = build_url(f"type{attempts}")
         stream = build_url(f"stream{attempts}")
         handles(message_type, max_attempts=attempts, after_death="hold")(fail)
-        projects(f"totals{attempts}", message_type, max_attempts=attempts)(fail)
+        projects(f"totals{attempts}", message_type, independent_streams=True, max_attempts=attempts)(fail)
         subscribe()
         send(message_type, payload, headers=headers, stream=stream)
         append_event(stream, message_type, payload, headers=headers)

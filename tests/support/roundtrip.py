@@ -149,7 +149,7 @@ def register_failing_projection(
 ) -> FailingHandler:
     """Register and subscribe a failing projection."""
     projection = FailingHandler() if error is None else FailingHandler(error=error)
-    projects(PERSPECTIVE, TYPE, after_death="continue")(projection)
+    projects(PERSPECTIVE, TYPE, independent_streams=True, after_death="continue")(projection)
     subscribe()
     return projection
 

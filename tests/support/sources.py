@@ -191,7 +191,7 @@ def create_driver(queue: Queue, patch: pytest.MonkeyPatch, **options: Any) -> So
     if queue.source == OUTBOX:
         patch.setattr(InboxTransport, "publish", lambda _, message: _record_publish(driver, message))
         return driver
-    register = handles if queue.source == INBOX else partial(projects, PERSPECTIVE)
+    register = handles if queue.source == INBOX else partial(projects, PERSPECTIVE, independent_streams=True)
     decorator = register(TYPE, **{"after_death": "continue", **options})
     decorator(lambda message: driver.record_call(message.payload, message.meta.stream_id, message))
     subscribe()

@@ -171,7 +171,7 @@ def test_fifty_types_that_break_within_five_minutes_open_at_most_three_pages(tim
 
 @pytest.mark.slow
 def test_chat_hears_once_of_events_that_wait_behind_a_letter_that_an_operator_removed(timeline, traffic, operator):
-    projects("revenue", "shop.Sold")(lambda _message: None)
+    projects("revenue", "shop.Sold", independent_streams=True)(lambda _message: None)
     subscribe()
     append_event("order-1", "shop.Sold", {})
     dead_letter(source=PERSPECTIVES, message_id=PerspectiveEvent.objects.get().pk, user=operator, reason="Wrong amount")

@@ -73,7 +73,7 @@ def test_bug_pages_within_six_minutes_and_names_the_type_the_build_and_the_backl
 
 @pytest.mark.slow
 def test_blocked_perspective_is_named_once_before_it_has_a_letter(timeline):
-    @projects("revenue", "shop.Sold")
+    @projects("revenue", "shop.Sold", independent_streams=True)
     def apply(message):
         raise KeyError("total")
 

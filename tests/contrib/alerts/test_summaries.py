@@ -85,7 +85,7 @@ def test_summary_lists_each_kind_of_stuck_work_with_blocked_and_paused_first(tim
 
 
 def test_summary_covers_perspectives_and_the_outbox(timeline, traffic):
-    projects("revenue", "shop.Sold")(lambda _message: 1 / 0)
+    projects("revenue", "shop.Sold", independent_streams=True)(lambda _message: 1 / 0)
     subscribe()
     for _ in range(3):
         append_event("order-1", "shop.Sold", {})
@@ -130,7 +130,7 @@ def test_summary_lists_a_backlog_that_a_worker_is_slowly_draining(timeline, traf
 
 
 def test_waiting_messages_are_listed_for_each_queue_and_block_no_stream(timeline, traffic):
-    projects("revenue", "shop.Sold")(lambda _message: None)
+    projects("revenue", "shop.Sold", independent_streams=True)(lambda _message: None)
     subscribe()
     for _ in range(2):
         traffic.send(ORDER, stream="order-1")
@@ -159,14 +159,14 @@ def test_message_is_waiting_only_after_an_hour_of_being_due_and_unclaimed(timeli
 def add_type_with_an_earlier_event(timeline):
     """Make the perspective `revenue` miss an event, beside a perspective that is up to date."""
     for name in ("revenue", "visits"):
-        projects(name, "shop.Sold")(lambda _message: None)
+        projects(name, "shop.Sold", independent_streams=True)(lambda _message: None)
     subscribe()
     append_event("order-1", "shop.Sold", {})
     append_event("order-1", "shop.Refunded", {})
     timeline.work()
     remove_handlers(registry)
-    projects("visits", "shop.Sold")(lambda _message: None)
-    projects("revenue", "shop.Sold", "shop.Refunded")(lambda _message: None)
+    projects("visits", "shop.Sold", independent_streams=True)(lambda _message: None)
+    projects("revenue", "shop.Sold", "shop.Refunded", independent_streams=True)(lambda _message: None)
     subscribe()
 
 

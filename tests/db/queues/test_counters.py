@@ -65,7 +65,7 @@ def test_every_inbox_insert_and_delete_is_counted(handlers, sql):
 def test_sources_are_counted_separately(handlers, configure):
     configure(TRANSPORT_MAX_WAIT_SECONDS=1e-6)
 
-    @projects("test_totals", "test.Added", "test.Refused")
+    @projects("test_totals", "test.Added", "test.Refused", independent_streams=True)
     def total(message):
         if message.type == "test.Refused":
             raise Terminal("no")

@@ -103,7 +103,7 @@ def test_hook_runs_once_per_occurrence(received, sql):
 @pytest.mark.django_db
 def test_hook_runs_for_perspective_and_outbox_letters(received, handlers, configure):
     configure(ROUTES={}, MAX_ATTEMPTS=1, TRANSPORT_MAX_WAIT_SECONDS=1e-6)
-    projects("totals", TYPE)(lambda message: 1 / 0)
+    projects("totals", TYPE, independent_streams=True)(lambda message: 1 / 0)
     subscribe_perspectives()
     append_event("order-1", TYPE, {"n": 1})
     publish(TYPE, {"n": 2}, destination="nowhere")

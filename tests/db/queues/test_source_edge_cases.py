@@ -302,7 +302,7 @@ def test_longest_destination_is_supported(settings, monkeypatch, text):
 def test_longest_perspective_and_event_type_are_supported(settings, name):
     settings.QUEUES = {**settings.QUEUES, "MAX_ATTEMPTS": 1}
     handler = FailingHandler()
-    projects(name, name * 5)(handler)
+    projects(name, name * 5, independent_streams=True)(handler)
     subscribe()
     append_event(name * 5, name * 5, {})
 

@@ -206,7 +206,7 @@ def test_later_failure_does_not_change_an_outcome(shop, operator):
 def test_already_applied_event_is_skipped(handlers, operator, sql):
     fails = [True]
 
-    @projects("totals", "test.Happened", max_attempts=1)
+    @projects("totals", "test.Happened", independent_streams=True, max_attempts=1)
     def apply(message):
         if fails:
             raise ValueError("no")

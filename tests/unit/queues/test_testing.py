@@ -28,7 +28,9 @@ def test_run_propagates_exceptions():
 
 
 def test_apply_passes_the_stream_and_version():
-    projects("totals", "test.Added")(lambda message: (message.type, message.payload, message.meta))
+    projects("totals", "test.Added", independent_streams=True)(
+        lambda message: (message.type, message.payload, message.meta)
+    )
 
     name, data, meta = apply("totals", "test.Added", [1], stream="order-7", version=5)
 
@@ -38,7 +40,7 @@ def test_apply_passes_the_stream_and_version():
 
 @pytest.mark.parametrize("arguments", [("elsewhere", "test.Added"), ("totals", "test.Other")])
 def test_apply_rejects_an_event_without_a_projection(arguments):
-    projects("totals", "test.Added")(lambda message: None)
+    projects("totals", "test.Added", independent_streams=True)(lambda message: None)
 
     with pytest.raises(NoHandler):
         apply(*arguments, None)

@@ -80,7 +80,7 @@ def make_word():
 def long_queues(monkeypatch, handlers):
     """Fill each queue with more messages than a search masks."""
     monkeypatch.setattr(body_search, "MIN_MASKED", 3)
-    projects("totals", MAIL)(lambda _message: None)
+    projects("totals", MAIL, independent_streams=True)(lambda _message: None)
     subscribe()
     for order in range(4):
         queue_everywhere({"order": order})

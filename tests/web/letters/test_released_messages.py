@@ -209,7 +209,7 @@ def test_cancelled_recovery_does_not_count(letter, handled):
 
 
 def test_perspective_is_named(handlers):
-    @projects("totals", "test.Happened", after_death="hold")
+    @projects("totals", "test.Happened", independent_streams=True, after_death="hold")
     def apply(event):
         raise Terminal("broken")
 

@@ -130,7 +130,7 @@ def test_three_verdicts_leave_no_writes(
 
 
 def test_projection_receives_its_event_without_the_cursor(handlers, export):
-    @projects("totals", "test.Happened")
+    @projects("totals", "test.Happened", independent_streams=True)
     def apply(event):
         CALLS.append(event)
         if event.meta.version == 2 and not RATES:

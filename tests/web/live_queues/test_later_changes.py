@@ -102,7 +102,7 @@ def test_only_the_letter_of_the_selected_perspective_is_held(handlers, confirm, 
         raise Terminal("invalid")
 
     for name in ("totals", "search"):
-        projects(name, "shop.Placed")(refuse)
+        projects(name, "shop.Placed", independent_streams=True)(refuse)
     subscribe()
     append_event("basket", "shop.Placed", {})
     confirmation = confirm("dead_letter", "perspective=totals", source="perspectives")

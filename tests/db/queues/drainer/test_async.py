@@ -46,7 +46,11 @@ def test_async_handlers_projections_and_hooks_are_awaited_behind_decorators():
         if message.payload == "message" and calls.count("message") == 1:
             raise Terminal("declined")
 
-    for register in (handles("test.N"), on_dead_letter("test.N"), projects("test.totals", "test.Event")):
+    for register in (
+        handles("test.N"),
+        on_dead_letter("test.N"),
+        projects("test.totals", "test.Event", independent_streams=True),
+    ):
         register(lambda message: receive(message))
     subscribe()
     send("test.N", "message")

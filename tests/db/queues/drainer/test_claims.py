@@ -170,7 +170,7 @@ def test_paused_type_stops_its_streams_but_no_others(inbox):
 def test_paused_perspective_does_not_stop_others(handlers):
     applied = []
     for name in ("one", "two"):
-        projects(name, TYPE)(lambda message, name=name: applied.append(name))
+        projects(name, TYPE, independent_streams=True)(lambda message, name=name: applied.append(name))
     subscribe()
     append_event("s", TYPE, 0)
     pause(PERSPECTIVES, PauseKind.TYPE, "one")

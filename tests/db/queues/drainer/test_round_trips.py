@@ -100,7 +100,7 @@ def test_callback_takes_one_more_to_reset_the_session(trace):
 
 
 def test_event_takes_two_more_for_its_cursor(trace):
-    projects("totals", "test.N")(trace.run_query)
+    projects("totals", "test.N", independent_streams=True)(trace.run_query)
     subscribe()
     for number in range(10):
         append_event("cart", "test.N", number)
@@ -122,7 +122,7 @@ def test_sending_without_an_id_takes_one_round_trip(trace, context, stream):
 def test_round_trips_of_a_poll_do_not_grow_with_idle_perspectives(trace):
     def count_with_perspectives(numbers):
         for number in numbers:
-            projects(f"totals_{number}", "test.N")(lambda message: None)
+            projects(f"totals_{number}", "test.N", independent_streams=True)(lambda message: None)
         drain_threaded()
         try:
             get_threads().call_on_drain_loop(trace.start)

@@ -59,7 +59,7 @@ def test_delayed_or_leased_message_is_due_when_its_time_has_passed(column):
 
 
 def test_new_streams_are_due():
-    projects("totals", "test.Added")(lambda message: None)
+    projects("totals", "test.Added", independent_streams=True)(lambda message: None)
     subscribe()
     send("test.Known", 1, stream="s")
     append_event("s", "test.Added", 1)
@@ -160,7 +160,7 @@ def test_only_work_that_this_build_can_run_is_runnable(configure):
 
     handles("test.Other")(lambda message: None)
     configure(ROUTES={"th*": "inbox"})
-    projects("other", "test.Added")(lambda message: None)
+    projects("other", "test.Added", independent_streams=True)(lambda message: None)
 
     assert due_messages.find_runnable_targets(SOURCES) == sorted(SOURCES)
     assert due_messages.find_runnable_targets([OUTBOX]) == [OUTBOX]

@@ -123,7 +123,7 @@ def test_stopped_takes_precedence_over_stream_lease(work, sql):
 
 def test_stream_lease_affects_only_its_perspective(handlers, sql):
     for name in ("one", "two"):
-        projects(name, "test.Happened")(lambda message: None)
+        projects(name, "test.Happened", independent_streams=True)(lambda message: None)
     subscribe()
     append_event("a", "test.Happened", 1)
     append_event("a", "test.Happened", 2)
@@ -246,7 +246,7 @@ def test_stats_use_one_query():
 @pytest.mark.slow
 def test_default_output_is_an_aligned_table(handlers, capsys):
     handles("test.Good")(lambda message: None)
-    projects("test_totals", "test.Added")(lambda message: None)
+    projects("test_totals", "test.Added", independent_streams=True)(lambda message: None)
     subscribe()
     send_many([NewMessage(type="test.Good", payload=n) for n in range(1200)])
     drain()

@@ -58,7 +58,7 @@ def test_event_applied_concurrently_elsewhere_is_rolled_back(handlers, make_even
             stream_id=stream_uuid("a"), perspective_name="totals", defaults={"version": contested_version}
         )
 
-    @projects("totals", "test.Happened")
+    @projects("totals", "test.Happened", independent_streams=True)
     def apply(message):
         send("test.Effect", {"version": message.meta.version})
         if message.meta.version == contested_version:

@@ -6,7 +6,6 @@ import pytest
 
 from queues import handles, projects, rename_type
 from queues.core.exceptions import HandlerConflict, InvalidDeclaration, InvalidSetting
-from queues.setup.checks import check_perspective_declarations
 from tests.support.read_models import (
     SALE,
 )
@@ -19,7 +18,8 @@ pytestmark = pytest.mark.usefixtures("handlers")
     [
         ({"independent_streams": False, "rewind": print}, "reset="),
         ({"independent_streams": False, "concurrency": 2}, "concurrency="),
-        ({"reset": print}, "independent_streams="),
+        ({"independent_streams": None}, "True or False"),
+        ({"sends_on_replay": "no"}, "True or False"),
         ({"independent_streams": "no"}, "True or False"),
         ({"start": "today"}, "now"),
         ({"former_names": "old"}, "list"),
@@ -29,10 +29,10 @@ pytestmark = pytest.mark.usefixtures("handlers")
     ],
 )
 def test_contradictory_perspective_is_rejected(options, fix):
-    projects("other", SALE, former_names=["older"])(print)
+    projects("other", SALE, independent_streams=True, former_names=["older"])(print)
 
     with pytest.raises((InvalidDeclaration, InvalidSetting), match=fix):
-        projects("sales", SALE, **options)(print)
+        projects("sales", SALE, **{"independent_streams": True, **options})(print)
 
 
 @pytest.mark.parametrize("names", [("a", "d"), ("c", "a"), ("d", "d")])
@@ -54,8 +54,6 @@ def test_two_names_of_a_type_cannot_have_two_handlers(order):
         second()
 
 
-def test_undeclared_perspective_gets_a_warning():
-    projects("declared", SALE, independent_streams=True)(print)
-    projects("undeclared", SALE)(print)
-
-    assert [message.id for message in check_perspective_declarations()] == ["queues.W015"]
+def test_perspective_must_say_whether_its_streams_are_independent():
+    with pytest.raises(TypeError, match="independent_streams"):
+        projects("undeclared", SALE)

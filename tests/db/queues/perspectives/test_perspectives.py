@@ -110,7 +110,7 @@ def test_backlog_does_not_starve_other_perspectives(project, configure):
     configure(CLAIM_BATCH=2, CLAIM_PER_STREAM=2)
     order = []
     for name in ("big", "small"):
-        projects(name, f"test.{name}")(lambda message: order.append(message.type))
+        projects(name, f"test.{name}", independent_streams=True)(lambda message: order.append(message.type))
     subscribe()
     for number in range(20):
         append_event(f"s{number}", "test.big", number)
@@ -125,7 +125,7 @@ def test_backlog_does_not_starve_other_perspectives(project, configure):
 def test_default_attempt_limit_is_ten(project, make_events_due):
     attempts = []
 
-    @projects("totals", "test.Happened")
+    @projects("totals", "test.Happened", independent_streams=True)
     def fail(message):
         attempts.append(message.meta.attempts)
         raise ValueError

@@ -32,7 +32,9 @@ class Ledger:
         self.rewound = []
 
     def register(self, *extra_types, **options):
-        projects("totals", "test.Happened", *extra_types, **{"rewind": self.rewind, **options})(self.apply)
+        projects(
+            "totals", "test.Happened", *extra_types, **{"independent_streams": True, "rewind": self.rewind, **options}
+        )(self.apply)
 
     def apply(self, message):
         self.sql("INSERT INTO test_ledger VALUES (%s, %s)", message.meta.stream_id, message.meta.version)
@@ -124,7 +126,9 @@ def test_new_perspective_is_backfilled_and_subscribed(ledger):
 
 def test_async_projection_and_rewind_are_awaited(ledger):
     append_events("a", 2)
-    projects("totals", "test.Happened", rewind=sync_to_async(ledger.rewind))(sync_to_async(ledger.apply))
+    projects("totals", "test.Happened", independent_streams=True, rewind=sync_to_async(ledger.rewind))(
+        sync_to_async(ledger.apply)
+    )
 
     run_rebuild()
     run_rebuild()

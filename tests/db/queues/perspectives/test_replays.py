@@ -9,10 +9,12 @@ from django.core.management import CommandError, call_command
 
 from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter
-from queues import Terminal, append_event, projects, send
-from queues.models import InboxMessage
+from queues import Terminal, append_event, asend, projects, publish, send
+from queues.core.sources import PERSPECTIVES
+from queues.models import InboxMessage, OutboxMessage, StoredEvent
 from queues.perspectives import subscribe
 from queues.testing import drain
+from tests.support.draining import drain as drain_source
 from tests.support.read_models import SALE, get_open_letters, sell
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -144,4 +146,57 @@ def test_letter_of_a_replayed_event_stays_a_replay(app, deploy, independent):
     fix_and_recover(app)
 
     assert not DeadLetter.objects.unrecovered().exists()
+    assert get_mails() == [1]
+
+
+async def send_async(event):
+    await asend("test.Mail", event.payload)
+
+
+@pytest.mark.parametrize(
+    "function",
+    [
+        lambda event: send("test.Mail", event.payload),
+        lambda event: publish("test.Mail", event.payload, destination="mailer"),
+        lambda event: append_event("mails", "test.Mailed", event.payload),
+        send_async,
+    ],
+    ids=["send", "publish", "append_event", "asend"],
+)
+def test_unguarded_message_fails_an_old_event_at_once_but_not_a_new_one(app, function):
+    append_event("old", SALE, 1)
+    app.deploy(lambda: projects("sales", SALE, independent_streams=True)(function))
+    append_event("new", SALE, 2)
+
+    drain_source(PERSPECTIVES)
+
+    created = [*InboxMessage.objects.all(), *OutboxMessage.objects.all(), *StoredEvent.objects.exclude(event_type=SALE)]
+    assert [json.loads(row.event_data) for row in created] == [2]
+    letter = get_open_letters().get()
+    assert (letter.cause, letter.attempts_when_dlq) == ("terminal", 1)
+    assert "sends_on_replay" in letter.error_text
+
+
+def mail(event):
+    send("test.Mail", event.payload)
+
+
+def test_rebuild_of_one_stream_sends_nothing(app, capsys):
+    app.deploy(lambda: projects("sales", SALE, independent_streams=True, rewind=print)(mail))
+    append_event("order", SALE, 1)
+    drain_source(PERSPECTIVES)
+
+    with pytest.raises(CommandError):
+        rebuild("--stream", "order")
+
+    assert "is_replay" in capsys.readouterr().err
+    assert get_mails() == [1]
+
+
+def test_backfill_may_send_for_old_events(app):
+    append_event("old", SALE, 1)
+    app.deploy(lambda: projects("sales", SALE, independent_streams=True, sends_on_replay=True)(mail))
+
+    drain_source(PERSPECTIVES)
+
     assert get_mails() == [1]

@@ -121,7 +121,7 @@ def test_versions_that_one_statement_lists_backwards_keep_their_order(app, sql):
 
 
 def test_letter_keeps_its_place_when_the_perspective_becomes_sequential_and_is_rebuilt(app):
-    app.deploy(app.declare(independent=None))
+    app.deploy(app.declare(independent=True))
     app.broken = {2}
     sell(1, 2, 3)
     drain()
@@ -142,14 +142,12 @@ def test_letter_keeps_its_place_when_the_perspective_becomes_sequential_and_is_r
     assert (app.read(), get_status().state) == ([1, 2, 3, 4], State.UP_TO_DATE)
 
 
-def test_rollback_to_an_undeclared_build_stays_sequential(app):
+def test_rollback_to_a_build_with_independent_streams_stays_sequential(app):
     app.deploy(app.declare())
-    app.deploy(app.declare(independent=None))
+    app.deploy(app.declare(independent=True))
     sell(1)
 
     assert own(PerspectiveEvent).get().stream_id == ALL_STREAMS
-    with pytest.raises(CommandError, match="independent_streams"):
-        call_command("queues", "rebuild", "sales")
 
 
 def test_overtaken_event_asks_for_a_rebuild(app):

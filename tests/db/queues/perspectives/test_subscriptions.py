@@ -95,7 +95,7 @@ def subscriptions():
 
 def test_drain_adds_subscriptions_and_keeps_existing_ones(handlers):
     PerspectiveSubscription.objects.create(perspective_name="old", event_type="test.Old")
-    projects("totals", "test.A", "test.B")(lambda message: None)
+    projects("totals", "test.A", "test.B", independent_streams=True)(lambda message: None)
     drain(PERSPECTIVES)
     drain(PERSPECTIVES)
 
@@ -104,7 +104,7 @@ def test_drain_adds_subscriptions_and_keeps_existing_ones(handlers):
 
 
 def test_migrate_adds_subscriptions(handlers):
-    projects("search", "test.A")(lambda message: None)
+    projects("search", "test.A", independent_streams=True)(lambda message: None)
     call_command("migrate", verbosity=0)
 
     assert ("search", "test.A") in subscriptions()

@@ -39,7 +39,7 @@ def test_report_has_a_handlers_exception(capsys, handler, atomic):
 
 
 def test_report_has_a_projections_exception():
-    projects("orders", "test.Ordered")(fail)
+    projects("orders", "test.Ordered", independent_streams=True)(fail)
     subscribe()
     append_event("order-1", "test.Ordered", {})
 

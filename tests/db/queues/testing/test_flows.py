@@ -34,7 +34,9 @@ def notes(handlers):
 
 def test_flow_runs_through_all_queues():
     handles("test.Order")(lambda message: append_event("order-1", "test.Ordered", message.payload))
-    projects("orders", "test.Ordered")(lambda event: publish("test.Bill", event.payload, destination="local"))
+    projects("orders", "test.Ordered", independent_streams=True)(
+        lambda event: publish("test.Bill", event.payload, destination="local")
+    )
 
     @handles("test.Bill")
     def bill(message):
@@ -138,7 +140,7 @@ def test_handler_delays_and_backoff_are_skipped():
         raise ConnectionError if message.meta.delays else Delay(HOUR)
 
     handles("test.Order", max_attempts=3)(fail)
-    projects("orders", "test.Ordered", max_attempts=3)(fail)
+    projects("orders", "test.Ordered", independent_streams=True, max_attempts=3)(fail)
     perspectives.subscribe()
     send("test.Order", 1)
     append_event("order-1", "test.Ordered", 1)
@@ -162,7 +164,7 @@ def test_stopped_and_paused_messages_wait(notes):
 
 @pytest.mark.parametrize("skip_delays", [False, True])
 def test_unhandled_types_are_reported(skip_delays):
-    projects("orders", "test.Ordered")(lambda event: None)
+    projects("orders", "test.Ordered", independent_streams=True)(lambda event: None)
     perspectives.subscribe()
     PerspectiveSubscription.objects.create(perspective_name="orders", event_type="test.Refunded")
     PerspectiveSubscription.objects.create(perspective_name="removed", event_type="test.Shipped")

@@ -131,22 +131,24 @@ def test_temporary_discards_handlers() -> None:
 
 
 def test_projects_registers_function() -> None:
-    returned = projects("test_totals", "shop.Placed", "shop.Paid", max_attempts=3, time_limit=2.5)(first)
+    returned = projects(
+        "test_totals", "shop.Placed", "shop.Paid", independent_streams=True, max_attempts=3, time_limit=2.5
+    )(first)
 
     assert returned is first
     limit, hold = timedelta(seconds=2.5), AfterDeath.HOLD
     handler = Handler(type="test_totals", function=first, max_attempts=3, time_limit=limit, after_death=hold)
-    expected = Projection(handler=handler, event_types=("shop.Placed", "shop.Paid"))
+    expected = Projection(handler=handler, event_types=("shop.Placed", "shop.Paid"), independent_streams=True)
     assert registry.projection("test_totals") == expected
     assert registry.get("test_totals") is None
     assert expected in registry.projections()
 
 
 def test_second_projection_for_perspective_is_rejected() -> None:
-    projects("test_totals", "shop.Placed")(first)
+    projects("test_totals", "shop.Placed", independent_streams=True)(first)
 
     with pytest.raises(HandlerConflict, match="both project test_totals"):
-        projects("test_totals", "shop.Paid")(second)
+        projects("test_totals", "shop.Paid", independent_streams=True)(second)
 
     projection = registry.projection("test_totals")
     assert projection is not None
@@ -155,7 +157,7 @@ def test_second_projection_for_perspective_is_rejected() -> None:
 
 def test_function_can_have_several_registrations() -> None:
     for perspective in ("test_totals", "search"):
-        projects(perspective, "shop.Placed")(first)
+        projects(perspective, "shop.Placed", independent_streams=True)(first)
     handles("shop.Placed")(first)
 
     assert [
@@ -169,13 +171,13 @@ def test_function_can_have_several_registrations() -> None:
 @pytest.mark.parametrize("name", ["", "x" * 101, "a\x00b", 7])
 def test_invalid_perspective_name_is_rejected(name: Any) -> None:
     with pytest.raises(InvalidSetting):
-        projects(name, "shop.Placed")(first)
+        projects(name, "shop.Placed", independent_streams=True)(first)
 
 
 @pytest.mark.parametrize("types", [(), ("",), ("x" * 501,), ("shop.Placed", first)])
 def test_invalid_event_types_are_rejected(types: tuple[Any, ...]) -> None:
     with pytest.raises(InvalidSetting, match="event type"):
-        projects("test_totals", *types)(first)
+        projects("test_totals", *types, independent_streams=True)(first)
 
 
 def reconcile(letter: DeadLetter) -> None: ...

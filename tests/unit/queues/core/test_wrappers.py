@@ -77,8 +77,8 @@ class TimedShipper:
 REGISTRATIONS: dict[str, Callable[[Any], object]] = {
     "handler": handles("shop.Ship"),
     "hook": on_dead_letter("shop.Ship"),
-    "perspective": projects("totals", "shop.Shipped"),
-    "rewind": lambda function: projects("totals", "shop.Shipped", rewind=function)(ship),
+    "perspective": projects("totals", "shop.Shipped", independent_streams=True),
+    "rewind": lambda function: projects("totals", "shop.Shipped", independent_streams=True, rewind=function)(ship),
     "reset": lambda function: projects("totals", "shop.Shipped", independent_streams=True, reset=function)(ship),
 }
 REFUSED = {
