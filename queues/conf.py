@@ -31,8 +31,8 @@ from queues.core.dead_letters import DeadLetterStore
 from queues.core.exceptions import InvalidSetting
 from queues.core.outcomes import Classifier, RetryLimits
 from queues.core.payloads import PayloadLimits
-from queues.core.registry import Handler, is_celery_queue_name
-from queues.core.sources import SHORT_NAMES
+from queues.core.registry import AfterDeath, Handler, is_celery_queue_name
+from queues.core.sources import OUTBOX, SHORT_NAMES
 from queues.masking.documents import mask
 from queues.masking.secrets.names import normalize_key, split_name
 
@@ -41,6 +41,8 @@ PerSourceLimit = int | None | Mapping[str, int | None]
 
 UNVERSIONED = "unversioned"
 """The build name of a project that has not set GENERATION."""
+OWN_TYPE_PREFIX = "deadletters."
+"""The start of the types of the messages that the dashboard publishes, such as alerts."""
 
 DEFAULT_CELERY_QUEUES: Mapping[str, str] = {
     "inbox": "inbox",
@@ -150,7 +152,7 @@ class QueueSettings:
 
     routes: Mapping[str, str | Mapping[str, Any]] = field(default_factory=dict)
     """Maps outbox destinations, or patterns with * and ?, to a transport name or `{"transport": name, **options}`."""
-    hold_outbox_types: tuple[str, ...] = ()
+    hold_outbox_types: tuple[str, ...] = ("*",)
     """Outbox message types, or patterns, that block their stream when they are dead-lettered."""
     circuit_failures: int = 3
     """Consecutive failures to reach a destination after which its circuit breaker suspends publishing."""
@@ -282,9 +284,20 @@ class QueueSettings:
         """Return the distinct names of all the Celery queues."""
         return list(dict.fromkeys(map(self.get_celery_queue, DEFAULT_CELERY_QUEUES)))
 
-    def holds_outbox_stream(self, message_type: str) -> bool:
-        """Return True if dead-lettering an outbox message of this type blocks the later messages of its stream."""
-        return any(fnmatchcase(message_type, pattern) for pattern in self.hold_outbox_types)
+    def blocks_stream(self, source: str, message_type: str, handler: Handler | None, *, is_periodic: bool) -> bool:
+        """Return True if dead-lettering a message makes the later messages of its stream wait.
+
+        Args:
+            handler: None if this process does not have the handler. Ignored for the outbox.
+            is_periodic: A schedule has sent the message.
+        """
+        if source == OUTBOX:
+            is_held = any(fnmatchcase(message_type, pattern) for pattern in self.hold_outbox_types)
+            return is_held and not message_type.startswith(OWN_TYPE_PREFIX)  # One dead alert would silence its channel.
+        if handler and handler.after_death:
+            return handler.after_death is AfterDeath.HOLD
+        # In both cases the next message repeats the work with the current data, so it does not depend on this one.
+        return not (is_periodic or (handler and handler.coalesce))
 
     def log_mode(self, source: str) -> str:
         """Return which attempts of a source go to the delivery log: "off" (none), "failures" or "all"."""

@@ -135,7 +135,11 @@ def send_many(messages: Sequence[NewMessage]) -> list[Receipt]:
     Example:
         send_many([NewMessage(type="orders.Ship", payload={"order_id": pk}) for pk in order_ids])
     """
-    rows = [build_row(message) for message in messages]
+    return send_rows([build_row(message) for message in messages])
+
+
+def send_rows(rows: Sequence[MessageRow]) -> list[Receipt]:
+    """Queue messages that `build_row` has prepared. See `send_many`."""
     inserted_ids = insert(rows)
     wakeups.wake_for_types(row.message_type for row in rows if row.message_id in inserted_ids)
     if settings.DEBUG:
@@ -205,10 +209,11 @@ def cancel(message_id: UUID | str | Receipt) -> bool:
     return is_cancelled
 
 
-def build_row(message: NewMessage, *, keep_bytes: bool = False) -> MessageRow:
+def build_row(message: NewMessage, *, keep_bytes: bool = False, is_periodic: bool = False) -> MessageRow:
     """Validate a message and convert it to the column values of its row. Nothing is stored yet.
 
     With `keep_bytes`, the row also has the payload's exact JSON bytes, because jsonb does not keep the order of keys.
+    `is_periodic` marks the message of a schedule.
 
     Raises:
         InvalidMessage: The message cannot be stored.
@@ -228,6 +233,8 @@ def build_row(message: NewMessage, *, keep_bytes: bool = False) -> MessageRow:
     # The names of a task's positional arguments. The dashboard uses them to label the arguments and mask secret ones.
     if message.parameters:
         metadata["parameters"] = message.parameters
+    if is_periodic:
+        metadata["is_periodic"] = True
     return MessageRow(
         message_id=message.id or uuid7(),
         deduplicate=message.id is not None,

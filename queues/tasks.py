@@ -25,7 +25,7 @@ from django.db.models import Exists, Q
 
 from queues import inbox
 from queues.conf import classifiers, conf, dead_letter_store
-from queues.core.messages import as_uuid
+from queues.core.messages import NewMessage, as_uuid
 from queues.drainer.threads import get_threads
 from queues.logs import get_logger
 from queues.maintenance import (
@@ -153,7 +153,8 @@ def send(task: Task, message_type: str, payload: Any, stream: str | None = None)
     message_id = None
     if task_id:  # A task's ID can be any text.
         message_id = as_uuid(str(task_id)) or uuid5(NAMESPACE_URL, f"queues.send/{task_id}")
-    inbox.send(message_type, payload, stream=stream, message_id=message_id)
+    message = NewMessage(type=message_type, payload=payload, stream=stream, id=message_id)
+    inbox.send_rows([inbox.build_row(message, is_periodic=True)])
 
 
 @celeryd_after_setup.connect

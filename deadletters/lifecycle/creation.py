@@ -81,14 +81,14 @@ class ManualMove(NamedTuple):
 
     Attributes:
         reason: A `FailureReason` value, or None if it is unknown.
-        blocks_stream: Whether the letter blocks its stream. None uses the source's default.
+        blocks_stream: Whether the letter blocks its stream.
         is_outcome_unknown: The message's handler must not run twice, and was interrupted. The letter then gets a
             warning.
     """
 
     message_id: UUID
     reason: int | None = None
-    blocks_stream: bool | None = None
+    blocks_stream: bool = True
     is_outcome_unknown: bool = False
 
 
@@ -168,6 +168,7 @@ def _serialize_failed(message: FailedMessage, load_secrets: Callable[[], Mapping
         "last_reported_error": message.last_reported,
         "attempts": message.attempts,
         "blocks_stream": message.blocks_stream,
+        "is_unordered": message.is_unordered,
         "fingerprint": fingerprint.value,
         "fingerprint_version": fingerprint.version,
         "error_class": fingerprint.error_class,

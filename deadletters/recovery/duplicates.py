@@ -72,7 +72,7 @@ WITH ranked AS (
       FROM deadletters_recovery_items i
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = i.dead_letter_id LIMIT 1) l
      WHERE i.run_id = %s AND i.state <> 'skipped' AND i.call_id IS NOT NULL
-       AND l.origin @> '{{"is_periodic": true}}'
+       AND (l.origin @> '{{"is_periodic": true}}' OR l.metadata ? 'is_periodic')
        AND (i.state IN ('waiting', 'sent', 'recovered')
             OR l.recovery_status = {RecoveryStatus.PENDING} AND l.next_recovery_at IS NOT NULL)
 )

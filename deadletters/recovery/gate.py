@@ -63,6 +63,7 @@ from deadletters.recovery.queries import runs
 from deadletters.recovery.window import FAILED, ItemCounts
 from queues.core.sources import OUTBOX
 from queues.logs import get_logger
+from queues.models.messages import IS_PERIODIC
 from queues.store.controls import database_now
 from queues.workers import wakeups
 
@@ -76,8 +77,8 @@ MAX_BACKOFFS_ENDED = 5_000
 MAX_OTHER_OUTCOMES = 1_000
 """How many of the latest recovery outcomes are searched for a success outside the run, which also opens its gate."""
 
-_IS_PERIODIC = Q(origin__contains={"is_periodic": True})
-"""Matches the letters of tasks that beat has sent."""
+_IS_PERIODIC = Q(origin__contains={"is_periodic": True}) | Q(IS_PERIODIC)
+"""Matches the letters of tasks and messages that beat has sent."""
 
 _RUN_ITEMS = RecoveryItem.objects.filter(run=OuterRef("pk")).filter(NOT_RETURNED_TO_SCHEDULER)
 _HAS_WAITING_ITEM = Exists(_RUN_ITEMS.filter(state=ItemState.WAITING))

@@ -72,13 +72,13 @@ def choose_items(run: RecoveryRun, plan: Plan, limit: int) -> list[UUID]:
     # Items that must not be in flight together share a key: their call or their stream. `setdefault` keeps the first.
     chosen_ids: dict[UUID, UUID] = {}
     for item_id, stream_id, call_id in items.values_list("pk", "stream_id", "call_id")[:limit]:
-        if call_id and plan.duplicates != Duplicates.CONCURRENT:
+        if allows_one_per_stream and stream_id:
+            chosen_ids.setdefault(stream_id, item_id)
+        elif call_id and not stream_id and plan.duplicates != Duplicates.CONCURRENT:  # A stream runs one at a time.
             if not has_call_lock:
                 wake_dispatcher_after(LOCKED_RETRY_SECONDS)
                 break
             chosen_ids.setdefault(call_id, item_id)
-        elif allows_one_per_stream and stream_id:
-            chosen_ids.setdefault(stream_id, item_id)
         else:
             chosen_ids.setdefault(item_id, item_id)
     return list(chosen_ids.values())

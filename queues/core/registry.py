@@ -57,6 +57,7 @@ class Handler:
 
     Attributes:
         backoff: The delays after the first and later failed attempts. If empty, the settings apply.
+        after_death: None if the handler leaves the choice to `QueueSettings.blocks_stream`.
         hook_for: For a dead-letter hook, the message type whose dead letters it receives. Otherwise None.
         allows_automatic_recovery: False for a handler that may not be safe to repeat. If its message has only one
             attempt, any error is then treated as `Terminal`, which the default recovery policies do not retry.
@@ -71,7 +72,7 @@ class Handler:
     atomic: bool = True
     batch_commit: bool = False
     concurrency: int = 1
-    after_death: AfterDeath = AfterDeath.CONTINUE
+    after_death: AfterDeath | None = None
     celery_queue: str | None = None
     coalesce: bool = False
     hook_for: str | None = None
@@ -378,7 +379,7 @@ def handles(
     atomic: bool = True,
     batch_commit: bool = False,
     concurrency: int = 1,
-    after_death: str = AfterDeath.CONTINUE,
+    after_death: str | None = None,
     celery_queue: str | None = None,
     coalesce: bool = False,
 ) -> Callable[[HandlerFunction], HandlerFunction]:
@@ -404,7 +405,9 @@ def handles(
         concurrency: How many messages of the type one process may run at once. Messages of one stream still run one
             at a time. Atomic handlers are also limited by MAX_CONNECTIONS.
         after_death: What a stream does after one of its messages is dead-lettered. With "continue", later messages
-            run. With "hold", they wait until the dead letter is resolved or the stream is unblocked.
+            run. With "hold", they wait until the dead letter is resolved or the stream is unblocked. By default
+            they wait, unless the handler has `coalesce` or a schedule has sent the message. Only "continue" also lets
+            the letters be recovered out of order.
         celery_queue: Only the Celery workers that consume this queue run the type. It must not be a queue of the
             CELERY_QUEUES setting. By default, the workers of the inbox run the type.
         coalesce: Just before a message's first attempt, remove the messages directly behind it in its stream that have
@@ -435,7 +438,7 @@ def handles(
             atomic=atomic,
             batch_commit=batch_commit,
             concurrency=concurrency,
-            after_death=_parse_after_death(after_death),
+            after_death=None if after_death is None else _parse_after_death(after_death),
             celery_queue=celery_queue,
             coalesce=coalesce,
         )

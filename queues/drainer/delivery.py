@@ -34,7 +34,7 @@ from queues.core.outcomes import (
     get_stored_reason,
 )
 from queues.core.registry import AfterDeath, Handler
-from queues.core.sources import OUTBOX
+from queues.core.sources import INBOX, OUTBOX
 from queues.drainer.sentry import Scopes
 from queues.masking.text import mentions_secret
 from queues.store.bodies import Body
@@ -351,14 +351,22 @@ class Result:
     @property
     def blocks_stream(self) -> bool:
         """True if later messages of the stream must wait once this one is dead-lettered."""
-        row, handler = self.delivery.row, self.delivery.handler
-        if row.stream_id is None:
+        delivery, row = self.delivery, self.delivery.row
+        if row.stream_id is None or delivery.is_redelivery:
             return False
-        if self.delivery.lease.queue.source == OUTBOX:
-            return conf().holds_outbox_stream(row.message_type)
-        # The handler's `after_death` option decides. If no handler exists for the message or for its event type, the
-        # option is unknown, so assume that order matters.
-        return handler is None or self.cause is Cause.NO_HANDLER or handler.after_death is AfterDeath.HOLD
+        # A projection that lacks the event's type belongs to another build, so its options do not apply.
+        handler = None if self.cause is Cause.NO_HANDLER else delivery.handler
+        return conf().blocks_stream(delivery.lease.queue.source, row.message_type, handler, is_periodic=row.is_periodic)
+
+    @property
+    def is_unordered(self) -> bool:
+        """True if the message's letter may be recovered before or after the other letters of its stream.
+
+        A perspective's letters never may, because an event that is overtaken may be impossible to apply.
+        """
+        handler = self.delivery.handler
+        is_inbox = self.delivery.lease.queue.source == INBOX
+        return is_inbox and handler is not None and handler.after_death is AfterDeath.CONTINUE
 
     @property
     def lets_stream_continue(self) -> bool:

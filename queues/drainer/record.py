@@ -211,6 +211,7 @@ def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
         generation=conf().generation,
         lease_token=delivery.lease.token,
         blocks_stream=result.blocks_stream,
+        is_unordered=result.is_unordered,
         may_have_secrets=delivery.may_have_secrets,
         runs_once=delivery.runs_once,
         is_retry_forbidden=result.is_retry_forbidden,

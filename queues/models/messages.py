@@ -16,6 +16,9 @@ from django.db.models.functions import Coalesce, Now
 from queues.core.outcomes import FailureReason
 from queues.models.fields import JSONTextField, timestamps_in_range
 
+IS_PERIODIC = models.Func("metadata", template="(%(expressions)s ? 'is_periodic')", output_field=models.BooleanField())
+"""True for a message that a schedule has sent, and for the dead letter of such a message."""
+
 
 class Source(models.TextChoices):
     """The table that a message is queued in, or that a dead letter came from.

@@ -74,6 +74,7 @@ _MESSAGE_PLACEHOLDERS = {
     "bytes": "coalesce(w.envelope_bytes, pg_column_size(w.event_data))",
     "in_queue": "",
     "has_unordered": "true",
+    "is_periodic": "w.metadata ? 'is_periodic'",
 }
 WORK_TABLES: Mapping[str, Mapping[str, str]] = {
     "wh_inbox": {
@@ -97,6 +98,7 @@ WORK_TABLES: Mapping[str, Mapping[str, str]] = {
         "lane": "w.perspective_name",
         "lanes": "the perspective",
         "has_unordered": "false",
+        "is_periodic": "false",
         "id": "event_work_id",
         "type": "w.perspective_name",
         "bytes": "coalesce(w.envelope_bytes, 0)",
@@ -112,6 +114,7 @@ WORK_TABLES: Mapping[str, Mapping[str, str]] = {
 - `in_queue`: an `AND` condition that selects the queue named by `p_queue`. Empty if the table is a single queue.
 - `lane`: a row's lane. `lanes` says the same in words, for comments.
 - `has_unordered`: whether the table can have messages without a stream.
+- `is_periodic`: whether a schedule has sent a row's message.
 """
 
 

@@ -67,6 +67,7 @@ class ClaimedMessage(NamedTuple):
         max_attempts, max_delays: The message's own limits, or None if the defaults apply.
         dead_letter_id: Set if the message is the recovery of a dead letter.
         was_started: `attempts` includes an attempt whose start was recorded but whose result was not.
+        is_periodic: The message has a stream, and a schedule has sent it.
     """
 
     message_id: UUID
@@ -86,6 +87,7 @@ class ClaimedMessage(NamedTuple):
     dead_letter_id: UUID | None
     body_bytes: int
     was_started: bool
+    is_periodic: bool = False
 
     @property
     def counters(self) -> AttemptCounters:

@@ -62,6 +62,9 @@ QUOTING_SENTENCES: Mapping[tuple[Decision, DecisionKind], Any] = {
     (Decision.STREAM_BLOCKED, DecisionKind.AUTOMATIC): _(
         "Recovery waits until an earlier letter of “%(fact)s” in the same stream is sent or given up."
     ),
+    (Decision.STREAM_BLOCKED, DecisionKind.NEEDS_ATTENTION): _(
+        "Recovery waits until an operator recovers or gives up an earlier letter of “%(fact)s” in the same stream."
+    ),
 }
 """The sentences that quote a stored text, by decision and kind. `_FACTS_SQL` loads that text as `fact`."""
 

@@ -89,6 +89,7 @@ FILES = [
     "rules/policies.sql",
     "rules/restrictions.sql",
     "rules/letter_runs.sql",
+    "rules/stream_order.sql",
     "rules/decide.sql",
     "arrival/subjects.sql",
     "arrival/move.sql",
@@ -210,7 +211,6 @@ _EVENT_STATUS = PerspectiveEvent._meta.get_field("status").db_default
 # - `message_type`, `destination`, `perspective_name`, `envelope`, `metadata`, `envelope_raw`: the values of the
 #   letter's columns with those names. `envelope_raw` is the message's original bytes.
 # - `from_event`: the join that provides `b`. Empty for the inbox and the outbox.
-# - `blocks_stream`: whether a letter blocks its stream by default.
 # - `is_same_message`: whether the message `w` repeats that of the letter `l`, which has its ID. Headers may differ,
 #   because each send has its own trace ID.
 #
@@ -228,7 +228,6 @@ _MESSAGE_PLACEHOLDERS = {
     "envelope_raw": "g.envelope_raw",
     "from_event": "",
     "restore_raw": "l.envelope_raw",
-    "blocks_stream": "false",
 }
 # The metadata of a recovered message. Its key `original_id` is the message's ID before the payload was edited, and is
 # removed if the original payload has been restored.
@@ -273,7 +272,6 @@ _TABLE_PLACEHOLDERS: Mapping[str, Mapping[str, str]] = {
         "body": "perspective_name, event_id",
         "body_values": "l.perspective_name, coalesce(r.event_id, (l.envelope ->> 'event_id')::uuid)",
         "restore_raw": "NULL",
-        "blocks_stream": "true",
         "is_same_message": "true",  # No sender chooses the ID of a perspective's row.
     },
 }

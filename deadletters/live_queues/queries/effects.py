@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from django.db.models import F, OuterRef, QuerySet, Subquery
+from django.db.models import F, OuterRef, QuerySet, Subquery, Value
 
 from deadletters.letters.queries.released import ReleasedMessages, find_released_messages
 from deadletters.live_queues.queries.messages import get_handler, get_messages
@@ -21,10 +21,11 @@ from deadletters.models import DeadLetter
 from queues.conf import conf
 from queues.core.dead_letters import CONNECTOR_PREFIX
 from queues.core.hooks import get_hook_type
-from queues.core.registry import AfterDeath, registry
+from queues.core.registry import registry
 from queues.core.sources import ALL_STREAMS, OUTBOX, PERSPECTIVES, Queue
 from queues.db import Row, fetch_all, uuid_array
 from queues.models import DeadLetterSubscription, Source, StoredEvent, StreamBlock
+from queues.models.messages import IS_PERIODIC
 from queues.sql import WORK_TABLES, render_sql
 
 MAX_LISTED = 10
@@ -130,13 +131,14 @@ class Effects:
 def select_facts(source: str, messages: QuerySet[Any], *columns: str) -> QuerySet[Any, Any]:
     """Return `messages` as named tuples, with the fields that this module's functions need and any extra `columns`.
 
-    Two fields are computed: `lane`, and `letter_type`, which is the `message_type` that the message's dead letter would
-    have.
+    Three fields are computed: `lane`, `is_periodic`, and `letter_type`, which is the `message_type` that the message's
+    dead letter would have.
     """
     event_type = Subquery(StoredEvent.objects.filter(pk=OuterRef("event_id")).values("event_type"))
     letter_type = event_type if source == PERSPECTIVES else F("message_type")
-    messages = messages.annotate(lane=F(LANE_FIELDS[Source(source)]), letter_type=letter_type)
-    facts = ("pk", "position", "stream_id", "dead_letter_id", "lane", "letter_type")
+    is_periodic = Value(False) if source == PERSPECTIVES else IS_PERIODIC
+    messages = messages.annotate(lane=F(LANE_FIELDS[Source(source)]), letter_type=letter_type, is_periodic=is_periodic)
+    facts = ("pk", "position", "stream_id", "dead_letter_id", "lane", "letter_type", "is_periodic")
     return messages.values_list(*facts, *columns, named=True)
 
 
@@ -150,18 +152,9 @@ def is_redelivery(source: str, destination: str | None) -> bool:
     return source == OUTBOX and (destination or "").startswith(CONNECTOR_PREFIX)
 
 
-def blocks_stream(source: str, row: Row) -> bool | None:
-    """Return whether dead-lettering a message (a row from `select_facts`) blocks the later messages of its stream.
-
-    None means that no handler or setting decides this. The new letter then keeps the stream as it is: it blocks a
-    stream that is already blocked, and lets any other stream continue.
-    """
-    if source == OUTBOX:  # The outbox has no handlers. A setting lists the message types that block their streams.
-        return True if conf().holds_outbox_stream(row.letter_type) else None
-    if handler := get_handler(source, row.lane):  # Its `after_death` option is HOLD (block) or CONTINUE.
-        return handler.after_death is AfterDeath.HOLD
-    # This process does not have the handler. For a perspective, assume that order matters.
-    return True if source == PERSPECTIVES else None
+def blocks_stream(source: str, row: Row) -> bool:
+    """Return whether dead-lettering a message (a row from `select_facts`) blocks the later messages of its stream."""
+    return conf().blocks_stream(source, row.letter_type, get_handler(source, row.lane), is_periodic=row.is_periodic)
 
 
 def get_effects(source: str, rows: Collection[Row], *, makes_letters: bool) -> Effects:
@@ -208,17 +201,13 @@ def _find_blockers(source: str, rows: Sequence[Row]) -> dict[tuple[str, UUID], R
     functions `deadletters_lock_streams` and `deadletters_block_streams`.
     """
     queues = {get_queue(source, row).name for row in rows}
-    blocks = list(StreamBlock.objects.filter(queue__in=queues, stream_id__in={row.stream_id for row in rows}))
-    blocked_streams = {(block.queue, block.stream_id) for block in blocks}
-    blocking_letters = {block.dead_letter_id for block in blocks}
+    blocks = StreamBlock.objects.filter(queue__in=queues, stream_id__in={row.stream_id for row in rows})
+    blocking_letters = set(blocks.values_list("dead_letter_id", flat=True))
     blockers: dict[tuple[str, UUID], Row] = {}
     for row in rows:
         stream = get_queue(source, row).name, row.stream_id
-        will_block = blocks_stream(source, row)
-        if row.dead_letter_id:  # A recovery blocks the stream only if its existing letter already does.
-            will_block = row.dead_letter_id in blocking_letters
-        elif will_block is None:  # No handler or setting decides, so the stream stays as it is.
-            will_block = stream in blocked_streams
+        # A recovery blocks the stream only if its existing letter already does.
+        will_block = row.dead_letter_id in blocking_letters if row.dead_letter_id else blocks_stream(source, row)
         if will_block:
             blockers.setdefault(stream, row)
     return blockers

@@ -39,8 +39,6 @@ END $$;
 
 -- Locks the streams that the moves will block, and returns the ids of the messages whose letters will block them.
 --
--- The key blocks_stream of a move says whether to block. If that key is NULL, the stream is blocked in two cases: the
--- table blocks by default (only wh_perspective_events does), or the stream is already blocked.
 -- Locks: those streams in key order.
 CREATE FUNCTION deadletters_lock_streams_{{work}}(p_moves jsonb) RETURNS uuid[]
 LANGUAGE plpgsql{{by_key}} AS $$
@@ -54,8 +52,6 @@ BEGIN
          CROSS JOIN LATERAL (
                SELECT {{queue}} AS queue, w.stream_id, w.dead_letter_id FROM {{work}} w WHERE w.{{id}} = m.source_id LIMIT 1) w
          WHERE m.blocks_stream IS NOT FALSE AND w.stream_id IS NOT NULL
-           AND coalesce(m.blocks_stream, {{blocks_stream}} OR (
-               SELECT s.held_by FROM wh_streams s WHERE s.queue = w.queue AND s.stream_id = w.stream_id) IS NOT NULL)
            -- Leave out the temporary stream that a run gives to imported letters without one. That stream only keeps
            -- them in order, and is never blocked. See deadletters_emit_redeliveries.
            AND (SELECT l.origin IS NOT NULL AND l.stream_id IS NULL FROM wh_dead_letters l
@@ -108,6 +104,7 @@ END $$;
 --     is_id_taken: the letter of another message has this message's id.
 --     item_id: the run item that sent the message, if any.
 --     message_type: the letter's message type.
+--     marks: keys to add to the letter's source_row.
 CREATE FUNCTION deadletters_complete_moves_{{work}}(p_moves jsonb, p_message_ids uuid[], p_letters uuid[]) RETURNS jsonb
 LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
@@ -116,6 +113,7 @@ BEGIN
                m.source_id, m.failure_reason, m.source_reason, m.last_reported_error, m.fingerprint, m.fingerprint_version,
                coalesce(m.cause, 'operator') AS cause, coalesce(m.attempts, w.attempts) AS attempts, m.error_class, m.error_code,
                m.is_held IS TRUE AS is_held,
+               CASE WHEN m.is_unordered AND w.stream_id IS NOT NULL THEN '{"is_unordered": true}' ELSE '{}' END::jsonb AS marks,
                CASE WHEN m.include_stored_error THEN deadletters_join_errors(m.error_text, w.error)
                     ELSE m.error_text END AS error_text,
                -- w.failure_detail is from earlier attempts, and m.failure_detail from this failure. Merging keeps
@@ -132,7 +130,8 @@ BEGIN
           FROM jsonb_to_recordset(p_moves) AS m(
                dead_letter_id uuid, source_id uuid, failure_reason integer, error_text text, failure_detail jsonb,
                cause text, last_reported_error text, attempts integer, fingerprint text, fingerprint_version smallint,
-               include_stored_error boolean, source_reason text, error_class text, error_code text, is_held boolean)
+               include_stored_error boolean, source_reason text, error_class text, error_code text, is_held boolean,
+               is_unordered boolean)
          CROSS JOIN LATERAL (
                SELECT g.*, {{message_type}} AS letter_type FROM {{work}} g{{from_event}}
                 WHERE g.{{id}} = m.source_id LIMIT 1) w
@@ -173,7 +172,7 @@ BEGIN
            generation, source_reason, next_recovery_at, error_class, error_code, recovery_status, operator_disposition)
     SELECT m.dead_letter_id, '{{work}}', CASE WHEN m.is_id_taken THEN gen_random_uuid() ELSE m.source_id END,
            CASE WHEN m.is_id_taken THEN m.source_id END, g.stream_id, {{message_type}}, {{destination}}, {{perspective_name}},
-           {{envelope}}, {{metadata}}, {{envelope_raw}}, g.envelope_bytes, {{snapshot}}, g.cycle, g.delays,
+           {{envelope}}, {{metadata}}, {{envelope_raw}}, g.envelope_bytes, {{snapshot}} || m.marks, g.cycle, g.delays,
            m.failure_reason, m.error_text, deadletters_error_line(m.error_text), m.failure_detail, m.cause, m.attempts,
            m.fingerprint, m.fingerprint_version, p_now, p_now, p_instance_id,
            p_generation, m.source_reason, CASE WHEN NOT m.is_held THEN (v_due_times ->> m.dead_letter_id::text)::timestamptz END,
@@ -182,7 +181,7 @@ BEGIN
       FROM jsonb_to_recordset(p_moves) AS m(
            dead_letter_id uuid, is_new boolean, is_id_taken boolean, source_id uuid, failure_reason integer, error_text text,
            failure_detail jsonb, cause text, attempts integer, fingerprint text, fingerprint_version smallint,
-           source_reason text, error_class text, error_code text, is_held boolean)
+           source_reason text, error_class text, error_code text, is_held boolean, marks jsonb)
      CROSS JOIN LATERAL (SELECT * FROM {{work}} w WHERE w.{{id}} = m.source_id LIMIT 1) g{{from_event}}
      WHERE m.is_new;
 END $$;
@@ -209,8 +208,9 @@ BEGIN
                       {{metadata}},
                       -- A run limits its test letters (canaries) to one attempt. So if a run sent the message, keep the
                       -- max_attempts of the earlier snapshot.
-                      {{snapshot}} || CASE WHEN g.recovery_item_id IS NULL THEN '{}'
-                                           ELSE jsonb_build_object('max_attempts', l.source_row -> 'max_attempts') END),
+                      {{snapshot}} || m.marks
+                      || CASE WHEN g.recovery_item_id IS NULL THEN '{}'
+                              ELSE jsonb_build_object('max_attempts', l.source_row -> 'max_attempts') END),
            failure_reason = m.failure_reason, error_text = m.error_text, error_line = deadletters_error_line(m.error_text),
            source_reason = m.source_reason, error_class = m.error_class, error_code = m.error_code,
            failure_detail = m.failure_detail, cause = m.cause, attempts_when_dlq = m.attempts, delays_when_dlq = g.delays,
@@ -224,7 +224,7 @@ BEGIN
       FROM jsonb_to_recordset(p_moves) AS m(
            dead_letter_id uuid, source_id uuid, failure_reason integer, error_text text, failure_detail jsonb,
            cause text, attempts integer, fingerprint text, fingerprint_version smallint,
-           source_reason text, error_class text, error_code text)
+           source_reason text, error_class text, error_code text, marks jsonb)
      CROSS JOIN LATERAL (SELECT * FROM {{work}} w WHERE w.{{id}} = m.source_id LIMIT 1) g{{from_event}}
      WHERE l.dead_letter_id = ANY (v_letters) AND l.dead_letter_id = m.dead_letter_id;
     GET DIAGNOSTICS v_count = ROW_COUNT;
@@ -291,7 +291,8 @@ END $$;
 --     attempts: the total number of attempts. Defaults to the message's `attempts` column.
 --     include_stored_error: also use the error and detail that earlier attempts have stored on the message.
 --     is_held: a new letter starts as held by an operator.
---     blocks_stream: block the message's stream. Defaults to {{blocks_stream}}, or true if it is already blocked.
+--     blocks_stream: block the message's stream. Defaults to true.
+--     is_unordered: saved in the letter's source_row. See deadletters_get_earlier_letter.
 -- p_lease_token: move only the messages that are leased with this token, directly or through their stream.
 -- p_force: without a token, also move messages that another instance has leased.
 --

@@ -42,6 +42,9 @@ $$;
 -- Counts the letters that wait in an operator's or a deploy's run, and have one of p_fingerprints. Returns the columns
 -- of deadletters_group_counters, followed by the run and its DecisionKind.
 --
+-- It also counts those of the next 100 letters at a closed gate that wait for a decision on an earlier letter of their
+-- stream. If there are more, the rest need attention once the gate is overdue.
+--
 -- The counters cannot give these numbers, because such a run can have any part of any group, and skips the letters that
 -- have changed. So the function reads the runs' items: at most 20,000 for each run, and 50,000 in all. Any further
 -- letters count as if they were in no run.
@@ -51,7 +54,7 @@ RETURNS TABLE (
     is_scheduled boolean, n bigint, run_id uuid, run_kind text
 ) LANGUAGE sql STABLE{{by_key}} AS $$
     WITH items AS (
-        SELECT i.dead_letter_id, i.cycle, i.row_version, r.run_id, r.kind, r.includes_held, r.is_build_retry
+       (SELECT i.dead_letter_id, i.cycle, i.row_version, r.run_id, r.kind, r.includes_held, r.is_build_retry
           FROM deadletters_list_started_runs(p_is_enabled) r
          CROSS JOIN LATERAL (
                SELECT * FROM deadletters_recovery_items i
@@ -60,7 +63,16 @@ RETURNS TABLE (
                 LIMIT 20000) i
          -- IS NOT FALSE also keeps the items that have no fingerprint.
          WHERE NOT r.is_by_policy AND (i.fingerprint IN (SELECT unnest(p_fingerprints))) IS NOT FALSE
-         LIMIT 50000
+         LIMIT 50000)
+        UNION ALL
+       (SELECT i.dead_letter_id, i.cycle, i.row_version, r.run_id, 'needs_person', false, false
+          FROM deadletters_list_started_runs(p_is_enabled) r
+         CROSS JOIN LATERAL (
+               SELECT * FROM deadletters_recovery_items i WHERE i.run_id = r.run_id AND i.state = 'waiting'
+                ORDER BY i.is_canary DESC, i.position LIMIT 100) i
+         WHERE r.is_by_policy AND r.kind = 'automatic' AND r.waiting_since IS NOT NULL
+           AND CASE WHEN i.stream_id IS NOT NULL AND (i.fingerprint IN (SELECT unnest(p_fingerprints))) IS NOT FALSE
+                    THEN deadletters_waits_for_decision(i.dead_letter_id, now()) END)
     ), letters AS (
         SELECT DISTINCT ON (i.dead_letter_id) l.error_fingerprint, l.error_fingerprint_version, l.source_table,
                l.recovery_status, l.operator_disposition, l.next_recovery_at, i.run_id, i.kind
@@ -125,9 +137,10 @@ BEGIN
          WHERE CASE WHEN p_groups IS NOT NULL THEN g.group_id = ANY (p_groups) AND f.group_id = ANY (p_groups)
                     ELSE NOT g.is_finished OR f.fingerprint IN (SELECT d.fingerprint FROM deadletters_group_deltas d) END
     ), in_runs AS (
-        -- The letters that wait in an operator's or a deploy's run. EXISTS skips the call if there is no such run.
+        -- The letters that the counters cannot place. EXISTS skips the call if there is no such run.
         SELECT * FROM deadletters_count_run_letters(ARRAY(SELECT fingerprint FROM groups), p_is_enabled)
-         WHERE EXISTS (SELECT FROM deadletters_list_started_runs(p_is_enabled) r WHERE NOT r.is_by_policy)
+         WHERE EXISTS (SELECT FROM deadletters_list_started_runs(p_is_enabled) r
+                        WHERE NOT r.is_by_policy OR r.waiting_since IS NOT NULL)
     ), counters AS (
         SELECT *, NULL::uuid AS run_id, NULL AS run_kind FROM deadletters_group_counters
          WHERE (p_groups IS NULL OR fingerprint = ANY (ARRAY(SELECT fingerprint FROM groups)))

@@ -31,10 +31,15 @@ $$;
 -- Returns an id that is equal for letters that would run the same task with the same arguments at p_destination. Runs
 -- use it to find duplicates. See connectors/celery/calls.py.
 --
--- Returns NULL if the letter has a stream, or is not a task of Celery, django.tasks or a remote source.
+-- Returns NULL unless the letter is the message of a schedule, or a task without a stream of Celery, django.tasks or a
+-- remote source.
 CREATE FUNCTION deadletters_get_call_id(p_letter wh_dead_letters, p_destination text) RETURNS uuid
 LANGUAGE sql STABLE AS $$
     SELECT md5(CASE
+           -- 2147483647, the largest integer, reads the whole payload.
+           WHEN p_letter.source_table = 'wh_inbox' AND p_letter.metadata ? 'is_periodic' THEN
+                ROW(p_letter.message_type, p_letter.stream_id, sha256(p_letter.envelope_raw))::text
+                || nullif(deadletters_json_start(p_letter.envelope -> 'event_data', 2147483647), '')
            WHEN p_letter.stream_id IS NOT NULL THEN NULL
            -- An imported task. `call` is a hash of the task's name and its original arguments.
            WHEN p_letter.origin ? 'call' THEN ROW(
@@ -46,7 +51,7 @@ LANGUAGE sql STABLE AS $$
                 -- Calls that are scheduled for different times must neither replace nor wait for each other.
                 || concat(date_part('epoch', deadletters_get_eta(
                        p_letter.dead_letter_id, p_letter.metadata, p_letter.origin, p_letter.envelope, now())))
-           -- A django.tasks task. 2147483647, the largest integer, reads the whole payload.
+           -- A django.tasks task.
            WHEN p_letter.source_table = 'wh_inbox' AND p_letter.metadata -> 'headers' ? 'task-backend' THEN
                 ROW(p_letter.message_type, p_letter.metadata #> '{headers,task-queue}', sha256(p_letter.envelope_raw))::text
                 || nullif(deadletters_json_start(p_letter.envelope -> 'event_data', 2147483647), '')

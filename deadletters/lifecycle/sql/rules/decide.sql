@@ -504,6 +504,7 @@ DECLARE
     v_kind text := CASE
         -- A policy sends the letter after the warning has timed out.
         WHEN p_decision = 'in_flight' AND p_is_scheduled THEN 'automatic'
+        WHEN p_decision = 'stream_blocked' AND deadletters_waits_for_decision(p_letter.id, p_now) THEN 'needs_person'
         -- The system has paused the run, so an operator must look at it.
         WHEN p_decision = 'run_paused' AND p_run.has_paused_itself THEN 'needs_person'
         -- A deploy's run cannot send the letter during the pause, and no policy is going to. The letter still needs

@@ -1,6 +1,6 @@
 -- Find the *restriction* of a letter: anything that blocks its automatic recovery whatever its policy says, such as a
--- hold or a warning. The main function is deadletters_get_restriction. Other functions check a group's mute, the order
--- of a stream, and whether a recovery that automation has already chosen is still wanted.
+-- hold or a warning. The main function is deadletters_get_restriction. Other functions check a group's mute, and
+-- whether a recovery that automation has already chosen is still wanted.
 --
 -- "Retry now" is an operator's request that the scheduler send a letter without waiting for its policy.
 --
@@ -117,44 +117,6 @@ LANGUAGE sql STABLE AS $$
      WHERE l.dead_letter_id = p_letter
      LIMIT 1
 $$;
-
--- Returns the id of the first open or held letter in p_letter's stream, or NULL if no such letter comes before
--- p_letter.
---
--- An operator can remove a message from its queue, which creates a letter with the cause 'operator'. Such a letter
--- counts only while it blocks the stream. If it does not block, the stream has continued without it, and it may never
--- be recovered.
---
--- The query finds two candidates, and takes the earlier. A single lookup would be slow, because it would have to skip
--- any number of removed messages.
-CREATE FUNCTION deadletters_get_earlier_letter(p_letter uuid) RETURNS uuid
-LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
-BEGIN
-    RETURN (
-        SELECT first.dead_letter_id
-          FROM (SELECT *, {{queue_position}} AS position FROM wh_dead_letters WHERE dead_letter_id = p_letter LIMIT 1) l
-         CROSS JOIN LATERAL (
-               -- Candidate 1: the stream's first open or held letter, apart from removed messages. The nil UUID means
-               -- no stream.
-               (SELECT {{queue_position}} AS position, first_dead_lettered_at, dead_letter_id FROM wh_dead_letters
-                 WHERE stream_id = nullif(l.stream_id, '00000000-0000-0000-0000-000000000000')
-                   AND recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
-                   AND (cause <> 'operator' OR cause IS NULL)  -- Matches the index.
-                   AND source_table = l.source_table AND perspective_name IS NOT DISTINCT FROM l.perspective_name
-                 ORDER BY 1, 2, 3 LIMIT 1)
-               UNION ALL
-               -- Candidate 2: the first open or held letter that blocks the stream, whatever its cause.
-               (SELECT blocker.* FROM queues_stream_blocks b
-                 CROSS JOIN LATERAL (
-                       SELECT {{queue_position}}, first_dead_lettered_at, dead_letter_id FROM wh_dead_letters
-                        WHERE dead_letter_id = b.dead_letter_id  -- "+ 0" keeps the planner from using an index of the status.
-                          AND recovery_status + 0 IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}}) LIMIT 1) blocker
-                 WHERE b.queue = concat_ws(':', l.source_table, l.perspective_name) AND b.stream_id = l.stream_id
-                 ORDER BY b.position LIMIT 1)
-                ORDER BY 1, 2, 3 LIMIT 1) first
-         WHERE (first.position, first.first_dead_lettered_at, first.dead_letter_id)
-               < (l.position, l.first_dead_lettered_at, l.dead_letter_id));
-END $$;
 
 -- Returns true if automation still wants a recovery that it has already chosen or queued. A hold, a changed policy or
 -- another deploy may have intervened since. The order of a stream is not checked.
