@@ -22,12 +22,14 @@ from queues.core.backoff import backoff, choose_handler_delay
 from queues.core.dead_letters import DeadLetterStore, FailedMessage, MessageIdentity, RecoveryAttempt
 from queues.core.exceptions import LeaseLost
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
-from queues.core.sources import OUTBOX
+from queues.core.sources import OUTBOX, PERSPECTIVES, STOPPED_UNTIL
 from queues.db import fetch_value
 from queues.drainer import monitoring
 from queues.drainer.database import is_connection_error
 from queues.drainer.delivery import Result
 from queues.logs import get_logger
+from queues.models.messages import MODELS
+from queues.sql import WORK_TABLES
 from queues.store import claims
 from queues.store.workers import WorkerIdentity
 from queues.workers import heartbeat
@@ -61,7 +63,7 @@ def write(results: Sequence[Result]) -> None:
     if store and unconfirmed:
         store.settle(unconfirmed)
 
-    succeeded, retries = [], []
+    succeeded, retries, kept = [], [], []
     for result in results:
         if result.is_deleted:  # The atomic handler's transaction has already deleted this message.
             continue
@@ -71,13 +73,34 @@ def write(results: Sequence[Result]) -> None:
             _move_to_dead_letters(store, result)
         else:
             # The message stays in its queue. Without a store, so does one that should have become a dead letter.
+            if result.cause and result.cause is not Cause.NO_HANDLER:
+                kept.append(replace(result))
             result.cause = None
             retries.append(_build_retry(result))
     lease.record(succeeded=succeeded, retries=retries, stream_ids=stream_ids)
+    for result in kept:
+        _keep_failed(result)
     write_log(results)
     other_attempts = [attempt for attempt in recoveries if attempt.outcome is not OutcomeKind.UNCONFIRMED]
     if store and other_attempts:
         store.settle(other_attempts)
+
+
+def _keep_failed(result: Result) -> None:
+    """Stop a message that would have become a dead letter if there were a store, and log how to run it again.
+
+    If its letter would not block the stream, the message leaves the stream. An event cannot, so its stream waits.
+    """
+    source, message_id = result.delivery.lease.queue.source, result.delivery.row.message_id
+    changes: dict[str, object] = {"scheduled_for": STOPPED_UNTIL, "failing_since": None}
+    if source != PERSPECTIVES and not result.blocks_stream:
+        changes["stream_id"] = None
+    MODELS[source].objects.filter(pk=message_id).update(**changes)
+    statement = (
+        f"UPDATE {source} SET scheduled_for = now(), attempts = 0, delays = 0, releases = 0"  # noqa: S608 - only logged
+        f" WHERE {WORK_TABLES[source]['id']} = '{message_id}'"
+    )
+    log.error("message_stopped", message_id=str(message_id), cause=str(result.cause), to_run_again=statement)
 
 
 def _describe_recovery(result: Result) -> RecoveryAttempt:

@@ -179,10 +179,11 @@ class Drain:
     def release_jobs(self, claim: Claim, jobs: list[Job], results: list[Result]) -> None:
         """Release the streams and the unstarted messages of finished jobs, so that they can be claimed again.
 
-        A message counts as unstarted if it has no result in `results`.
+        A message counts as unstarted if it has no result in `results`. A message with a late result is released too,
+        because its lease may only have been revoked.
         """
         deliveries = {delivery for job in jobs for delivery in job.deliveries}
-        unstarted = deliveries - {result.delivery for result in results}
+        unstarted = deliveries - {result.delivery for result in results if result.kind is not OutcomeKind.LATE}
         stream_ids = {delivery.row.stream_id for delivery in deliveries if delivery.row.stream_id}
         claim.lease.release([delivery.row.message_id for delivery in unstarted], stream_ids)
         if unstarted:

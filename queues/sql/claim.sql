@@ -14,7 +14,7 @@
 --
 -- If a lease expires, its drainer is presumed to have crashed. The next claim takes the messages over, and first
 -- accounts for the lost attempt with queues_log_expired and queues_count_expired. An operator can also revoke a lease,
--- by stopping a message (see controls.sql).
+-- by stopping a message (see controls.sql and queues_revoke_token).
 --
 -- The columns of a message that record a claim are:
 --   lease_token, lease_expiry  The lease of an unordered message. Expiry clears neither column, so a token on a
@@ -302,12 +302,13 @@ DECLARE
     v_expired uuid[];
     v_claimed_before uuid[];
 BEGIN
-    -- Lock the due messages. v_expired has those whose lease has expired. v_claimed_before has the inbox messages whose
-    -- previous claim has expired or was revoked.
+    -- Lock the due messages. v_expired has those whose lease has expired without being revoked. v_claimed_before has the
+    -- inbox messages whose previous claim has expired or was revoked.
     SELECT array_agg(due.message_id), array_agg(due.message_id) FILTER (WHERE due.is_expired),
            array_agg(due.message_id) FILTER (WHERE v_is_cancellable AND due.was_claimed)
       INTO v_messages, v_expired, v_claimed_before
-      FROM (SELECT w.{{id}} AS message_id, w.lease_token IS NOT NULL AS is_expired, w.instance_id IS NOT NULL AS was_claimed
+      FROM (SELECT w.{{id}} AS message_id, w.lease_token <> queues_revoke_token(w.lease_token) AS is_expired,
+                   w.instance_id IS NOT NULL AS was_claimed
               FROM {{work}} w
              WHERE w.stream_id IS NULL AND w.processed_at IS NULL
                -- In this lane, after the starting point, and due.
@@ -408,7 +409,8 @@ BEGIN
                -- running. In the inbox, it must also have been claimed, because cancel() may have locked the row of an
                -- unclaimed message.
                array_agg(m.message_id) FILTER (
-                   WHERE s.lease_token IS NOT NULL AND m.number = 1 AND (m.was_claimed OR NOT v_is_cancellable)),
+                   WHERE s.lease_token <> queues_revoke_token(s.lease_token) AND m.number = 1
+                     AND (m.was_claimed OR NOT v_is_cancellable)),
                -- v_claimed_before: the inbox messages of v_messages whose previous claim was revoked or has expired.
                array_agg(m.message_id) FILTER (WHERE v_is_cancellable AND m.can_run AND m.was_claimed),
                -- v_postponed: the streams whose first message is ready, but is locked by another transaction.
@@ -476,59 +478,67 @@ RETURNS SETOF queues_claimed_{{work}} LANGUAGE sql STABLE AS $$
      ORDER BY c.position
 $$;
 
--- Locks those of p_streams that are leased with p_token, in ID order, and returns them.
+-- Locks those of p_streams that are leased with p_token or p_other_token, in ID order, and returns them.
 --
 -- The lateral subquery looks up each stream by key. A plain join could read every stream of the queue.
-CREATE FUNCTION queues_lock_streams_{{work}}(p_queue text, p_token uuid, p_streams uuid[]) RETURNS uuid[]
-LANGUAGE plpgsql{{by_key}} AS $$
+CREATE FUNCTION queues_lock_streams_{{work}}(p_queue text, p_token uuid, p_streams uuid[], p_other_token uuid DEFAULT NULL)
+RETURNS uuid[] LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
     RETURN ARRAY(
         SELECT s.stream_id FROM (SELECT DISTINCT id FROM unnest(p_streams) AS id ORDER BY id) wanted
          CROSS JOIN LATERAL (
                SELECT s.stream_id FROM wh_streams s
-                WHERE s.queue = p_queue AND s.stream_id = wanted.id AND s.lease_token = p_token
+                WHERE s.queue = p_queue AND s.stream_id = wanted.id AND s.lease_token IN (p_token, p_other_token)
                   FOR UPDATE) s);
 END $$;
 
--- Releases messages and streams without counting an attempt. Rows that are no longer leased with p_token do not change.
+-- Releases messages and streams without counting an attempt, even if the lease has been revoked. Rows that are no longer
+-- leased with p_token do not change.
+--
+-- A claim sets instance_id on the messages, which prevents cancel(). After a revocation, that column stays, because the
+-- handler may have run without leaving a result.
 -- Locks: streams, then messages.
 CREATE FUNCTION queues_release_{{work}}(p_queue text, p_token uuid, p_messages uuid[], p_streams uuid[]) RETURNS void
 LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
-    v_streams uuid[] := queues_lock_streams_{{work}}(p_queue, p_token, p_streams);
+    v_revoked uuid := queues_revoke_token(p_token);
+    v_streams uuid[] := queues_lock_streams_{{work}}(p_queue, p_token, p_streams, v_revoked);
+    v_unrevoked uuid[];
 BEGIN
-    PERFORM queues_reschedule_streams_{{work}}(p_queue, v_streams);
-    -- Clear the instance_id that the claim set on the streams' messages, so that it no longer prevents cancel().
     IF cardinality(v_streams) > 0 AND cardinality(p_messages) > 0 THEN
+        v_unrevoked := queues_lock_streams_{{work}}(p_queue, p_token, v_streams);
         UPDATE {{work}} w SET instance_id = NULL
-         WHERE w.{{id}} = ANY (p_messages) AND w.stream_id = ANY (v_streams) AND w.instance_id IS NOT NULL;
+         WHERE w.{{id}} = ANY (p_messages) AND w.stream_id = ANY (v_unrevoked) AND w.instance_id IS NOT NULL;
     END IF;
+    PERFORM queues_reschedule_streams_{{work}}(p_queue, v_streams);
     -- Release the unordered messages.
     UPDATE {{work}} w
-       SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL, started_at = NULL
-     WHERE w.{{id}} = ANY (p_messages) AND w.lease_token = p_token;
+       SET lease_token = NULL, lease_expiry = NULL, started_at = NULL,
+           instance_id = CASE WHEN w.lease_token = v_revoked THEN w.instance_id END
+     WHERE w.{{id}} = ANY (p_messages) AND w.lease_token IN (p_token, v_revoked);
 END $$;
 
--- Extends the lease to p_lease from now, and returns the number of streams and messages renewed. Locked rows are
--- skipped, because their result is being recorded.
+-- Extends the lease to p_lease from now, even if it has been revoked, and returns the number of streams and messages
+-- renewed. Locked rows are skipped, because their result is being recorded.
 --
 -- "= ANY (ARRAY(...))" runs each locking subquery once. With IN, a nested loop could repeat it for every row.
 CREATE FUNCTION queues_renew_{{work}}(p_queue text, p_token uuid, p_messages uuid[], p_streams uuid[], p_lease interval)
 RETURNS integer LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
+    v_revoked uuid := queues_revoke_token(p_token);
     v_streams integer;
     v_messages integer;
 BEGIN
     UPDATE wh_streams s SET lease_expiry = clock_timestamp() + p_lease
      WHERE s.queue = p_queue AND s.stream_id = ANY (ARRAY(
            SELECT leased.stream_id FROM wh_streams leased
-            WHERE leased.queue = p_queue AND leased.stream_id = ANY (p_streams) AND leased.lease_token = p_token
+            WHERE leased.queue = p_queue AND leased.stream_id = ANY (p_streams) AND leased.lease_token IN (p_token, v_revoked)
               FOR UPDATE SKIP LOCKED));
     GET DIAGNOSTICS v_streams = ROW_COUNT;
     UPDATE {{work}} w SET lease_expiry = clock_timestamp() + p_lease
      WHERE w.{{id}} = ANY (ARRAY(
            SELECT leased.{{id}} FROM {{work}} leased
-            WHERE leased.{{id}} = ANY (p_messages) AND leased.lease_token = p_token
+            WHERE leased.{{id}} = ANY (p_messages) AND leased.lease_token IN (p_token, v_revoked)
               FOR UPDATE SKIP LOCKED));
     GET DIAGNOSTICS v_messages = ROW_COUNT;
     RETURN v_streams + v_messages;

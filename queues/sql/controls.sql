@@ -52,9 +52,9 @@ END $$;
 -- Stops a message by setting its due time to p_until, which callers set to queues_never(). Later messages in its stream
 -- wait for it. The message no longer counts as retrying, because failing_since is cleared.
 --
--- An active lease on the message or its stream is revoked. A running handler continues, but its transaction is rolled
--- back when it finishes, and the attempt is not counted. A non-atomic handler cannot be rolled back, so if it is
--- allowed only one attempt, that attempt does count.
+-- An active lease on the message or its stream is revoked; see queues_revoke_token. A running handler continues, but
+-- its transaction is rolled back when it finishes, and the attempt is not counted. A non-atomic handler cannot be rolled
+-- back, so if it is allowed only one attempt, that attempt does count.
 --
 -- An expired lease is left in place, so that the next claim counts the lost attempt.
 --
@@ -87,7 +87,7 @@ BEGIN
     END IF;
 
     -- The lease is active, so revoke it.
-    UPDATE wh_streams s SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL
+    UPDATE wh_streams s SET lease_token = queues_revoke_token(s.lease_token)
      WHERE s.queue = v_stream.queue AND s.stream_id = v_stream.stream_id;
     -- Find the stream's messages that have a recorded start. They are always near its head, so 1,000 rows are enough.
     v_started := ARRAY(
@@ -106,8 +106,7 @@ BEGIN
            failure_reason = CASE WHEN w.suspect THEN w.failure_reason ELSE {{FailureReason.LEASE_EXPIRED}} END,
            started_at = NULL
      WHERE w.started_at IS NOT NULL AND (w.{{id}} = p_message OR w.{{id}} = ANY (v_started));
-    -- Keep instance_id, because the handler may be running. Otherwise queues_cancel could report that it never ran.
-    UPDATE {{work}} w SET scheduled_for = p_until, failing_since = NULL, lease_token = NULL, lease_expiry = NULL
+    UPDATE {{work}} w SET scheduled_for = p_until, failing_since = NULL, lease_token = queues_revoke_token(w.lease_token)
      WHERE w.{{id}} = p_message;
     RETURN 'revoked';
 END $$;
@@ -129,11 +128,12 @@ BEGIN
      WHERE w.{{id}} = p_message AND w.processed_at IS NULL FOR UPDATE;
     IF NOT FOUND THEN
         RETURN NULL;
-    -- A running message has its own lease, or is the first message of a leased stream.
-    ELSIF v_row.lease_expiry > v_now OR v_stream.lease_expiry > v_now AND NOT EXISTS (
+    -- A running message has its own lease, or is the first message of a leased stream. The lease of a stopped message
+    -- has been revoked, so that message becomes due, and runs once the lease has ended.
+    ELSIF v_row.scheduled_for < queues_never() AND (v_row.lease_expiry > v_now OR v_stream.lease_expiry > v_now AND NOT EXISTS (
           SELECT FROM {{work}} w
            WHERE w.stream_id = v_stream.stream_id AND w.processed_at IS NULL{{in_queue}}
-             AND w.position < v_row.position) THEN
+             AND w.position < v_row.position)) THEN
         RETURN 'in_flight';
     END IF;
     -- The message is not running. Make its stream due, and then the message itself.

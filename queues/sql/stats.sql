@@ -2,8 +2,8 @@
 --
 -- Each message has the first of these states that applies:
 --   processed  A drainer from another library has marked it as processed, instead of deleting it.
---   in_flight  A drainer has leased it. Of a leased stream, only the next message counts.
 --   stopped    An operator has stopped it, which sets its due time to queues_never().
+--   in_flight  A drainer has leased it. Of a leased stream, only the next message counts.
 --   retrying   An attempt has failed.
 --   blocked    A dead letter (held_by) blocks its stream, and the message is not the recovery of that letter.
 --   delayed    It is due in the future.
@@ -33,9 +33,9 @@ CREATE FUNCTION queues_count_{{work}}(p_now timestamptz DEFAULT statement_timest
            min(r.scheduled_for) FILTER (WHERE r.kind IN ('waiting', 'retrying') AND r.scheduled_for <= p_now)
       FROM (SELECT w.scheduled_for, CASE
                        WHEN w.processed_at IS NOT NULL THEN 'processed'
+                       WHEN w.scheduled_for >= queues_never() THEN 'stopped'
                        -- It has its own lease, or it is the next message of a leased stream and is due.
                        WHEN w.lease_expiry > p_now OR h.id IS NOT NULL AND w.scheduled_for <= p_now THEN 'in_flight'
-                       WHEN w.scheduled_for >= queues_never() THEN 'stopped'
                        WHEN w.failing_since IS NOT NULL THEN 'retrying'
                        WHEN s.held_by IS NOT NULL AND w.dead_letter_id IS DISTINCT FROM s.held_by THEN 'blocked'
                        WHEN w.scheduled_for > p_now THEN 'delayed'

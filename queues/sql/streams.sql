@@ -16,6 +16,15 @@ CREATE FUNCTION queues_never() RETURNS timestamptz LANGUAGE sql IMMUTABLE PARALL
     SELECT timestamptz '9000-01-01 00:00:00+00'
 $$;
 
+-- Returns the token that replaces p_token when its lease is revoked.
+--
+-- A revoked lease no longer lets its drainer record a result, but it still keeps other drainers away, because the
+-- handler may be running. The drainer renews it until that handler has ended, and then releases it. Tokens are random
+-- UUIDs, whose version digit is never 0, so a revoked token is one that this function leaves unchanged.
+CREATE FUNCTION queues_revoke_token(p_token uuid) RETURNS uuid LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
+    SELECT overlay(p_token::text PLACING '0' FROM 15)::uuid
+$$;
+
 -- Consumes the oldest p_limit arrivals of a queue, and creates their streams or makes them due.
 --
 -- A blocked stream with nothing to run has the due time queues_never(). A new message leaves that time unchanged,
@@ -52,16 +61,15 @@ END $$;
 -- Blocks streams at the positions of dead-lettered messages. Earlier messages can still run.
 --
 -- p_streams: array of {queue, stream_id, held_by, position}, where held_by is the letter's id.
--- p_token: the caller's lease. Any other lease on these streams is revoked, because it may cover later messages.
+-- p_revoke: revoke the leases on these streams, because they may cover later messages.
 -- Locks: streams in key order.
-CREATE FUNCTION queues_block_streams(p_streams jsonb, p_token uuid) RETURNS void LANGUAGE sql AS $$
-    -- Create or lock the streams, and revoke the leases of others.
+CREATE FUNCTION queues_block_streams(p_streams jsonb, p_revoke boolean) RETURNS void LANGUAGE sql AS $$
+    -- Create or lock the streams.
     INSERT INTO wh_streams AS s (queue, stream_id, due_at)
     SELECT n.queue, n.stream_id, clock_timestamp()
       FROM jsonb_to_recordset(p_streams) AS n(queue text, stream_id uuid)
      GROUP BY 1, 2 ORDER BY 1, 2
-    ON CONFLICT (queue, stream_id) DO UPDATE SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL
-     WHERE s.lease_token IS DISTINCT FROM p_token;
+    ON CONFLICT (queue, stream_id) DO UPDATE SET lease_token = queues_revoke_token(s.lease_token) WHERE p_revoke;
 
     INSERT INTO queues_stream_blocks (dead_letter_id, queue, stream_id, position)
     SELECT * FROM jsonb_to_recordset(p_streams) AS n(held_by uuid, queue text, stream_id uuid, "position" bigint)

@@ -302,8 +302,9 @@ class Lease:
     def release_all(self) -> None:
         """Release everything held under this lease. Scans the table, because lease tokens are not indexed."""
         source = self.queue.source
-        messages = fetch_all(f"SELECT {WORK_TABLES[source]['id']} FROM {source} WHERE lease_token = %s", [self.token])
-        streams = fetch_all("SELECT stream_id FROM wh_streams WHERE lease_token = %s", [self.token])
+        is_held = "lease_token IN (%(token)s, queues_revoke_token(%(token)s))"
+        messages = fetch_all(f"SELECT {WORK_TABLES[source]['id']} FROM {source} WHERE {is_held}", {"token": self.token})
+        streams = fetch_all(f"SELECT stream_id FROM wh_streams WHERE {is_held}", {"token": self.token})
         self.release([message_id for (message_id,) in messages], [stream_id for (stream_id,) in streams])
 
     def _call(self, function: str, *params: Any) -> Any:

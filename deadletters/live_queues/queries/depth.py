@@ -84,9 +84,9 @@ WITH ranges (name, starts_at, ends_before) AS (
 ), states AS (
     SELECT due_range,
            CASE WHEN is_over_limit THEN 'over_limit'
+                WHEN due_range = 'stopped' THEN 'stopped'
                 WHEN lease_expiry > %(now)s THEN 'in_flight'
                 WHEN stream_lease_expiry > %(now)s AND is_next AND due_range = 'due' THEN 'in_flight'
-                WHEN due_range = 'stopped' THEN 'stopped'
                 WHEN failing_since IS NOT NULL THEN 'retrying'
                 WHEN held_by IS NOT NULL AND NOT is_next THEN 'held'
                 WHEN due_range = 'future' THEN 'delayed'

@@ -15,8 +15,8 @@ from typing import Any
 from uuid import UUID
 
 from django.contrib.postgres.expressions import ArraySubquery
-from django.db.models import Case, CharField, Exists, F, OuterRef, Q, QuerySet, Subquery, TextField, Value, When
-from django.db.models.functions import Concat, Left
+from django.db.models import Case, CharField, Exists, F, Func, OuterRef, Q, QuerySet, Subquery, TextField, Value, When
+from django.db.models.functions import Coalesce, Concat, Left
 
 from deadletters.base.digests import get_digest
 from deadletters.base.filters import CursorPage, MessageFilter, NumberedCursor
@@ -102,6 +102,7 @@ class QueuedMessage:
     Attributes:
         name: The message type, or the perspective's name for an event.
         state: One of the states that `with_state` lists.
+        is_revoked: The message is "in_flight" only because a call that an operator has interrupted has yet to end.
         is_behind: An earlier message of the same stream is still queued.
         behind_until: The time until which those earlier messages delay this one, which is their latest due time. None
             if that time has passed or is not after `due_at`, or if the stream is blocked.
@@ -126,6 +127,7 @@ class QueuedMessage:
     destination: str
     state: str
     stream_id: UUID | None
+    is_revoked: bool
     is_behind: bool
     behind_until: datetime | None
     held_by: UUID | None
@@ -267,8 +269,8 @@ def with_state(source: str, now: datetime) -> QuerySet[Any]:
 
     The state is the first of these that applies:
 
-    - "in_flight": A worker has claimed the message, or has claimed its stream and this message is next.
     - "stopped": An operator has stopped the message.
+    - "in_flight": A worker has claimed the message, or has claimed its stream and this message is next.
     - "retrying": The message has failed, and will be attempted again.
     - "held": A dead letter (`held_by`) blocks the message's stream, and the message is not that letter's recovery.
     - "delayed": The message is due in the future.
@@ -298,10 +300,12 @@ def with_state(source: str, now: datetime) -> QuerySet[Any]:
         held_by=Subquery(stream.values("held_by")[:1]),
         stream_lease=Subquery(stream.values("lease_expiry")[:1]),
         stream_instance=Subquery(stream.values("instance_id")[:1]),
+        token=Coalesce("lease_token", Subquery(stream.values("lease_token")[:1])),
+        revoked_token=Func("token", function="queues_revoke_token"),
         error_line=Left("error", LOADED_ERROR_LENGTH),
         state=Case(
-            When(Q(lease_expiry__gt=now) | is_leased_with_stream, then=Value("in_flight")),
             When(scheduled_for__gte=STOPPED_UNTIL, then=Value("stopped")),
+            When(Q(lease_expiry__gt=now) | is_leased_with_stream, then=Value("in_flight")),
             When(failing_since__isnull=False, then=Value("retrying")),
             When(has_stream & is_blocked & ~is_recovered_blocker, then=Value("held")),
             When(scheduled_for__gt=now, then=Value("delayed")),
@@ -339,6 +343,7 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
                 destination=getattr(row, "destination", None) or "",
                 state=row.state,
                 stream_id=row.stream_id,
+                is_revoked=in_flight and row.token is not None and row.token == row.revoked_token,
                 is_behind=row.is_behind,
                 behind_until=_get_behind_until(row, now),
                 held_by=row.held_by,

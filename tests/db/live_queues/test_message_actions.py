@@ -7,15 +7,20 @@ import pytest
 from django.core.exceptions import ObjectDoesNotExist, PermissionDenied, ValidationError
 from django.db import connection
 
+from deadletters.letters.services import change_letter
+from deadletters.lifecycle.transitions import recover
 from deadletters.live_queues import services
+from deadletters.live_queues.queries.messages import get_messages
 from deadletters.models import DeadLetter, OperatorAction
 from queues import Delay, handles, send
+from queues.core.exceptions import LeaseLost
 from queues.core.outcomes import FailureReason
 from queues.core.sources import STOPPED_UNTIL, Queue
 from queues.models import Stream, StreamBlock
 from queues.store.claims import admit_streams
 from queues.store.controls import RunNowResult, StopResult
 from queues.workers import wakeups
+from tests.support.claims import claim_messages
 from tests.support.draining import drain
 from tests.support.factories import create_user
 from tests.support.locking import run_concurrently
@@ -187,7 +192,8 @@ def test_actions_require_permission(db, inbox_row):
 
 
 def test_stream_continues_after_stopped_head_is_dead_lettered(operator, calls):
-    first = send_message("t.T", 1, stream="s")
+    handles("t.Optional", after_death="continue")(print)
+    first = send_message("t.Optional", 1, stream="s")
     send_message("t.T", 2, stream="s")
     services.stop(source="wh_inbox", message_id=first, user=operator)
     drain()
@@ -336,6 +342,65 @@ def test_stop_applies_to_claimed_message_behind_running_head(operator, handlers,
     drain()
     assert (effects(), inbox_row(head)) == ([1], None)
     assert inbox_row(follower)["scheduled_for"] == STOPPED_UNTIL
+
+
+def stop_and_run(work, operator, message_id):
+    services.stop(source=work.source, message_id=message_id, user=operator)
+    assert services.run_now(source=work.source, message_id=message_id, user=operator) is RunNowResult.DUE
+
+
+def dead_letter_and_recover(work, operator, message_id):
+    recover(services.dead_letter(source=work.source, message_id=message_id, user=operator, reason="Stuck"), "ann")
+
+
+@pytest.mark.parametrize("ending", ["call ends", "worker is lost"])
+@pytest.mark.parametrize(
+    ("interrupt", "stream"), [(stop_and_run, None), (stop_and_run, "s"), (dead_letter_and_recover, "s")]
+)
+def test_next_run_waits_for_the_interrupted_call(work, operator, interrupt, stream, ending):
+    message_id = work.put(1, stream=stream)
+    rows, lease = work.claim()
+    stream_ids = [row.stream_id for row in rows if row.stream_id]
+
+    interrupt(work, operator, message_id)
+    work.drain()
+
+    assert work.payloads == []
+    assert [message.is_revoked for message in get_messages(work.source, [message_id])] == [True]
+    assert lease.renew(rows) == 1
+    with pytest.raises(LeaseLost):
+        lease.record(succeeded=[message_id], retries=[], stream_ids=stream_ids)
+
+    if ending == "call ends":
+        lease.release([message_id], stream_ids)
+    else:
+        work.expire_leases()
+    work.drain()
+    assert work.payloads == [1]
+    assert "worker_lost" not in dict(work.logged()).values()
+
+
+def test_stream_waits_for_a_running_call_whose_letter_is_given_up(operator, calls):
+    running, _following = send_message("t.T", 1, stream="s"), send_message("t.T", 2, stream="s")
+    rows, lease = claim_messages(Queue("wh_inbox"), per_stream=1)
+    letter_id = services.dead_letter(source="wh_inbox", message_id=running, user=operator, reason="Stuck")
+    change_letter(dead_letter_id=letter_id, user=operator, action="give_up", reason="Not needed")
+
+    drain()
+    assert calls == []
+
+    lease.release([], [rows[0].stream_id])
+    drain()
+    assert calls == [2]
+
+
+def test_dead_lettering_an_unclaimed_message_lets_the_running_one_finish(operator, calls):
+    running, following = send_message("t.T", 1, stream="s"), send_message("t.T", 2, stream="s")
+    rows, lease = claim_messages(Queue("wh_inbox"), per_stream=1)
+
+    services.dead_letter(source="wh_inbox", message_id=following, user=operator, reason="Wrong")
+
+    assert lease.get_messages([running]) == rows
 
 
 @pytest.mark.django_db(transaction=True)

@@ -173,6 +173,7 @@ def test_message_of_a_revoked_claim_is_kept_after_another_worker_releases_it(han
     claim()
     controls.stop(INBOX, message_id)
     controls.run_now(INBOX, message_id)
+    expire_message_leases(INBOX)
 
     claim_and_release()
 

@@ -111,6 +111,6 @@ BEGIN
       FROM (SELECT queue, stream_id, dead_letter_id AS held_by FROM queues_stream_blocks
              WHERE dead_letter_id = ANY (v_ids)) b;
     PERFORM queues_unblock_streams(v_old_blocks);
-    PERFORM queues_block_streams(v_new_blocks, NULL);
+    PERFORM queues_block_streams(v_new_blocks, p_revoke => true);
     RETURN cardinality(v_ids) = p_limit;
 END $$;

@@ -240,12 +240,12 @@ END $$;
 --   - A message whose letter has been given up.
 --
 -- p_moves: completed moves. The caller has locked the streams.
-CREATE FUNCTION deadletters_block_streams_{{work}}(p_moves jsonb, p_blocking uuid[], p_lease_token uuid) RETURNS void
+CREATE FUNCTION deadletters_block_streams_{{work}}(p_moves jsonb, p_blocking uuid[]) RETURNS void
 LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
     PERFORM queues_block_streams(jsonb_agg(jsonb_build_object(
                 'queue', {{queue}}, 'stream_id', w.stream_id, 'position', w.position, 'held_by', m.dead_letter_id)),
-            p_lease_token)
+            p_revoke => false)
        FROM jsonb_to_recordset(p_moves) AS m(source_id uuid, dead_letter_id uuid)
       CROSS JOIN LATERAL (SELECT * FROM {{work}} w WHERE w.{{id}} = m.source_id LIMIT 1) w
       CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = m.dead_letter_id LIMIT 1) l
@@ -334,10 +334,17 @@ BEGIN
     END IF;
     PERFORM deadletters_record_failures(v_moves, p_now);
     IF cardinality(v_blocking) > 0 THEN
-        PERFORM deadletters_block_streams_{{work}}(v_moves, v_blocking, p_lease_token);
+        PERFORM deadletters_block_streams_{{work}}(v_moves, v_blocking);
     END IF;
 
-    -- 4. Delete the messages from the queue.
+    -- 4. Delete the messages from the queue. Another drainer may be running one of them, or have it in its claim, so
+    --    revoke the lease of its stream. Only an inbox message shows whether it has been claimed.
+    IF p_lease_token IS NULL THEN
+        UPDATE wh_streams s SET lease_token = queues_revoke_token(s.lease_token)
+          FROM {{work}} w
+         WHERE w.{{id}} = ANY (v_message_ids) AND s.queue = {{queue}} AND s.stream_id = w.stream_id
+           AND s.lease_token IS NOT NULL AND (w.instance_id IS NOT NULL OR '{{work}}' <> 'wh_inbox');
+    END IF;
     DELETE FROM {{work}} w WHERE w.{{id}} = ANY (v_message_ids);
     -- The delete trigger has counted the messages as removed. Count them as dead-lettered instead.
     INSERT INTO queues_counter_deltas (source, dead_lettered, removed)

@@ -277,7 +277,7 @@ def test_removal_stops_at_the_position_of_a_letter_that_blocks_the_stream(calls)
     row = InboxMessage.objects.get(pk=failed)
     block = json.dumps([letter | {"stream_id": str(row.stream_id), "position": row.position}])
     row.delete()
-    execute("SELECT queues_block_streams(%s, %s)", [block, lease.token])
+    execute("SELECT queues_block_streams(%s, false)", [block])
 
     assert lease.coalesce(first, instance_id=uuid4()) == 1
     assert InboxMessage.objects.filter(pk=behind).exists()

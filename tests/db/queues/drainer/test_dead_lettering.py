@@ -13,6 +13,7 @@ from queues.core.sources import PERSPECTIVES
 from queues.models import InboxMessage, ServiceInstance
 from queues.store.bodies import load_bodies
 from tests.support.claims import report_worker
+from tests.support.draining import drain
 from tests.support.sources import always_fail
 from tests.support.unrelated import own, own_sql
 
@@ -60,9 +61,34 @@ def test_exhausted_message_stays_queued_without_a_store(inbox, configure):
     assert len(inbox.calls) == len(inbox.rows()) == 1
 
 
+@pytest.mark.parametrize(("options", "payloads"), [({}, [1]), ({"after_death": "continue"}, [1, 2])])
+def test_terminal_message_without_a_store_is_called_once_until_it_is_run_again(
+    handlers, configure, sql, caplog, options, payloads
+):
+    configure(DEAD_LETTER_STORE=None, BACKOFF_BASE_SECONDS=1e-6)
+    calls = []
+
+    @handles("test.Charge", **options)
+    def charge(message):
+        calls.append(message.payload)
+        if calls == [1]:
+            raise Terminal("declined")
+
+    for payload in (1, 2):
+        send("test.Charge", payload, stream="s")
+    drain()
+    drain()
+    assert calls == payloads
+
+    (entry,) = [record.msg for record in caplog.records if "to_run_again" in record.msg]
+    sql(entry["to_run_again"])
+    drain()
+    assert sorted(calls) == [1, 1, 2]
+
+
 @pytest.mark.parametrize("stream", [None, "s"])
 def test_unreadable_payloads_that_fill_a_claim_are_dead_lettered_without_an_attempt(work, configure, sql, stream):
-    configure(CLAIM_BATCH=2)
+    configure(CLAIM_BATCH=2, HOLD_OUTBOX_TYPES=[])
     for _ in range(3):
         work.put(stream=stream)
     table = "wh_event_store" if work.source == PERSPECTIVES else work.source
