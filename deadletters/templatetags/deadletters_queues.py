@@ -186,6 +186,14 @@ def rate(fraction: float) -> str:
 
 
 @register.filter
+def lane_count(lane: Lane, count: int) -> str:
+    """Format one of a lane's counts. A lower bound is shown as "12+", or as "?" if it is 0."""
+    if count <= lane.count_cap and not lane.is_partial:
+        return f"{count:,}"
+    return f"{min(count, lane.count_cap):,}+" if count else "?"
+
+
+@register.filter
 def lane_url(lane: Lane) -> str:
     """Return the URL of the message list, filtered to one lane.
 

@@ -73,34 +73,35 @@ def write(results: Sequence[Result]) -> None:
             _move_to_dead_letters(store, result)
         else:
             # The message stays in its queue. Without a store, so does one that should have become a dead letter.
-            if result.cause and result.cause is not Cause.NO_HANDLER:
-                kept.append(replace(result))
+            kept.append(replace(result))
             result.cause = None
             retries.append(_build_retry(result))
     lease.record(succeeded=succeeded, retries=retries, stream_ids=stream_ids)
-    for result in kept:
-        _keep_failed(result)
+    _stop_failed(kept)
     write_log(results)
     other_attempts = [attempt for attempt in recoveries if attempt.outcome is not OutcomeKind.UNCONFIRMED]
     if store and other_attempts:
         store.settle(other_attempts)
 
 
-def _keep_failed(result: Result) -> None:
-    """Stop a message that would have become a dead letter if there were a store, and log how to run it again.
+def _stop_failed(results: Sequence[Result]) -> None:
+    """Stop the messages that would have become dead letters if there were a store, and log how to run them again.
 
-    If its letter would not block the stream, the message leaves the stream. An event cannot, so its stream waits.
+    If its letter would not block the stream, a message leaves the stream. An event cannot, so its stream waits.
     """
-    source, message_id = result.delivery.lease.queue.source, result.delivery.row.message_id
-    changes: dict[str, object] = {"scheduled_for": STOPPED_UNTIL, "failing_since": None}
-    if source != PERSPECTIVES and not result.blocks_stream:
-        changes["stream_id"] = None
-    MODELS[source].objects.filter(pk=message_id).update(**changes)
-    statement = (
-        f"UPDATE {source} SET scheduled_for = now(), attempts = 0, delays = 0, releases = 0"  # noqa: S608 - only logged
-        f" WHERE {WORK_TABLES[source]['id']} = '{message_id}'"
-    )
-    log.error("message_stopped", message_id=str(message_id), cause=str(result.cause), to_run_again=statement)
+    for result in results:
+        if result.cause in (None, Cause.NO_HANDLER):  # A message without a handler runs once that is deployed.
+            continue
+        source, message_id = result.delivery.lease.queue.source, result.delivery.row.message_id
+        changes: dict[str, object] = {"scheduled_for": STOPPED_UNTIL, "failing_since": None}
+        if source != PERSPECTIVES and not result.blocks_stream:
+            changes["stream_id"] = None
+        MODELS[source].objects.filter(pk=message_id).update(**changes)
+        statement = (
+            f"UPDATE {source} SET scheduled_for = now(), attempts = 0, delays = 0, releases = 0"  # noqa: S608 - only logged
+            f" WHERE {WORK_TABLES[source]['id']} = '{message_id}'"
+        )
+        log.error("message_stopped", message_id=str(message_id), cause=str(result.cause), to_run_again=statement)
 
 
 def _describe_recovery(result: Result) -> RecoveryAttempt:

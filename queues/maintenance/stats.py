@@ -35,8 +35,8 @@ class StateCounts:
     Attributes:
         waiting: Due, but not being processed.
         retrying: An attempt has failed. The next one may or may not be due.
-        delayed: Due in the future.
-        blocked: In a stream that a dead letter blocks.
+        delayed: Due in the future, or behind such a message in its stream.
+        blocked: Behind a dead letter in its stream.
         stopped: Stopped by an operator.
         in_flight: Leased by a drainer. In a leased stream, only the first message counts.
         processed: Finished by another library that shares the table, and marks rows instead of deleting them.

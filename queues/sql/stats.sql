@@ -5,8 +5,8 @@
 --   stopped    An operator has stopped it, which sets its due time to queues_never().
 --   in_flight  A drainer has leased it. Of a leased stream, only the next message counts.
 --   retrying   An attempt has failed.
---   blocked    A dead letter (held_by) blocks its stream, and the message is not the recovery of that letter.
---   delayed    It is due in the future.
+--   blocked    It waits behind a dead letter of its stream.
+--   delayed    It is due in the future, or behind a message of its stream that is.
 --   waiting    It is due.
 --
 -- oldest is the earliest due time of the waiting or retrying messages that are already due, or NULL if there are none.
@@ -14,17 +14,21 @@ CREATE FUNCTION queues_count_{{work}}(p_now timestamptz DEFAULT statement_timest
     waiting bigint, retrying bigint, delayed bigint, blocked bigint, stopped bigint, in_flight bigint, processed bigint,
     oldest timestamptz
 ) LANGUAGE sql STABLE AS $$
-    -- The leased streams. The alias p_queue is the name that the placeholder in_queue refers to.
-    WITH leased AS (
-        SELECT s.queue AS p_queue, s.stream_id, s.held_by FROM wh_streams s
+    -- The alias p_queue is the name that the placeholder in_queue refers to.
+    WITH streams AS MATERIALIZED (
+        SELECT p_queue, stream_id, queues_blocked_after_{{work}}(p_queue, stream_id) AS blocked_after,
+               queues_delayed_after_{{work}}(p_queue, stream_id, p_now) AS delayed_after
+          FROM (SELECT DISTINCT {{queue}} AS p_queue, w.stream_id FROM {{work}} w WHERE w.stream_id IS NOT NULL) found
+    ), leased AS (
+        SELECT s.queue AS p_queue, s.stream_id FROM wh_streams s
          WHERE s.lease_expiry > p_now AND split_part(s.queue, ':', 1) = '{{work}}'
     ), heads AS (
-        -- The next message of each leased stream. In a blocked stream, that is the recovery of the blocking letter.
+        -- The next message of each leased stream, unless it waits behind a dead letter.
         SELECT h.id FROM leased l CROSS JOIN LATERAL (
-               SELECT w.{{id}} AS id FROM {{work}} w
+               SELECT w.{{id}} AS id, w.position FROM {{work}} w
                 WHERE w.stream_id = l.stream_id AND w.processed_at IS NULL{{in_queue}}
-                  AND (l.held_by IS NULL OR w.dead_letter_id = l.held_by)
                 ORDER BY w.position LIMIT 1) h
+         WHERE (h.position > queues_blocked_after_{{work}}(p_queue, l.stream_id)) IS NOT TRUE
     )
     SELECT count(*) FILTER (WHERE r.kind = 'waiting'), count(*) FILTER (WHERE r.kind = 'retrying'),
            count(*) FILTER (WHERE r.kind = 'delayed'),
@@ -37,10 +41,10 @@ CREATE FUNCTION queues_count_{{work}}(p_now timestamptz DEFAULT statement_timest
                        -- It has its own lease, or it is the next message of a leased stream and is due.
                        WHEN w.lease_expiry > p_now OR h.id IS NOT NULL AND w.scheduled_for <= p_now THEN 'in_flight'
                        WHEN w.failing_since IS NOT NULL THEN 'retrying'
-                       WHEN s.held_by IS NOT NULL AND w.dead_letter_id IS DISTINCT FROM s.held_by THEN 'blocked'
-                       WHEN w.scheduled_for > p_now THEN 'delayed'
+                       WHEN w.position > s.blocked_after THEN 'blocked'
+                       WHEN w.scheduled_for > p_now OR w.position > s.delayed_after THEN 'delayed'
                        ELSE 'waiting' END AS kind
               FROM {{work}} w
-              LEFT JOIN wh_streams s ON s.queue = {{queue}} AND s.stream_id = w.stream_id
+              LEFT JOIN streams s ON s.p_queue = {{queue}} AND s.stream_id = w.stream_id
               LEFT JOIN heads h ON h.id = w.{{id}}) r
 $$;

@@ -35,3 +35,25 @@ BEGIN
                SELECT w.position FROM {{work}} w
                 WHERE w.dead_letter_id = b.dead_letter_id AND w.processed_at IS NULL LIMIT 1) requeued ON true);
 END $$;
+
+-- The next two functions define which messages are *due* for pages, statistics and alerts. A message is due if its own
+-- time has come, and its position is above neither of their results. They take no locks.
+
+-- Returns the position after which a stream's messages wait for a dead letter, or NULL if the stream is not blocked.
+CREATE FUNCTION queues_blocked_after_{{work}}(p_queue text, p_stream_id uuid) RETURNS bigint
+LANGUAGE plpgsql STABLE STRICT{{by_key}} AS $$
+BEGIN
+    RETURN (SELECT coalesce(queues_last_runnable_{{work}}(p_queue, p_stream_id, s.held_by), -9223372036854775807)
+              FROM wh_streams s WHERE s.queue = p_queue AND s.stream_id = p_stream_id AND s.held_by IS NOT NULL);
+END $$;
+
+-- Returns the position of a stream's first message whose time has not come, or NULL if its first 100 have none.
+CREATE FUNCTION queues_delayed_after_{{work}}(p_queue text, p_stream_id uuid, p_now timestamptz) RETURNS bigint
+LANGUAGE plpgsql STABLE STRICT{{by_key}} SET enable_sort = off AS $$
+BEGIN
+    RETURN (SELECT min(head.position) FROM (
+                SELECT w.position, w.scheduled_for FROM {{work}} w
+                 WHERE w.stream_id = p_stream_id AND w.processed_at IS NULL{{in_queue}}
+                 ORDER BY w.position LIMIT 100) head
+             WHERE head.scheduled_for > p_now);
+END $$;

@@ -64,7 +64,8 @@ SELECT l.source, l.name, l.other_name, sum(l.total)::bigint AS total, min(l.sinc
 #   counted as that letter, and notifications are never reported.
 # - `obstacles`: the first position in each stream behind which messages cannot run. A message that only waits for a
 #   worker is no obstacle.
-# - A message that has not failed counts from its due time, so one that was sent for later is left out until then.
+# - A message that has not failed counts from its due time, so one that was sent for later is left out until then,
+#   as are the messages behind it.
 #   A delay, a release or a stop overwrites the due time, so such a message counts from its first attempt.
 _MESSAGES_SQL = """
 WITH own AS (
@@ -85,6 +86,9 @@ WITH own AS (
             UNION ALL
             SELECT queue, stream_id, position FROM queues_stream_blocks) positions
      GROUP BY 1, 2
+), delays AS MATERIALIZED (
+    SELECT queue, stream_id, queues_delayed_after_{table}(queue, stream_id, %(now)s) AS delayed_after
+      FROM own WHERE is_overdue AND stream_id IS NOT NULL GROUP BY 1, 2
 ), paused AS (
     SELECT value FROM queues_pauses WHERE source = '{table}' AND (until IS NULL OR until > %(now)s)
 )
@@ -92,8 +96,9 @@ SELECT '{table}' AS source, name, other_name, state, count(*) AS total, min(sinc
   FROM (SELECT m.name, m.other_name, m.since,
                CASE WHEN '' IN (SELECT value FROM paused) OR m.lane IN (SELECT value FROM paused) THEN 'paused'
                     WHEN m.position > o.position THEN 'blocked'
-                    WHEN m.state IS NULL AND m.is_overdue THEN 'waiting' ELSE m.state END AS state
-          FROM own m LEFT JOIN obstacles o USING (queue, stream_id)
+                    WHEN m.state IS NULL AND m.is_overdue AND (m.position > d.delayed_after) IS NOT TRUE THEN 'waiting'
+                    ELSE m.state END AS state
+          FROM own m LEFT JOIN obstacles o USING (queue, stream_id) LEFT JOIN delays d USING (queue, stream_id)
          WHERE m.since < %(cutoff)s AND m.dead_letter_id IS NULL) messages
  WHERE state IS NOT NULL GROUP BY 2, 3, 4
 """

@@ -37,10 +37,9 @@ Every range lists "paused", because `Depth.paused` counts the messages that a pa
 # - ranges: the three ranges of due times. The extra microsecond makes "due" include the time `now` itself.
 # - scanned: the first messages of each range. One extra row, marked `is_over_limit`, shows that the range has more.
 #   `cycle > 0` is always true, but lets PostgreSQL use the partial index.
-# - messages: adds each message's stream. `is_next` means that the stream lets the message run, which is true for:
-#     - a message without a stream,
-#     - in a blocked stream, the recovery of the letter that blocks it (`held_by`),
-#     - in any other stream, the first queued message.
+# - streams: the lease of each stream, and the positions after which its messages wait.
+# - messages: adds each message's stream. `is_next` means that the stream lets the message run: it has no stream, or it
+#   is the stream's first message and no letter blocks it.
 # - paused_lanes: the lanes that a pause covers.
 # - unavailable: the unreachable destinations, or the perspectives that are not running.
 # - states: the counts by range and state. The CASE must agree with the Python function `with_state`, which explains it.
@@ -56,7 +55,7 @@ WITH ranges (name, starts_at, ends_before) AS (
 ), scanned AS (
     SELECT r.name AS due_range, w.*
       FROM ranges r CROSS JOIN LATERAL (
-           SELECT w.scheduled_for, w.position, w.stream_id, w.lease_expiry, w.dead_letter_id, w.failing_since,
+           SELECT w.scheduled_for, w.position, w.stream_id, w.lease_expiry, w.failing_since,
                   w.{lane} AS lane,
                   row_number() OVER (ORDER BY w.scheduled_for, w.position) > %(limit)s AS is_over_limit
              FROM {table} w
@@ -64,16 +63,21 @@ WITH ranges (name, starts_at, ends_before) AS (
               AND w.scheduled_for >= r.starts_at AND w.scheduled_for < r.ends_before
             ORDER BY w.scheduled_for, w.position LIMIT %(limit)s + 1) w
      WHERE r.name = 'due' OR NOT %(due_only)s
+), streams AS MATERIALIZED (
+    SELECT queue, stream_id, queues_blocked_after_{table}(queue, stream_id) AS blocked_after,
+           queues_delayed_after_{table}(queue, stream_id, %(now)s) AS delayed_after,
+           (SELECT lease_expiry FROM wh_streams s WHERE s.queue = found.queue AND s.stream_id = found.stream_id)
+      FROM (SELECT DISTINCT ({queue})::text AS queue, stream_id FROM scanned w WHERE stream_id IS NOT NULL) found
 ), messages AS MATERIALIZED (
-    SELECT w.*, s.held_by, s.lease_expiry AS stream_lease_expiry,
+    SELECT w.*, s.lease_expiry AS stream_lease_expiry, w.position > s.blocked_after AS is_blocked,
+           w.position > s.delayed_after AS is_behind_delay,
            CASE WHEN w.stream_id IS NULL THEN true
-                WHEN s.held_by IS NOT NULL THEN w.dead_letter_id IS NOT DISTINCT FROM s.held_by
+                WHEN w.position > s.blocked_after THEN false
                 ELSE NOT EXISTS (SELECT FROM {table} earlier
                                   WHERE earlier.stream_id = w.stream_id AND earlier.position < w.position
                                     AND earlier.processed_at IS NULL AND {same_queue})
            END AS is_next
-      FROM scanned w LEFT JOIN LATERAL (
-           SELECT * FROM wh_streams s WHERE s.queue = {queue} AND s.stream_id = w.stream_id LIMIT 1) s ON true
+      FROM scanned w LEFT JOIN streams s ON s.queue = {queue} AND s.stream_id = w.stream_id
 ), paused_lanes AS (
     SELECT l.name FROM (SELECT DISTINCT coalesce(lane, '') FROM messages) AS l(name)
      WHERE EXISTS (SELECT FROM queues_list_pauses(%(source)s, l.name, %(now)s))
@@ -88,8 +92,8 @@ WITH ranges (name, starts_at, ends_before) AS (
                 WHEN lease_expiry > %(now)s THEN 'in_flight'
                 WHEN stream_lease_expiry > %(now)s AND is_next AND due_range = 'due' THEN 'in_flight'
                 WHEN failing_since IS NOT NULL THEN 'retrying'
-                WHEN held_by IS NOT NULL AND NOT is_next THEN 'held'
-                WHEN due_range = 'future' THEN 'delayed'
+                WHEN is_blocked THEN 'held'
+                WHEN due_range = 'future' OR is_behind_delay THEN 'delayed'
                 WHEN is_paused THEN 'paused'
                 ELSE 'waiting'
            END AS state,

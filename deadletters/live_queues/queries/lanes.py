@@ -1,7 +1,8 @@
 """Count the queued and retrying messages of each lane.
 
 `list_lanes` describes every lane of one queue table. `get_retrying` finds the lanes with the most retrying messages in
-several tables. In the SQL, `_render` replaces `table` and `lane` with a source's table and its lane column.
+several tables. In the SQL, `_render` replaces `table` and `lane` with a source's table and its lane column,
+and `queue` with the name of the queue of `lanes.key`.
 """
 
 from collections.abc import Sequence
@@ -62,21 +63,36 @@ SELECT key FROM unnest(%(keys)s::text[]) AS lanes(key)
              ORDER BY {{lane}}, failing_since LIMIT 100) w) <= %(now)s
 """  # noqa: S608 - built from constants
 
-# For each lane in `keys`, counts the messages that are not retrying: those that are due, and those that are due later.
+# For each lane in `keys`, counts the messages that are not retrying: those that are due, due later, or blocked. It
+# examines up to `limit` messages whose own time has come, and as many others.
 # `is_key` is `= lanes.key`, or `IS NULL` for the key None. One condition for both cases could not use the index.
 _NOT_RETRYING_SQL = f"""
-SELECT lanes.key, due.count AS waiting, due.first AS oldest_due_at, later.count AS delayed
-  FROM unnest(%(keys)s::text[]) AS lanes(key)
- CROSS JOIN LATERAL (
-       SELECT count(*), min(scheduled_for) AS first FROM (
-           SELECT scheduled_for FROM {{table}}
-            WHERE {{lane}} {{is_key}} AND {_IS_QUEUED} AND failing_since IS NULL AND scheduled_for <= %(now)s
-            ORDER BY {{lane}}, scheduled_for LIMIT %(limit)s) w) due
- CROSS JOIN LATERAL (
-       SELECT count(*) FROM (
-           SELECT FROM {{table}}
-            WHERE {{lane}} {{is_key}} AND {_IS_QUEUED} AND failing_since IS NULL AND scheduled_for > %(now)s
-            ORDER BY {{lane}}, scheduled_for DESC LIMIT %(limit)s) w) later
+SELECT lanes.key, counts.* FROM unnest(%(keys)s::text[]) AS lanes(key) CROSS JOIN LATERAL (
+    WITH scanned AS (
+        (SELECT scheduled_for, stream_id, position FROM {{table}}
+          WHERE {{lane}} {{is_key}} AND {_IS_QUEUED} AND failing_since IS NULL AND scheduled_for <= %(now)s
+          ORDER BY {{lane}}, scheduled_for LIMIT %(limit)s)
+        UNION ALL
+        (SELECT scheduled_for, stream_id, position FROM {{table}}
+          WHERE {{lane}} {{is_key}} AND {_IS_QUEUED} AND failing_since IS NULL AND scheduled_for > %(now)s
+          ORDER BY {{lane}}, scheduled_for DESC LIMIT %(limit)s)
+    ), streams AS MATERIALIZED (
+        SELECT stream_id, queues_blocked_after_{{table}}({{queue}}, stream_id) AS blocked_after,
+               CASE WHEN min(scheduled_for) <= %(now)s
+                    THEN queues_delayed_after_{{table}}({{queue}}, stream_id, %(now)s) END AS delayed_after
+          FROM scanned WHERE stream_id IS NOT NULL GROUP BY stream_id
+    ), states AS (
+        SELECT scheduled_for, CASE WHEN position > blocked_after THEN 'blocked'
+                                   WHEN scheduled_for > %(now)s OR position > delayed_after THEN 'delayed'
+                                   ELSE 'waiting' END AS state
+          FROM scanned LEFT JOIN streams USING (stream_id)
+    )
+    SELECT count(*) FILTER (WHERE state = 'waiting') AS waiting, count(*) FILTER (WHERE state = 'delayed') AS delayed,
+           count(*) FILTER (WHERE state = 'blocked') AS blocked,
+           min(scheduled_for) FILTER (WHERE state = 'waiting') AS oldest_due_at,
+           count(*) FILTER (WHERE scheduled_for <= %(now)s) = %(limit)s
+           AND count(*) FILTER (WHERE state = 'waiting') < %(limit)s AS is_partial
+      FROM states) counts
 """  # noqa: S608 - built from constants
 
 
@@ -90,9 +106,10 @@ class Lane:
         retrying: The exact number of retrying messages.
         failing_since: The earliest time at which one of the retrying messages began to fail.
         error_line: The error of the retrying message that began to fail most recently.
-        waiting: The number of due messages that are not retrying, up to `count_cap` + 1.
-        delayed: The number of messages that are due later and are not retrying, up to `count_cap` + 1.
-        count_cap: The limit at which `waiting` and `delayed` stop counting. A higher value means "more than this".
+        waiting, delayed, blocked: The numbers of messages that are not retrying, and that are due, are due later, or
+            wait behind a dead letter. `queues/sql/stream_blocks.sql` defines *due*.
+        count_cap: The limit at which these three stop counting. A higher value means "more than this".
+        is_partial: The three counts have shared that limit, so each is only a lower bound.
         oldest_due_at: The earliest due time of the waiting messages.
         successes, failures: The numbers of attempts in each of the last `HOURS` hours, oldest first.
     """
@@ -106,7 +123,9 @@ class Lane:
     pause: SourcePause | None = None
     waiting: int = 0
     delayed: int = 0
+    blocked: int = 0
     count_cap: int = COUNT_CAP
+    is_partial: bool = False
     oldest_due_at: datetime | None = None
     successes: Sequence[int] = ()
     failures: Sequence[int] = ()
@@ -118,7 +137,7 @@ class Lane:
 
     @property
     def has_messages(self) -> bool:
-        return bool(self.waiting or self.retrying or self.delayed)
+        return bool(self.waiting or self.retrying or self.delayed or self.blocked)
 
     @property
     def attempts(self) -> int:
@@ -251,13 +270,14 @@ def find_unserved_lanes(source: str, all_workers: Sequence[Any], *, now: datetim
 
 
 def _render(sql: str, source: str, **fragments: str) -> str:
-    return sql.format(table=source, lane=pauses.LANE_FIELDS[Source(source)], **fragments)
+    queue = f"'{source}:' || lanes.key" if source == PERSPECTIVES else f"'{source}'"
+    return sql.format(table=source, lane=pauses.LANE_FIELDS[Source(source)], queue=queue, **fragments)
 
 
 def _count_not_retrying(
     source: str, keys: Sequence[str | None], *, now: datetime, limit: int
 ) -> dict[str | None, dict[str, Any]]:
-    """Return the `Lane` fields `waiting`, `delayed` and `oldest_due_at` by key. Each count stops at `limit`."""
+    """Return the `Lane` fields for the messages that are not retrying, by key. Each count stops at `limit`."""
     params: dict[str, Any] = {"now": now, "limit": limit}
     rows = fetch_all(_render(_NOT_RETRYING_SQL, source, is_key="= lanes.key"), params | {"keys": keys})
     if None in keys:  # This row replaces the one for None above, which has matched no message.

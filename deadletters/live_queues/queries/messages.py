@@ -11,19 +11,34 @@ from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Any
+from typing import Any, Literal
 from uuid import UUID
 
 from django.contrib.postgres.expressions import ArraySubquery
-from django.db.models import Case, CharField, Exists, F, Func, OuterRef, Q, QuerySet, Subquery, TextField, Value, When
+from django.db.models import (
+    BigIntegerField,
+    Case,
+    CharField,
+    Exists,
+    F,
+    Func,
+    OuterRef,
+    Q,
+    QuerySet,
+    Subquery,
+    TextField,
+    Value,
+    When,
+)
 from django.db.models.functions import Coalesce, Concat, Left
+from django.db.models.lookups import GreaterThan
 
 from deadletters.base.digests import get_digest
 from deadletters.base.filters import CursorPage, MessageFilter, NumberedCursor
 from deadletters.contents.payloads.bodies import find_large_bodies, get_body_column, read_metadata
 from deadletters.contents.payloads.page_errors import hide_in_message_errors
 from deadletters.letters.queries.listing import match_perspective
-from deadletters.live_queues.queries import body_search, pauses, perspectives, workers
+from deadletters.live_queues.queries import body_search, depth, pauses, perspectives, workers
 from deadletters.subjects.queries import names_subject
 from queues.conf import conf
 from queues.core.attempts import AttemptCounters
@@ -105,7 +120,7 @@ class QueuedMessage:
         is_revoked: The message is "in_flight" only because a call that an operator has interrupted has yet to end.
         is_behind: An earlier message of the same stream is still queued.
         behind_until: The time until which those earlier messages delay this one, which is their latest due time. None
-            if that time has passed or is not after `due_at`, or if the stream is blocked.
+            if that time has passed or is not after `due_at`, or if the message is blocked.
         held_by: The dead letter that blocks the stream.
         is_unreachable: The destination is unreachable.
         unserved: None, unless this is a due inbox message that no live worker runs. See `workers.find_unserved`.
@@ -272,8 +287,8 @@ def with_state(source: str, now: datetime) -> QuerySet[Any]:
     - "stopped": An operator has stopped the message.
     - "in_flight": A worker has claimed the message, or has claimed its stream and this message is next.
     - "retrying": The message has failed, and will be attempted again.
-    - "held": A dead letter (`held_by`) blocks the message's stream, and the message is not that letter's recovery.
-    - "delayed": The message is due in the future.
+    - "held": The message waits behind a dead letter (`held_by`) of its stream.
+    - "delayed": The message is due in the future, or behind a message of its stream that is.
     - "paused": A pause covers the message.
     - "waiting": The message is due.
     """
@@ -287,11 +302,8 @@ def with_state(source: str, now: datetime) -> QuerySet[Any]:
 
     # Cheap conditions come first, because each reference to a stream column repeats its subquery.
     has_stream = Q(stream_id__isnull=False)
-    is_blocked = Q(held_by__isnull=False)
-    # The message is the recovery of the letter that blocks its stream, so the block does not hold it back.
-    is_recovered_blocker = Q(dead_letter_id__isnull=False) & is_blocked & Q(dead_letter_id=F("held_by"))
-    # The stream lets the message run: it is the first of an unblocked stream, or it is that recovery.
-    is_next = Q(held_by=None, is_behind=False) | is_recovered_blocker
+    is_blocked = has_stream & Q(_is_after(source, "blocked"))
+    is_next = Q(is_behind=False) & ~is_blocked
     # A worker leases a whole stream. Only the stream's next message counts as in flight, and only if it is due.
     is_leased_with_stream = has_stream & Q(scheduled_for__lte=now) & Q(stream_lease__gt=now) & is_next
     messages: QuerySet[Any] = queued.only(*_COMMON_FIELDS, *_SOURCE_FIELDS[Source(source)]).annotate(
@@ -307,14 +319,28 @@ def with_state(source: str, now: datetime) -> QuerySet[Any]:
             When(scheduled_for__gte=STOPPED_UNTIL, then=Value("stopped")),
             When(Q(lease_expiry__gt=now) | is_leased_with_stream, then=Value("in_flight")),
             When(failing_since__isnull=False, then=Value("retrying")),
-            When(has_stream & is_blocked & ~is_recovered_blocker, then=Value("held")),
-            When(scheduled_for__gt=now, then=Value("delayed")),
+            When(is_blocked, then=Value("held")),
+            When(Q(scheduled_for__gt=now) | _is_behind_delay(source, now), then=Value("delayed")),
             When(pauses.is_paused(source, now), then=Value("paused")),
             default=Value("waiting"),
             output_field=CharField(),
         ),
     )
     return messages
+
+
+def _is_after(source: str, obstacle: Literal["blocked", "delayed"], *arguments: Value) -> GreaterThan:
+    """Return a condition, never NULL, on the result of `queues_blocked_after` or `queues_delayed_after`."""
+    queue: Value | Concat = Value(source)
+    if source == PERSPECTIVES:
+        queue = Concat(Value(f"{source}:"), "perspective_name", output_field=TextField())
+    function = f"queues_{obstacle}_after_{source}"
+    last_position = Func(queue, "stream_id", *arguments, function=function, output_field=BigIntegerField())
+    return GreaterThan(F("position"), Coalesce(last_position, "position"))
+
+
+def _is_behind_delay(source: str, now: datetime) -> Q:
+    return Q(stream_id__isnull=False) & Q(_is_after(source, "delayed", Value(now)))
 
 
 def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[QueuedMessage]:
@@ -454,7 +480,7 @@ def _get_last_outcomes(rows: Sequence[Any]) -> dict[UUID, str]:
 
 def _get_behind_until(row: Any, now: datetime) -> datetime | None:
     """Return the time until which the earlier messages of a stream delay this message, or None if they do not."""
-    if row.held_by:  # A blocked stream waits for its dead letter instead.
+    if row.state == "held":  # The message waits for a dead letter instead.
         return None
     latest: datetime = max(row.earlier_due_times, default=now)
     return latest if latest > max(now, row.scheduled_for) else None
@@ -498,17 +524,21 @@ def _filter_by_index(source: str, rows: QuerySet[Any], filters: MessageFilter, n
     if filters.subject:
         subject_type, _colon, subject_id = filters.subject.partition(":")
         rows = rows.filter(names_subject(subject_type, subject_id))
-    return _filter_by_state(rows, filters, now)
+    return _filter_by_state(source, rows, filters, now)
 
 
-def _filter_by_state(rows: QuerySet[Any], filters: MessageFilter, now: datetime) -> QuerySet[Any]:
+def _filter_by_state(source: str, rows: QuerySet[Any], filters: MessageFilter, now: datetime) -> QuerySet[Any]:
     """Apply the part of the state filter that an index supports. The result may include messages in other states."""
     if filters.state == "retrying":
         return rows.filter(failing_since__isnull=False)
     if filters.state == "stopped":
         return rows.filter(scheduled_for__gte=STOPPED_UNTIL)
     if filters.state == "delayed":
-        return rows.filter(scheduled_for__gt=now, scheduled_for__lt=STOPPED_UNTIL)
+        # No index finds the messages behind a delayed one, so examine as many due messages as the Queues page counts.
+        first_due = rows.filter(scheduled_for__lte=now).order_by(*ORDER).values("pk")[: depth.SCAN_LIMIT]
+        behind = get_queued(source).filter(_is_behind_delay(source, now), pk__in=first_due)
+        is_later = Q(scheduled_for__gt=now, scheduled_for__lt=STOPPED_UNTIL)
+        return rows.filter(is_later | Q(pk__in=list(behind.values_list("pk", flat=True))))
     if filters.state == "waiting":
         return rows.filter(scheduled_for__lte=now)
     return rows

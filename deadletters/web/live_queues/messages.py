@@ -53,7 +53,7 @@ SUCCESS_MESSAGES: Mapping[object, Any] = {
     RunNowResult.WAITING: gettext_lazy("The message was already due. The workers have been notified."),
     StopResult.STOPPED: gettext_lazy("Stopped the message. It waits until you choose Run now."),
     StopResult.REVOKED: gettext_lazy(
-        "Stopped the message. An attempt that has already started keeps running. “Run now” repeats it once it has ended."
+        "Stopped the message. An attempt that has already started keeps running, and “Run now” then repeats it."
     ),
 }
 CONFLICT_MESSAGES: Mapping[object, Any] = {

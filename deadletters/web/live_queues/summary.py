@@ -52,10 +52,16 @@ class Row:
         return [state for state in self.status.states if state not in unnamed] if self.status else []
 
     @property
+    def is_blocked(self) -> bool:
+        """True if messages wait behind a dead letter. A perspective has a state for that instead."""
+        return bool(self.lane.blocked) and State.BLOCKED not in self.states
+
+    @property
     def is_stuck(self) -> bool:
         """True if the lane's messages cannot run until something is repaired."""
         needs_attention = any(state in (*perspectives.ATTENTION_STATES, State.NO_WORKER) for state in self.states)
-        return self.unserved is not None or self.is_unreachable or self.lacks_route or needs_attention
+        has_fault = self.is_unreachable or self.lacks_route or self.is_blocked
+        return self.unserved is not None or has_fault or needs_attention
 
     @property
     def is_failing(self) -> bool:

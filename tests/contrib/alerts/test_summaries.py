@@ -14,7 +14,7 @@ from deadletters.groups import rollup
 from deadletters.letters.services import change_letter
 from deadletters.live_queues import pauses
 from deadletters.models import FailureGroup, RecoveryStatus
-from queues import Delay, Terminal, append_event, projects, publish
+from queues import Delay, Terminal, append_event, projects, publish, send
 from queues.core.registry import registry
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 from queues.models import InboxMessage, OutboxMessage, PauseKind, Perspective, SourcePause
@@ -61,7 +61,7 @@ def pause_orders(operator, **fields):
 
 
 def test_summary_lists_each_kind_of_stuck_work_with_blocked_and_paused_first(timeline, traffic, operator):
-    traffic.register(STOCK, after_death="hold")
+    traffic.register(STOCK)
     traffic.register(PARCEL)
     change_letter(dead_letter_id=create_old_letter(message_type="shop.Refund").pk, user=operator, action="hold")
     traffic.send(CHARGE, GatewayError(503))
@@ -314,3 +314,12 @@ def test_pause_with_an_end_or_outside_the_rule_is_not_announced(timeline, traffi
     timeline.run(3 * HOUR, step=HOUR)
 
     assert timeline.get_titles() == []
+
+
+def test_summary_leaves_out_messages_behind_one_that_was_sent_for_later(timeline, traffic):
+    traffic.register(STOCK)
+    send(STOCK, 1, stream="stock", delay=timedelta(days=7))
+    send(STOCK, 2, stream="stock")
+    create_old_letter(message_type="shop.Refund")
+
+    assert read_summary(timeline) == ["1 dead-lettered in shop.Refund (inbox), the oldest for 3 days"]

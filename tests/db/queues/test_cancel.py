@@ -19,6 +19,7 @@ from queues.store.counters import get_counters
 from tests.support.claims import claim_messages
 from tests.support.draining import drain
 from tests.support.locking import open_connection, run_concurrently, run_in_lock_order
+from tests.support.rows import expire_message_leases
 from tests.support.runs import dead_letter_messages
 from tests.support.threads import TIMEOUT, drain_threaded
 from tests.support.unrelated import own, protect_existing_rows

@@ -1,5 +1,6 @@
 """A confirmation names the streams that it blocks, and a removed message blocks no other stream."""
 
+from datetime import timedelta
 from uuid import uuid4
 
 import pytest
@@ -11,6 +12,7 @@ from deadletters.live_queues.queries import effects
 from deadletters.models import DeadLetter
 from queues import append_event, handles, projects, publish, send
 from queues.db import fetch_value
+from queues.maintenance.stats import get_stats
 from queues.models import PerspectiveEvent, Stream
 from queues.perspectives import subscribe
 from tests.contrib.alerts.conftest import timeline as timeline
@@ -200,3 +202,43 @@ def test_list_shows_the_id_if_the_letter_has_the_name_of_another_stream(page):
     block_stream(0xABCDEF12 << 96, metadata='{"stream": "order-7"}')
 
     assert get_text(page.get("/queues/streams/"), "tbody .cell-title") == "Stream abcdef12"
+
+
+def read_counts(page):
+    """Return the Queues page's figures for the type, the lengths of its lists, and the counts of `queues stats`."""
+    (row,) = [row for row in select(page.get("/queues/"), "tr[data-row]") if CHARGE in get_text(row)]
+    figures = [get_text(row, f"[data-label='{label}']") for label in ("Due now", "Due later")]
+    figures.append("".join(get_text(chip).split()[1] for chip in select(row, "[data-blocked]")))
+    lists = [page.get("/queues/inbox/", {"state": state}).context["page"] for state in ("waiting", "delayed", "held")]
+    states = get_stats().sources[0].states
+    counts = [states.waiting, states.delayed, states.blocked]
+    assert [each.total for each in lists] == counts
+    assert figures == [str(count or "") for count in counts]
+    return counts
+
+
+def test_only_messages_behind_a_letter_are_blocked_and_they_are_not_due(page, charge, remove):
+    _before, dead, *_behind = [charge("a") for _ in range(4)]
+    remove(dead)
+
+    assert read_counts(page) == [1, 0, 2]
+
+
+def test_messages_behind_a_delayed_one_are_due_later(page, charge):
+    charge("a")
+    send(CHARGE, {}, stream="a", delay=timedelta(days=1))
+    charge("a"), charge("a"), charge("b")
+
+    assert read_counts(page) == [2, 3, 0]
+
+
+def test_blocked_messages_that_fill_the_scan_do_not_pass_for_an_exact_count(page, charge, remove, monkeypatch):
+    monkeypatch.setattr("deadletters.live_queues.queries.lanes.MAX_EXACT_DEPTH", 2)
+    monkeypatch.setattr("deadletters.live_queues.queries.lanes.COUNT_CAP", 2)
+    dead, *_ = [charge(stream) for stream in "aaaab"]
+    remove(dead)
+
+    response = page.get("/queues/")
+
+    assert "2+" in get_text(response, "[data-blocked]")
+    assert get_text(response, "tr:has([data-blocked]) [data-label='Due now']") == "?"
