@@ -17,7 +17,7 @@ from django.utils import timezone
 from deadletters.letters import services
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.models.recovery import PolicyMode
-from queues import send, testing
+from queues import Terminal, handles, send, testing
 from queues.core.outcomes import FailureReason
 from queues.models import InboxMessage
 from tests.support.clock import Timeline, advance
@@ -402,6 +402,45 @@ def test_backlog_outlasts_more_refusals_than_the_setting_max_delays_allows(crm, 
     testing.drain()
 
     assert crm.accepted == [7, 8]
+
+
+def test_backlog_continues_after_a_refused_customer(load, settings, monkeypatch):
+    settings.CRM_URL = url = "http://127.0.0.1/customers"
+    responses = [httpx.Response(status, request=httpx.Request("POST", url)) for status in (422, 200)]
+    monkeypatch.setattr(httpx, "post", Mock(side_effect=responses))
+    recipe = load("Rate limit", guide="rate-limits.md")
+    recipe.queue_customer_sync(7)
+    recipe.queue_customer_sync(8)
+
+    assert testing.drain().counts == {"terminal": 1, "success": 1}
+
+
+def test_import_of_a_tenant_continues_after_a_terminal_error(load):
+    recipe = load("Tenants", guide="tenants.md")
+    recipe.importer.import_row.side_effect = [Terminal("No such column"), None]
+    recipe.queue_import("acme", 1)
+    recipe.queue_import("acme", 2)
+
+    assert testing.drain().counts == {"terminal": 1, "success": 1}
+
+
+def test_next_burst_runs_after_a_terminal_error(load):
+    recipe = load("Reindex", guide="bursts.md")
+    recipe.search.remove.side_effect = [Terminal("No such index"), None]
+
+    for outcome in ("terminal", "success"):
+        recipe.queue_reindex(7)
+        assert testing.drain(skip_delays=True).counts == {outcome: 1}
+
+
+def test_next_scheduled_run_happens_after_a_terminal_error(load):
+    (entry,) = load("Schedule", guide="schedules.md").CELERY_BEAT_SCHEDULE.values()
+    clear_carts = Mock(side_effect=[Terminal("No such table"), None])
+    handles("carts.ClearOld")(lambda message: clear_carts())
+
+    for outcome in ("terminal", "success"):
+        current_app.tasks[entry["task"]].apply(kwargs=entry["kwargs"], throw=True)
+        assert testing.drain().counts == {outcome: 1}
 
 
 def test_tenant_does_not_wait_for_the_older_backlog_of_another(load):

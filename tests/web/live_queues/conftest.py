@@ -14,9 +14,9 @@ MAIL, SHIP = "shop.SendMail", "shop.SendParcel"
 class Shop:
     """Counts the orders for which each type was handled. The mail handler fails while `make_error` is set."""
 
-    def __init__(self):
+    def __init__(self, **mail_options):
         self.make_error, self.mailed, self.shipped = None, Counter(), Counter()
-        handles(MAIL)(self.handle_mail)
+        handles(MAIL, **mail_options)(self.handle_mail)
         handles(SHIP)(lambda message: self.shipped.update([message.payload["order"]]))
 
     def handle_mail(self, message):

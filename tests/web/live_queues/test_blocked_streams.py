@@ -18,11 +18,17 @@ from queues.perspectives import subscribe
 from tests.contrib.alerts.conftest import timeline as timeline
 from tests.support.html import get_form_data, get_links, get_text, select
 from tests.support.queued import block_stream
-from tests.web.live_queues.conftest import MAIL
+from tests.web.live_queues.conftest import MAIL, Shop
 
 pytestmark = pytest.mark.django_db
 
 CHARGE = "shop.Charge"
+
+
+@pytest.fixture
+def shop(db, handlers):
+    """A shop whose mails do not block their streams, but whose letters are recovered in order."""
+    return Shop(coalesce=True)
 
 
 @pytest.fixture
@@ -81,7 +87,7 @@ def test_confirmation_names_only_the_streams_that_are_then_blocked(shop, charge,
 def test_confirmation_names_an_outbox_stream_that_gets_a_second_block(confirm, submit, settings, operator):
     settings.QUEUES = {"HOLD_OUTBOX_TYPES": ["shop.Placed"]}
     first = publish("shop.Placed", {}, destination="bank", stream="a").message_id
-    publish("shop.Paid", {}, destination="bank", stream="a"), publish("shop.Paid", {}, destination="bank", stream="b")
+    publish("shop.Placed", {}, destination="bank", stream="a"), publish("shop.Paid", {}, destination="bank", stream="b")
     letter_id = services.dead_letter(source="wh_outbox", message_id=first, user=operator, reason="wrong")
     confirmation = confirm("dead_letter", source="outbox")
 
