@@ -19,7 +19,6 @@ from django.urls import NoReverseMatch, URLResolver, get_resolver, get_script_pr
 
 from deadletters.base.display import links
 from deadletters.conf import conf
-from deadletters.connectors import celery
 from deadletters.connectors.base import ConnectorError
 from deadletters.connectors.brokers import BrokerConnector
 from deadletters.connectors.registry import get_connectors
@@ -81,17 +80,6 @@ def check_links(**_: Any) -> list[CheckMessage]:
     """
     hint = "Correct it in the DEADLETTERS setting, or in the file that DEADLETTERS_CONFIG names."
     return [checks.Error(problem, hint=hint, id="deadletters.E007") for problem in links.find_problems()]
-
-
-@register(deploy=True)
-def check_celery_spool(**_: Any) -> list[CheckMessage]:
-    """Warn if a Celery worker could lose failures, for example because its spool is a temporary directory."""
-    return [
-        checks.Warning(warning, id="deadletters.W006")
-        for connector in get_connectors().values()
-        if isinstance(connector, celery.CeleryConnector)
-        for warning in connector.capture.find_warnings()
-    ]
 
 
 @register()

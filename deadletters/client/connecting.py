@@ -49,8 +49,9 @@ def connect(
         url: The URL of the dashboard or of its API. Defaults to DEADLETTERS_URL.
         token: The source's token, from the Sources page. Defaults to DEADLETTERS_TOKEN.
         build: The version of the application, such as a commit hash. Defaults to DEADLETTERS_BUILD.
-        spool_dir: The local directory in which failures wait until the dashboard has stored them. It should outlive the
-            worker. Defaults to DEADLETTERS_SPOOL_DIR, or else a temporary directory.
+        spool_dir: The local directory in which failures wait until the dashboard has stored them. Defaults to
+            DEADLETTERS_SPOOL_DIR, or else a temporary directory, whose failures are also kept in the broker during an
+            outage.
         ca_file: A PEM file with the certificate authorities to trust. Defaults to DEADLETTERS_CA_FILE, or else the
             system's authorities.
         **options: The fields of `deadletters.client.storage.capture.Options`, such as `exclude`.
@@ -76,7 +77,9 @@ def connect(
 
         client = api.API(config["URL"], config["TOKEN"], config["CA_FILE"] or None)
         location = SpoolLocation(app, config["SPOOL_DIR"], client.url, client.token)
-        capture = Capture(location.directory, config["BUILD"], capture_options, location.find_spools)
+        capture = Capture(
+            location.directory, config["BUILD"], capture_options, location.find_spools, location.parking_queue
+        )
         return capture, remote.RemoteDashboard(client, capture, app)
 
     setattr(app, _OPENER, open_remote)

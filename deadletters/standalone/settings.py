@@ -16,7 +16,7 @@ from deadletters.common import connections
 from deadletters.standalone.config_file import get_sign_in_rules, read_config_file
 from deadletters.standalone.embedded import urls as embedded
 from deadletters.standalone.embedded.exceptions import StartupError
-from deadletters.standalone.embedded.paths import DataPaths, data_dir
+from deadletters.standalone.embedded.paths import data_dir
 from deadletters.standalone.environment import (
     DEMO_QUEUE,
     database_settings,
@@ -288,16 +288,12 @@ if DEMO:
 # The Celery connector captures the failures of this project's own Celery tasks, such as the demo's.
 _capture_options = env.json_object("DEADLETTERS_CAPTURE_OPTIONS")
 if env.flag("DEADLETTERS_CAPTURE_CELERY", default=DEMO):
-    # The connector warns if its spool is on a temporary disk. With an embedded database, `deadletters run` already
-    # gives that warning for the whole data directory.
-    _is_database_embedded = DATABASES["default"]["HOST"] == str(DataPaths(data=DATA_DIR).sockets)
-    _options = {"warn_if_temporary": not _is_database_embedded} | _capture_options
     if "celery" not in DEADLETTERS.get("CONNECTORS", {}):
         # The configuration file does not define the connector, so its options come from DEADLETTERS_CAPTURE_OPTIONS.
         # This setting tells the dashboard to name that variable when it suggests changing an option.
         OPTIONS_FROM_ENVIRONMENT = {"celery": _capture_options}
     DEADLETTERS["CONNECTORS"] = {
-        "celery": {"BACKEND": "deadletters.connectors.celery.CeleryConnector", "OPTIONS": _options},
+        "celery": {"BACKEND": "deadletters.connectors.celery.CeleryConnector", "OPTIONS": _capture_options},
         **DEADLETTERS.get("CONNECTORS", {}),
     }
 

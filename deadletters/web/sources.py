@@ -39,10 +39,7 @@ from queues.store.controls import database_now
 
 # The set-up instructions on a remote source's page.
 INSTALL_COMMAND = 'pip install "git+REPOSITORY_URL#subdirectory=deadletters/client"'
-ENVIRONMENT = (
-    "export DEADLETTERS_URL={url}\nexport DEADLETTERS_TOKEN={token}\n"
-    "export DEADLETTERS_SPOOL_DIR=~/.local/state/deadletters"
-)
+ENVIRONMENT = "export DEADLETTERS_URL={url}\nexport DEADLETTERS_TOKEN={token}"
 CONNECT_CODE = "from deadletters.client import connect\n\nconnect(app)  # The Celery app."
 
 

@@ -892,6 +892,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
             self.reporter = Reporter(self.capture, self.dashboard, self)
             self.reporter.start()
             threading.Thread(target=self.reporter.watch_shutdown, name="deadletters-shutdown", daemon=True).start()
+            threading.Thread(target=self.reporter.watch_outages, name="deadletters-parking", daemon=True).start()
             self.reporter.wait_until_lost_tasks_are_sent()
         return super().create_task_handler(*args, **kwargs)
 

@@ -5,9 +5,10 @@ publishes them to its broker, and reports the result of each in an "acknowledgem
 pollers to claim regularly. The other workers claim when the response to a heartbeat tells them to.
 """
 
+import math
 import time
 from base64 import b64decode
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -164,11 +165,23 @@ class RemoteDashboard:
         self.deliveries = deliveries
         return self.urgent_uploader.send(read_batches, seconds)
 
+    def send_parked(self, records: list[Record], on_stored: Callable[[Record], None]) -> None:
+        def post(batch: list[Record]) -> None:
+            results = self.api.post("records", {"records": batch}, "results")["results"]
+            stored_ids = {result.get("record_id") for result in results if result.get("outcome") == "stored"}
+            for record in batch:
+                if record["record_id"] in stored_ids:
+                    on_stored(record)
+
+        # The uploader may remove "decoded" from a record, which must stay whole if it is refused anyway.
+        copies = [record.copy() for record in records]
+        Uploader(post, lambda _record, _reason: None, self.spool).send(lambda: [copies], math.inf)
+
     def get_check(self, task_id: str) -> dict[str, Any]:
         check = self.api.post("checks", {"task_id": task_id}, "workers")
         return check | {"letter_url": check["letter_url"] and urljoin(self.api.url, check["letter_url"])}
 
-    def _correct_time(self, record: Record) -> Record:
+    def correct_time(self, record: Record) -> Record:
         """Return a copy of a record, with its times converted to the dashboard's clock.
 
         The dashboard compares the times of failures and successes from different hosts, whose clocks may differ.
@@ -189,7 +202,7 @@ class RemoteDashboard:
         has_failures = any(record.get("kind") == "failure" for record in batch)
         # The dashboard needs the worker's ID to tell each worker how long to wait before it sends more failures.
         sender = {"worker_id": self.worker_id} if has_failures else {}
-        response = self.api.post("records", {**sender, "records": list(map(self._correct_time, batch))}, "results")
+        response = self.api.post("records", {**sender, "records": list(map(self.correct_time, batch))}, "results")
         if has_failures:
             self.next_upload = time.monotonic() + read_seconds(response.get("upload_seconds"), default=0)
         by_id = {result.get("record_id"): result for result in response["results"]}

@@ -16,7 +16,7 @@ import math
 import random
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Protocol
 from uuid import uuid4
@@ -30,11 +30,12 @@ from deadletters.client.messaging.brokers import describe_broker, get_broker_add
 from deadletters.client.messaging.messages import MOVES_CHECK
 from deadletters.client.messaging.routes import list_routes
 from deadletters.client.sending.backoff import Backoff
+from deadletters.client.sending.parking import Parking
 from deadletters.client.sending.recoveries import list_own_destinations
 from deadletters.client.sending.silent_loggers import describe_silent_loggers
 from deadletters.client.sending.unsent import UnsentLog
 from deadletters.client.storage.capture import Capture
-from deadletters.client.storage.spool import URGENT_KINDS
+from deadletters.client.storage.spool import URGENT_KINDS, Record
 
 if TYPE_CHECKING:
     from deadletters.client.storage.deliveries import Deliveries
@@ -63,6 +64,8 @@ The pause is limited because the failure's record may be impossible to send.
 """
 STALLED_SECONDS = 2
 """A stopping worker logs its unsent failures once reporting has not worked for this long."""
+OUTAGE_SECONDS = 4
+"""Failures are parked in the broker once the dashboard has stored nothing for this long, even without an error."""
 MAX_PROBLEMS = 10
 """How many different errors are remembered, so that they are not logged again."""
 
@@ -115,6 +118,12 @@ class Dashboard(Protocol):
         Return True if all were sent, and False if the time ran out.
         """
 
+    def send_parked(self, records: list[Record], on_stored: Callable[[Record], None]) -> None:
+        """Send records that were parked in the broker, and call `on_stored` for each that the dashboard has stored."""
+
+    def correct_time(self, record: Record) -> Record:
+        """Return a record with its times converted to the dashboard's clock. This makes no request."""
+
     def recover(self, status: Status, queues: Sequence[Queue]) -> float:
         """Claim and publish the recoveries for the worker's `queues`. Return the seconds until the next call is due."""
 
@@ -155,6 +164,7 @@ class Reporter(threading.Thread):
         self.spool = capture.spool
         self.dashboard = dashboard
         self.worker = worker
+        self.parking = Parking(capture, dashboard, worker.app)
 
         # The content of heartbeats.
         self.brokers = list(dict.fromkeys([*get_broker_addresses(worker.app), *capture.options.broker_aliases]))
@@ -214,10 +224,23 @@ class Reporter(threading.Thread):
             if self.worker.deliveries.is_stopping and (is_stalled or self.spool.refused_count):
                 self.unsent_log.write(only_failures=True)
 
+    def watch_outages(self) -> None:
+        """Park the unsent failures in the broker whenever the dashboard is down, until the worker stops.
+
+        This method needs its own thread, because the reporter's thread may be blocked in a request for the whole time.
+        """
+        removed_count, last_removal = self.spool.removed_count, 0.0
+        while self.parking.is_needed and not self.stopping.wait(POLL_SECONDS):
+            if self.spool.removed_count != removed_count:  # A long pass through a backlog is not an outage.
+                removed_count, last_removal = self.spool.removed_count, time.monotonic()
+            last_progress = max(self.last_success, last_removal, self.parking.last_progress)
+            if self.problems or time.monotonic() > last_progress + OUTAGE_SECONDS:
+                self.parking.park()
+
     def stop(self) -> None:
         """Stop the thread, after giving it up to `shutdown_seconds` to send the remaining records.
 
-        Records that stay unsent are named in the log.
+        Records that stay unsent are named in the log, and parked in the broker if the spool is temporary.
         """
         seconds = self.capture.options.shutdown_seconds
         self.deadline = time.monotonic() + seconds
@@ -226,6 +249,8 @@ class Reporter(threading.Thread):
         if not self.is_failing():  # The records will probably be sent in a moment, and then need not be logged.
             self.join(min(1, seconds))
         self.unsent_log.write()  # Log them now, because a container's supervisor may kill the worker at any moment.
+        if self.has_unsent_records():
+            self.parking.park()
         # Wait a little longer before announcing a long wait.
         self.join(min(2, self.deadline - time.monotonic()))
         if self.is_alive() and self.has_unsent_records():
@@ -340,6 +365,7 @@ class Reporter(threading.Thread):
                 return False
             if is_last_pass:
                 return self.send_last_heartbeats()
+            self.take_back_parked_records()
             if self.have_counts_changed():  # Send a heartbeat soon, to update the dashboard's Sources page.
                 self.next_heartbeat = min(self.next_heartbeat, now + RETRY_SECONDS)
 
@@ -402,6 +428,7 @@ class Reporter(threading.Thread):
             self.worker.deliveries.collect_others()
             # Do this only after a successful heartbeat: a worker with a wrong URL or token must take no records.
             self.capture.adopt_records()
+            self.parking.note_heartbeat()
         have_warnings_changed = self.capture.uncertain_spools != uncertain_spools
 
         now = time.monotonic()
@@ -416,6 +443,7 @@ class Reporter(threading.Thread):
     def build_status(self, *, is_stopped: bool) -> Status:
         last_problems = list(self.problems)[-1:]
         errors = [self.spool.write_error, *self.worker.deliveries.list_warnings(), *last_problems]
+        errors += self.parking.list_warnings()
         if self.was_broker_lost:
             errors.append("The worker has lost its connection to the broker, so it can run no tasks.")
         errors.append(describe_silent_loggers(self.worker.app, self.capture))
@@ -496,6 +524,13 @@ class Reporter(threading.Thread):
                 self.has_backlog = True
                 return False
         return True
+
+    def take_back_parked_records(self) -> None:
+        """Send the failures that any worker of the source has parked in the broker, if a heartbeat has made that due."""
+        if self.was_broker_lost or self.heartbeat_backoff.is_failing or self.worker.deliveries.is_stopping:
+            return
+        if not self.parking.take_back(SEND_SECONDS):
+            self.capture.wakeup.set()  # Continue in the next pass, without the usual sleep.
 
     def has_unsent_records(self) -> bool:
         return self.spool.has_records() or self.spool.refused_count > 0

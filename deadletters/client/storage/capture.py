@@ -48,11 +48,9 @@ from deadletters.client.storage.spool import Record, Spool, scan_records_before
 from deadletters.common import typed_json
 from deadletters.common.argument_reprs import find_hiding_reprs
 from deadletters.common.calls import describe_parameters
-from deadletters.common.disks import is_temporary
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import CRASH_REASONS, SourceReason
 from deadletters.common.failures.warnings import WORKFLOW_SENT_WARNING, LetterWarning, WarningCode
-from deadletters.common.heartbeats import TEMPORARY_SPOOL
 from deadletters.common.introspect import class_name, qualified_name
 from deadletters.common.json_view import WORKER_LIMITS, build_view
 from deadletters.common.text import escape_controls, safe_str
@@ -97,7 +95,7 @@ class Options:
         broker_aliases: Other addresses of the app's broker. Copy an address from the error of a recovery that was
             refused because of its broker.
         max_spool_bytes: The size of the spool above which new failures are lost.
-        warn_if_temporary: Whether to warn about a spool that a restart or a new container would delete.
+        warn_if_temporary: Whether to warn if the spool is temporary and the broker refuses copies of its failures.
         report_arguments: Whether to report the decoded arguments of a task that the dashboard cannot decode.
         report_running: Whether the dashboard gets a copy of long-running tasks, in case the worker's disk is lost.
         max_worker_deaths: After this many crashes, a task is removed from the broker instead of being run again. None
@@ -165,6 +163,7 @@ class Capture:
         unknown_pool: The name of the worker's pool class if the client does not support it, or "".
         find_spools: Lists the spools that may have records of this service, as (directory, is_own). `is_own` is False
             if the spool may belong to another service.
+        parking_queue: The broker's queue that keeps copies of the failures during an outage, or "" for none.
         counter: Counts the worker's tasks for its heartbeats.
         uncertain_spools: Other spools with records that may belong to another service. They cause a warning, and their
             records are not sent.
@@ -180,6 +179,7 @@ class Capture:
         build: str,
         options: Options,
         find_spools: Callable[[], Iterable[tuple[Path, bool]]] = list,
+        parking_queue: str = "",
     ) -> None:
         self.spool = Spool(directory, options.max_spool_bytes)
         self.build = build
@@ -187,6 +187,7 @@ class Capture:
         self.tasks_with_own_strategy: set[str] = set()
         self.unknown_pool = ""
         self.find_spools = find_spools
+        self.parking_queue = parking_queue
         self.counter = TaskCounter()
         self.uncertain_spools: list[Path] = []
         self.failure_ids = OrderedDict[str | None, str | None]()
@@ -404,12 +405,6 @@ class Capture:
 
     def find_warnings(self) -> Iterator[str]:
         """Yield a warning for each problem that could make this worker miss or lose failures."""
-        if self.options.warn_if_temporary and is_temporary(self.spool.directory):
-            yield (
-                f"The spool {self.spool.directory} {TEMPORARY_SPOOL} "
-                "if the host restarts or its container is replaced. Set DEADLETTERS_SPOOL_DIR (for a connector, the "
-                "spool_dir option) to a directory that outlives the worker. In a container, that needs a volume."
-            )
         for directory in self.uncertain_spools:
             yield UNCERTAIN_SPOOL_WARNING % (directory, self.spool.directory)
         if self.unknown_pool:

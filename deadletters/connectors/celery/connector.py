@@ -8,7 +8,7 @@ spool straight into the database through `CeleryConnector`.
 import json
 import time
 from base64 import b64encode
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -24,14 +24,14 @@ from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.client.sending import recoveries
 from deadletters.client.sending.reporter import HEARTBEAT_SECONDS, DashboardError, Status
 from deadletters.client.storage.capture import Capture, Options
-from deadletters.client.storage.directories import hash_values
+from deadletters.client.storage.directories import hash_values, name_parking_queue
 from deadletters.client.storage.spool import Record, group_records, wrap_damaged
 from deadletters.common.exceptions import Unpublishable
 from deadletters.connectors import Batch, ConnectorError, Redelivery, SourceKind
 from deadletters.connectors.celery.heartbeats import save_heartbeat
 from deadletters.connectors.celery.running import save_running
 from deadletters.connectors.celery.task_queues import WorkerConnector, describe_check
-from deadletters.connectors.importing.importer import run_import
+from deadletters.connectors.importing.importer import run_import, store_batch
 from deadletters.connectors.importing.records import ParsedRecord, build_batch, parse_record, parse_running
 from queues.conf import conf
 from queues.core.outcomes import Terminal
@@ -51,7 +51,7 @@ class CeleryConnector(WorkerConnector):
 
     Args:
         name: The key in the CONNECTORS setting.
-        spool_dir: A local directory that outlives the worker. Defaults to `spool-NAME` in JOURNAL_DIR.
+        spool_dir: The local directory in which failures wait. Defaults to `spool-NAME` in JOURNAL_DIR.
         **options: See `deadletters.client.storage.capture.Options`.
     """
 
@@ -71,7 +71,8 @@ class CeleryConnector(WorkerConnector):
         keys = ("HOST", "PORT", "NAME", "USER", "host", "service", "options")
         address = [str(parameters.get(key) or "") for key in keys]
         directory = root / f"{name}.{hash_values(*address)}"
-        self.capture = Capture(directory, conf().generation, Options(**options), self.find_spools)
+        parking_queue = name_parking_queue(name, *address)
+        self.capture = Capture(directory, conf().generation, Options(**options), self.find_spools, parking_queue)
 
     def find_spools(self) -> Iterator[tuple[Path, bool]]:
         """Yield (directory, False) for each spool that may hold this connector's records from an earlier configuration.
@@ -143,6 +144,15 @@ class LocalDashboard:
     def send_records(self, _status: Status, seconds: float) -> bool:
         with _use_database():
             return not run_import(self.connector, seconds=seconds).has_more
+
+    def send_parked(self, records: list[Record], on_stored: Callable[[Record], None]) -> None:
+        with _use_database():
+            store_batch(self.connector, build_batch(list(map(_parse, records))))
+        for record in records:
+            on_stored(record)
+
+    def correct_time(self, record: Record) -> Record:
+        return record
 
     def send_urgent(self, status: Status, deliveries: "Deliveries", seconds: float) -> bool:
         """Store the worker's records of running tasks. Return False if this took longer than `seconds`.

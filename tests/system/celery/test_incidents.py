@@ -123,7 +123,7 @@ def test_a_crash_is_not_taken_for_an_earlier_revocation_or_an_earlier_success(de
 
 def test_shutdown_waits_for_the_database_and_the_worker_does_not(deploy):
     project = Project(deploy, Setup("prefork"))
-    eventually(SourceWorker.objects.exclude(warnings=[]).exists, "the temporary spool is reported")
+    eventually(SourceWorker.objects.exists, "the worker has reported")
 
     with stop_database():
         failing = project.send("fail")

@@ -18,7 +18,6 @@ from django.db import connections
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Now
 
-from deadletters.checks import check_celery_spool
 from deadletters.client.hooks.attempts import Attempt, ObservedTrace
 from deadletters.client.messaging.brokers import describe_broker
 from deadletters.connectors import ConnectorError
@@ -381,13 +380,6 @@ def test_a_letter_with_few_properties_can_be_recovered(celery, lea):
     (message,) = celery.consume()
     assert [message.body] == bodies
     assert message.properties["delivery_mode"] == 2
-
-
-@pytest.mark.parametrize(("directory", "is_temporary"), [("/tmp/spool", True), ("/proc/spool", False)])
-def test_deployment_check_warns_about_a_temporary_spool(celery, connect, directory, is_temporary):
-    connect(celery, spool_dir=directory)
-
-    assert [message.id for message in check_celery_spool()] == ["deadletters.W006"] * is_temporary
 
 
 def test_an_exception_that_the_process_was_already_handling_is_not_the_outcome_of_a_task():

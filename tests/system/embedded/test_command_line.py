@@ -386,13 +386,11 @@ def test_run_names_wrong_settings_and_lets_a_handler_finish(start: Starter, shar
 
 
 @pytest.mark.slow
-def test_demo_prints_its_password_and_does_not_warn_about_its_spool(start: Starter, monkeypatch) -> None:
+def test_demo_prints_its_password(start: Starter, monkeypatch) -> None:
     monkeypatch.delenv("DEADLETTERS_CAPTURE_CELERY", raising=False)
     process = start("run", DEADLETTERS_DEMO="on")
 
     assert can_sign_in(*wait_for_start(process, r"(http\S+)  user: (\S+)  password: (\S+)").groups())
-    checks = read_output(start("manage", "check", "--deploy", DEADLETTERS_DEMO="on"))
-    assert ("security.W" in checks, "deadletters.W006" in checks) == (True, False)
     process.terminate()
     read_output(process)
 
