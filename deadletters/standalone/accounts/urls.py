@@ -3,7 +3,6 @@
 from collections.abc import Iterable
 
 from allauth.account import views as account_views
-from allauth.mfa.totp.views import activate_totp
 from csp.decorators import csp_update
 from django.contrib.auth import views as auth_views
 from django.urls import URLPattern, URLResolver, include, path
@@ -26,7 +25,11 @@ urlpatterns: list[URLPattern | URLResolver] = [
     ),
     path("2fa/", views.SecondFactorView.as_view(), name="mfa_index"),
     # The QR code on this page is a data URL.
-    path("2fa/totp/activate/", csp_update({"img-src": ["data:"]})(activate_totp), name="mfa_activate_totp"),
+    path(
+        "2fa/totp/activate/",
+        csp_update({"img-src": ["data:"]})(views.ActivateTOTPView.as_view()),
+        name="mfa_activate_totp",
+    ),
     path("2fa/", include("allauth.mfa.urls")),
     path("oidc/cancelled/", RedirectView.as_view(pattern_name="login"), name="socialaccount_login_cancelled"),
     path("oidc/<slug:provider_id>/login/", views.oidc_login, name="openid_connect_login"),

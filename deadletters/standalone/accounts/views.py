@@ -7,6 +7,8 @@ from allauth.account.adapter import get_adapter
 from allauth.account.utils import get_next_redirect_url
 from allauth.core import ratelimit
 from allauth.mfa.base import views as mfa_views
+from allauth.mfa.models import Authenticator
+from allauth.mfa.totp import views as totp_views
 from allauth.socialaccount.adapter import get_adapter as get_oidc_adapter
 from allauth.socialaccount.helpers import render_authentication_error
 from allauth.socialaccount.providers.openid_connect import views as oidc_views
@@ -48,6 +50,17 @@ class SecondFactorView(mfa_views.IndexView):  # type: ignore[misc]  # allauth is
 
     def get_context_data(self, **kwargs: Any) -> dict[str, Any]:
         return {**super().get_context_data(**kwargs), "is_required": is_second_factor_required(self.request.user)}
+
+
+class ActivateTOTPView(totp_views.ActivateTOTPView):  # type: ignore[misc]  # allauth is untyped
+    """The page that sets up an authenticator app. Unlike allauth's, it uses up the code that the user enters."""
+
+    @transaction.atomic
+    def form_valid(self, form: Any) -> Any:
+        response = super().form_valid(form)
+        authenticator = Authenticator.objects.get(user=self.request.user, type=Authenticator.Type.TOTP)
+        authenticator.wrap().validate_code(form.cleaned_data["code"])  # A code is accepted only once.
+        return response
 
 
 class PasswordChangeView(auth_views.PasswordChangeView):

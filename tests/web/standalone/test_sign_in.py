@@ -14,7 +14,7 @@ from django.utils import timezone
 
 from deadletters.standalone.environment import get_oidc_apps
 from tests.support.factories import PASSWORD, create_user
-from tests.support.html import get_links, select, select_one
+from tests.support.html import get_links, get_text, select, select_one
 from tests.support.sign_in import TOTP_SECRET, configure_oidc, enable_totp, get_totp_code, log_in, submit_code
 
 pytestmark = pytest.mark.django_db
@@ -104,6 +104,20 @@ def test_code_is_required_and_works_once(client, operator):
     assert submit_code(client, code)
     assert not log_in(second_client)
     assert not submit_code(second_client, code)
+
+
+def test_code_that_has_turned_on_the_second_factor_does_not_sign_in(client, operator):
+    log_in(client)
+    url, second_client = reverse("mfa_activate_totp"), Client()
+    client.post(reverse("account_reauthenticate"), {"password": PASSWORD})
+    secret = get_text(client.get(url), "#setup-key")
+    code = get_totp_code(secret)
+    client.post(url, {"code": code})
+
+    assert not log_in(second_client)
+    assert not submit_code(second_client, code)
+    with time_machine.travel(timezone.now() + timedelta(seconds=30)):
+        assert submit_code(second_client, get_totp_code(secret))
 
 
 def test_user_without_access_is_offered_sign_out_instead_of_the_overview(signed_in):
