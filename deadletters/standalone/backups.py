@@ -10,12 +10,14 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
+import psycopg
 from psycopg import ProgrammingError
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+from deadletters.base.command_line import get_operator_name
 from deadletters.standalone.embedded.account import get_server_user
 from deadletters.standalone.embedded.binaries import POSTGRES, find_program
 from deadletters.standalone.embedded.exceptions import StartupError
@@ -24,6 +26,17 @@ from deadletters.standalone.embedded.postgres import Postgres, get_requested_ver
 from deadletters.standalone.embedded.services import create_services, lock_data_dir
 from deadletters.standalone.embedded.urls import database_url
 from deadletters.standalone.environment import env, get_external_database_url
+
+# The table has had these columns since version 0.6.0. The rows share their `paused_at`, so one button resumes them all.
+_PAUSE_SQL = """
+INSERT INTO queues_pauses (source, kind, paused_by, reason)
+SELECT source, kind, %s, 'The database was restored from a backup.'
+  FROM (VALUES ('wh_inbox', 'source'), ('wh_outbox', 'source'), ('wh_perspective_events', 'source'),
+               ('recovery', 'recovery')) targets (source, kind)
+    ON CONFLICT (source, kind, value, paused_by)
+    DO UPDATE SET paused_at = excluded.paused_at, reason = excluded.reason, until = NULL
+        WHERE queues_pauses.until IS NOT NULL
+"""
 
 
 def backup(file: Path) -> None:
@@ -42,17 +55,48 @@ def backup(file: Path) -> None:
 
 
 def restore(file: Path) -> None:
-    """Restore the dump in `file`, in one transaction. Raises StartupError if the tables already exist."""
+    """Restore the dump in `file`, in one transaction, and pause its work. Raises StartupError if the tables exist."""
     if not file.is_file():
         raise StartupError(f"{file} is not a file.")
     paths = DataPaths(data=data_dir(env.text("DEADLETTERS_DATA_DIR")))
     with _use_database(paths) as (bin_dir, url):
         _run(bin_dir / "pg_restore", url, "--no-owner", "--single-transaction", str(file.absolute()))
+        advice = _pause(url)
     sys.stderr.write(
-        f"Restored {_describe_database(paths)}. If the dashboard has run since this backup, run `migrate` and "
-        "`dead_letters after-restore` before you start it, or finished recoveries are repeated. See "
-        "docs/how-to/backup.md.\n"
+        f"Restored {_describe_database(paths)}. If the dashboard has run since this backup, first run `migrate` and "
+        f"`dead_letters after-restore`, or finished work is repeated. {advice} See docs/how-to/backup.md.\n"
     )
+    if get_external_database_url() and paths.postgres.exists():
+        _mark_as_moved(paths)
+
+
+def _pause(url: str) -> str:
+    """Pause the queues and recovery of a restored database, and return a sentence about the result.
+
+    The pause services need the current schema, which an older dump gets only from `migrate`.
+    """
+    try:
+        with psycopg.connect(url, connect_timeout=10) as connection:
+            connection.execute(_PAUSE_SQL, [get_operator_name()])
+    except psycopg.Error as exc:
+        return f"Its work could not be paused ({type(exc).__name__}), so start no worker before that."
+    return (
+        "The queues and recovery are paused. Afterwards, press Resume on the dashboard, or run `dead_letters resume` "
+        "for each of inbox, outbox, perspectives and recovery."
+    )
+
+
+def _mark_as_moved(paths: DataPaths) -> None:
+    """Keep the embedded database from starting again, because an external database now has the same messages.
+
+    A running server is left alone, because DATABASE_URL may be its own address.
+    """
+    with suppress(StartupError):  # The server's programs have been removed, so it is not running.
+        if Postgres(paths=paths, server_user=None).is_ready():
+            sys.stderr.write(f"If this is a move, stop the database in {paths.data}, and never start it again.\n")
+            return
+    paths.moved_marker.touch()
+    sys.stderr.write(f"The database in {paths.data} will not start again unless you delete {paths.moved_marker}.\n")
 
 
 def _describe_database(paths: DataPaths) -> str:

@@ -1,8 +1,9 @@
 """Migrate the database, create the admin user, collect static files and add the demo's history.
 
 `deadletters run` runs this module as a subprocess, which performs every step. The last line of its output is a JSON
-object with the admin's `password` and the longest `time_limit` of a task. `deadletters run` uses that limit to decide
-how long to wait for the worker to stop. Other subcommands import only the steps that they need.
+object with the admin's `password`, the longest `time_limit` of a task, and the `moving_connectors`. `deadletters run`
+uses that limit to decide how long to wait for the worker to stop. Other subcommands import only the steps that they
+need.
 """
 
 import fcntl
@@ -64,8 +65,25 @@ def main() -> int:
     # Only warn about an unknown environment variable, because the configuration file can use any name as `${NAME}`.
     for name, similar in env.find_misspelt():
         sys.stderr.write(f"Warning: {name} is not a setting. Did you mean {similar}?\n")
-    sys.stdout.write(json.dumps({"password": password, "time_limit": get_longest_time_limit()}) + "\n")
+    output = {
+        "password": password,
+        "time_limit": get_longest_time_limit(),
+        "moving_connectors": _list_moving_connectors(),
+    }
+    sys.stdout.write(json.dumps(output) + "\n")
     return 0
+
+
+def _list_moving_connectors() -> list[str]:
+    """Return the names of the connectors that delete each message from its broker once it is imported."""
+    from deadletters.connectors.brokers import BrokerConnector
+    from deadletters.connectors.registry import get_connectors
+
+    return [
+        name
+        for name, connector in get_connectors().items()
+        if isinstance(connector, BrokerConnector) and connector.polls and not connector.source_keeps_messages
+    ]
 
 
 def _report_progress(step: str) -> None:

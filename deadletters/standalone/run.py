@@ -77,14 +77,11 @@ def run() -> int:
             if programs := " and ".join(str(server.program) for server in services.servers()):
                 _log(f"Starting {programs} in {paths.data} ...")
             services.start()
-            password, time_limit = _prepare(environment)
+            password, time_limit, moving_connectors = _prepare(environment)
             if external_database_url:
                 _log(f"Using the database {database_settings(external_database_url)['NAME']} at DATABASE_URL.")
             elif is_temporary(paths.data):
-                _log(
-                    f"Warning: the database in {paths.data} is on a temporary disk, and is lost if the machine "
-                    "restarts or the container is replaced. To keep it, put DEADLETTERS_DATA_DIR on a volume."
-                )
+                _check_temporary_database(paths, moving_connectors)
             supervisor.children = _build_children(paths, environment, time_limit, demo=demo)
             _log("Starting the web server, the worker and beat ...")
             _start(supervisor, paths, local_address, port)
@@ -100,6 +97,23 @@ def run() -> int:
         finally:
             supervisor.stop()
     return 0
+
+
+def _check_temporary_database(paths: DataPaths, moving_connectors: list[str]) -> None:
+    """Warn about a database on a temporary disk, or raise StartupError if it would get the only copy of messages.
+
+    A user who has chosen the data directory has accepted its disk, which `is_temporary` may also have misjudged.
+    """
+    problem = (
+        f"the database in {paths.data} is on a temporary disk, and is lost if the machine restarts or the container "
+        "is replaced."
+    )
+    if moving_connectors and not env.text("DEADLETTERS_DATA_DIR"):
+        raise StartupError(
+            f"The connector {moving_connectors[0]} deletes the messages that it imports, but {problem} Set "
+            "DEADLETTERS_DATA_DIR to a directory on a volume, or set DATABASE_URL."
+        )
+    _log(f"Warning: {problem} To keep it, put DEADLETTERS_DATA_DIR on a volume.")
 
 
 def _children_environment(paths: DataPaths) -> dict[str, str]:
@@ -118,12 +132,13 @@ def _ready_file(paths: DataPaths) -> Path:
     return paths.data / "run" / "worker-ready"
 
 
-def _prepare(environment: dict[str, str]) -> tuple[str | None, float]:
+def _prepare(environment: dict[str, str]) -> tuple[str | None, float, list[str]]:
     """Run the set-up steps in a subprocess, so that the launcher never loads the Django apps.
 
     Returns:
-        `(password, time_limit)`. `password` is the admin user's password, or None if it is unknown. `time_limit` is
-        the most seconds that any task may run.
+        `(password, time_limit, moving_connectors)`. `password` is the admin user's password, or None if it is unknown.
+        `time_limit` is the most seconds that any task may run. `moving_connectors` names the connectors that delete
+        the imported messages from their broker.
     """
     command = [sys.executable, "-m", "deadletters.standalone.prepare"]
     last_line = ""
@@ -150,7 +165,7 @@ def _prepare(environment: dict[str, str]) -> tuple[str | None, float]:
     for line in lines:
         _log(line)
     output = json.loads(last_line)
-    return output["password"], output["time_limit"]
+    return output["password"], output["time_limit"], output["moving_connectors"]
 
 
 def _build_children(paths: DataPaths, environment: dict[str, str], time_limit: float, *, demo: bool) -> list[Child]:

@@ -1,7 +1,5 @@
 """The context, exit codes and parser setup shared by all subcommands."""
 
-import getpass
-import os
 import sys
 from argparse import ArgumentParser, ArgumentTypeError, Namespace
 from collections.abc import Callable, Mapping
@@ -12,6 +10,7 @@ from django.contrib.auth import get_user_model
 from django.core.management.base import CommandError, OutputWrapper
 from django.utils.functional import cached_property
 
+from deadletters.base.command_line import get_operator_name
 from deadletters.common.json_text import dump_json
 from deadletters.common.text import escape_controls
 from deadletters.conf import conf
@@ -43,11 +42,7 @@ class SystemUser:
         return True
 
     def get_username(self) -> str:
-        try:
-            name = getpass.getuser()
-        except (OSError, KeyError):  # Containers often run with a UID that has no passwd entry.
-            name = f"uid {os.getuid()}"
-        return f"{name} (command line)"
+        return get_operator_name()
 
 
 @dataclass(frozen=True)

@@ -15,9 +15,11 @@ from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, a
 from deadletters.management.subcommands.import_letters import import_and_report
 from deadletters.management.subcommands.options import add_comment_option
 from deadletters.models import ConnectorState
-from deadletters.recovery import restores
+from deadletters.recovery import joint_pauses, restores
+from queues.core.sources import SOURCES
 from queues.maintenance import job_runner
 from queues.management.interrupts import explain_interrupt
+from queues.models.controls import RECOVERY
 from queues.workers.connections import MAX_RUN_SECONDS
 
 
@@ -30,7 +32,7 @@ def register(subparsers: Any) -> None:
     description = "repair the counts of groups, subjects and queues, such as after loading a partial fixture"
     add_subcommand(subparsers, "recount", handle_recount, description)
 
-    description = "hold the unresolved letters and stop the runs of a restored backup, so that no work is repeated"
+    description = "pause the queues and recovery of a restored backup, and hold its letters, so no work is repeated"
     parser = add_subcommand(subparsers, "after-restore", handle_after_restore, description)
     parser.add_argument("--release", action="store_true", help="end the holds of the restore, and no others")
     add_comment_option(parser)
@@ -61,24 +63,33 @@ def handle_recount(context: Context) -> int:
 
 
 def handle_after_restore(context: Context) -> int:
-    """Hold the unresolved letters and stop the runs after a database backup has been restored.
+    """Hold the unresolved letters, stop the runs and pause all work after a database backup has been restored.
 
     Those letters may have been recovered since the backup was made, so sending them could repeat work. `--release` ends
-    the holds once an operator has checked the letters. If an import is incomplete, the existing letters are still held,
-    but the command fails.
+    the holds once an operator has checked the letters, and changes no pause. If an import is incomplete, the existing
+    letters are still held, but the command fails.
     """
     if context.options.release:
         released, still_held = restores.release_backup(user=context.user, reason=context.options.comment)
         text = f"Ended the restore's hold on {released:,} letter(s), of which {still_held:,} have another hold."
         context.write_result({"released": released, "still_held": still_held}, text)
         return SUCCESS
-    # Check the permission for all sources first. Otherwise a user could import letters, but not hold them.
+    # Check the permissions for all sources first. Otherwise a user could import letters, but not hold them or pause.
     log.authorize(context.user, permissions.TRIAGE)
+    log.authorize(context.user, permissions.RECOVER)
     with explain_interrupt("Some letters may not be held yet. Repeat this command before you start a worker."):
-        is_import_complete = _import_kept_messages(context)
-        held, stopped, cancellation = restores.hold_backup(user=context.user, reason=context.options.comment)
+        try:
+            is_import_complete = _import_kept_messages(context)
+            held, stopped, cancellation = restores.hold_backup(user=context.user, reason=context.options.comment)
+        finally:
+            # This comes last, because a pause would put the queued recoveries of the backup in a new run.
+            joint_pauses.pause(user=context.user, targets=[RECOVERY, *SOURCES], reason=restores.RESTORED)
     text = f"Held {held:,} letter(s) and stopped {stopped:,} run(s). {cancellation.describe()}".strip()
     context.write_result({"held": held, "stopped": stopped, **cancellation.as_json()}, text)
+    context.write_message(
+        "The queues and recovery are paused. Stop the queued messages whose work has been done. Then press Resume on "
+        "the dashboard, or run `resume inbox`, `resume outbox`, `resume perspectives` and `resume recovery`."
+    )
     context.write_message(
         "Warning: subjects that were erased since the backup have returned, and tokens that were revoked since then "
         "are valid. Erase and revoke them again."

@@ -95,6 +95,11 @@ class DataPaths:
         return self.data / "postgres"
 
     @property
+    def moved_marker(self) -> Path:
+        """The file that says that the embedded database has been moved to an external server."""
+        return self.postgres / "moved-to-external-database"
+
+    @property
     def valkey(self) -> Path:
         return self.data / "valkey"
 

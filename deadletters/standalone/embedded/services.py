@@ -110,7 +110,15 @@ def create_services(paths: DataPaths, *, database: bool, broker: bool, durable: 
         database: Whether to embed PostgreSQL.
         broker: Whether to embed Valkey.
         durable: If False, PostgreSQL runs without fsync.
+
+    Raises:
+        StartupError: The directory is unusable, or its database has been moved to an external server.
     """
+    if database and paths.moved_marker.exists():
+        raise StartupError(
+            f"The database in {paths.data} has been moved, and its old copy would repeat work. Set DATABASE_URL to the "
+            f"new database. To start the old copy anyway, delete {paths.moved_marker}."
+        )
     server_user = get_server_user(paths) if database or broker else None
     owner = (server_user.uid, server_user.gid) if server_user else None
     if server_user is not None and not server_user.can_enter(paths.data):

@@ -2,6 +2,7 @@
 
 import pytest
 from django.contrib.auth.models import Group
+from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.base.filters.selection import Letters
@@ -21,12 +22,15 @@ from deadletters.models import (
     RunState,
     SourceLimit,
 )
+from deadletters.recovery import joint_pauses
 from deadletters.recovery.dispatcher import dispatch_runs
+from queues.core.sources import SOURCES
 from queues.db import fetch_value
 from tests.support import shell
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import build_message, configure_memory_connector
 from tests.support.factories import create_user
+from tests.support.html import select_one
 from tests.support.protocol import RemoteWorker, acknowledgement, check_workers, failure
 from tests.support.runs import start_run
 from tests.support.scheduling import refreshed
@@ -58,11 +62,17 @@ def recover_by_policy(letter):
     return fetch_value("SELECT deadletters_recover_letter(%s, 'schedule', true)", [letter.pk])
 
 
+def resume_everything():
+    for target in ("recovery", "inbox", "outbox", "perspectives"):
+        shell.run("resume", target)
+
+
 def test_no_letter_of_the_backup_is_sent(worker):
     due, queued = worker.fail(id="1"), worker.fail(id="2")
     assert recover_by_policy(queued) == "sent"
 
     assert shell.run("after-restore").code == 0
+    resume_everything()
 
     assert recover_by_policy(due) == "inspect"
     assert worker.claim() == []
@@ -70,8 +80,38 @@ def test_no_letter_of_the_backup_is_sent(worker):
     assert {note.dead_letter for note in Note.objects.all()} == {due, queued}
 
 
+def test_every_page_shows_the_pause_and_no_policy_sends_a_letter(worker, client):
+    result = shell.run("after-restore")
+
+    assert "resume" in result.err
+    assert recover_by_policy(worker.fail()) != "sent"
+    client.force_login(create_user("vic", "Viewers"))
+    assert select_one(client.get(reverse("deadletters:letter_list")), ".pause-notice")
+
+
+def test_queues_and_recovery_are_paused_once_even_if_an_import_fails(log_connector):
+    def fetch(cursor):
+        raise ConnectorError("Kafka is down.")
+
+    log_connector.fetch = fetch
+
+    assert [shell.run("after-restore").code for _ in range(2)] == [1, 1]
+
+    assert sorted(row.source for row in joint_pauses.get_active()) == sorted([*SOURCES, "recovery"])
+
+
+def test_release_neither_pauses_nor_resumes():
+    shell.run("after-restore", "--release")
+    assert not joint_pauses.get_active().exists()
+
+    shell.run("after-restore")
+    shell.run("after-restore", "--release")
+    assert joint_pauses.get_active().count() == 4
+
+
 def test_later_failures_follow_their_policy(worker):
     shell.run("after-restore")
+    resume_everything()
 
     assert recover_by_policy(worker.fail()) == "sent"
 
