@@ -526,7 +526,7 @@ class Reporter(threading.Thread):
         return True
 
     def take_back_parked_records(self) -> None:
-        """Send the failures that any worker of the source has parked in the broker, if a heartbeat has made that due."""
+        """Send the failures that any worker of the source has parked in the broker, if that is due."""
         if self.was_broker_lost or self.heartbeat_backoff.is_failing or self.worker.deliveries.is_stopping:
             return
         if not self.parking.take_back(SEND_SECONDS):

@@ -4,9 +4,11 @@ import json
 import shutil
 import tracemalloc
 from datetime import UTC, datetime, timedelta
+from unittest.mock import Mock
 from uuid import uuid4
 
 import pytest
+from amqp.exceptions import NotFound
 from celery import Celery, current_app
 from django.db import connections
 from kombu import Queue
@@ -21,6 +23,7 @@ from deadletters.erasure.services import erase_subject
 from deadletters.letters import services
 from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource, SourceWorker
 from tests.support.protocol import failure
+from tests.support.workers import eventually
 from tests.system.connectors.test_client import Service, list_identities, proxy  # noqa: F401
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -149,6 +152,7 @@ def test_second_copy_does_not_bring_back_an_erased_letter_even_if_the_workers_cl
     worker.parking.park()
     worker.dashboard.send_records({"worker_id": worker.reporter.worker_id}, 60)
     assert DeadLetter.objects.exists()
+    assert worker.read_parked()
     erase_subject(user=lea, subject_type="customer", subject_id="70033", reason="Request", seconds=60)
 
     start().step()
@@ -283,3 +287,50 @@ def test_ten_thousand_failures_are_parked_and_taken_back_in_bounded_memory(start
 
     assert len(received) == 10_000
     assert peak < 10 * 2**20  # The records have 40 MiB.
+
+
+@pytest.fixture
+def rabbitmq_app(rabbitmq4_url):
+    with Celery(set_as_current=False, fixups=[]) as app:
+        app.conf.broker_read_url = app.conf.broker_write_url = rabbitmq4_url
+        yield app
+
+
+@pytest.mark.slow
+def test_worker_with_a_lasting_spool_creates_no_queue_in_rabbitmq(start, rabbitmq_app, monkeypatch):
+    monkeypatch.setattr(parking, "is_temporary", lambda _directory: False)
+    worker = start(app=rabbitmq_app)
+
+    worker.step()
+    worker.step()
+
+    assert SourceWorker.objects.get().warnings == []
+    with rabbitmq_app.connection_for_write() as connection, pytest.raises(NotFound):
+        connection.default_channel.queue_declare(worker.parking.queue, passive=True)
+
+
+@pytest.mark.slow
+def test_failure_that_is_too_large_for_rabbitmq_blocks_no_other(start, rabbitmq_app, monkeypatch):
+    monkeypatch.setattr(parking, "MAX_RECORD_BYTES", parking.MAX_PARKED_BYTES)
+    worker = start(app=rabbitmq_app)
+    worker.add(body="x" * 17 * 2**20)  # RabbitMQ 4 accepts 16 MiB.
+    task_id = worker.add()
+
+    worker.parking.park()
+
+    assert [record["id"] for record in worker.read_parked()] == [task_id]
+
+
+@pytest.mark.slow
+def test_failure_returns_to_rabbitmq_if_the_worker_ends_while_it_is_sent(start, rabbitmq_app, monkeypatch):
+    lost, interrupted = start(app=rabbitmq_app), start(app=rabbitmq_app)
+    task_id = lost.add()
+    lost.parking.park()
+    monkeypatch.setattr(interrupted.dashboard, "send_parked", Mock(side_effect=SystemExit))
+    with pytest.raises(SystemExit):
+        interrupted.step()
+
+    worker = start(app=rabbitmq_app)
+
+    eventually(lambda: worker.step() or list_identities() == [task_id], "the failure is stored")
+    assert list_identities() == [task_id]

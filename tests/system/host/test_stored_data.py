@@ -3,19 +3,16 @@
 The code of those versions has written the files beside this module. Never edit them. Both databases are the output of
 `pg_dump --no-owner`, for a project with the optional apps, and have the same contents:
 
-| Letters                        | State                                                                                |
-|--------------------------------|--------------------------------------------------------------------------------------|
-| Orders 1, 2 and 3              | Recovered; held, with a note; given up. Order 3 has the customer 70033.              |
-| Order 4                        | Open, with a note. Its subject "document" had the ID `"d" * 600 + "1"`, which is cut |
-| Orders 5, 7 and 10 (outbox)    | Open, in streams that they do not block                                              |
-| Orders 6 and 31 (an event)     | Open, and blocking their streams                                                     |
-| Orders 20 (Celery), 40 (file)  | Open, like the one letter of the remote source "shipping"                            |
+- Order 1 is recovered. Order 2 is held, with a note. Order 3 is given up, and has the customer 70033.
+- Order 4 is open, with a note. Its subject "document" had the ID `"d" * 600 + "1"`, which the old code has cut.
+- Orders 5, 7 and 10 (outbox) are open, in streams that they do not block. Orders 6 and 31 (an event) block theirs.
+- Orders 20 (Celery) and 40 (file) are open, as is the one letter of the remote source "shipping".
 
 Queued: orders 11, 14 and 15 (one stream), 16 (outbox) and 32 (an event), and in the stream of a letter 12 (behind 5),
 13 (behind 6), 17 (behind 10), 18 (behind 7) and 33 (behind 31). In 0.8.0, the task `queues.send` has sent 7 and 18.
 
-Order 0 has succeeded, and its message ID `UUID(int=1)` is remembered. The customer has a note and a legal hold. Order 99
-is erased. The archive has order 98, with a note. The spool has the Celery tasks of orders 21 and 22.
+Order 0 has succeeded, and its message ID `UUID(int=1)` is remembered. The customer has a note and a legal hold.
+Order 99 is erased. The archive has order 98, with a note. The spool has the tasks of orders 21 and 22.
 """
 
 import gzip
