@@ -130,8 +130,9 @@ def test_shutdown_waits_for_the_database_and_the_worker_does_not(deploy):
         project.wait_for("task_failure", failing)
         project.wait_for("finished", project.send("succeed"))
         project.deployment.signal_worker(signal.SIGTERM)
-        eventually(lambda: "The shutdown waits" in project.deployment.read_log("worker"), "the worker waits")
-        assert re.search(f"Not sent so far.*{failing}", (project.deployment.directory / "worker.log").read_text())
+        log = project.deployment.directory / "worker.log"  # A traceback can push a line out of `read_log`.
+        eventually(lambda: "The shutdown waits" in log.read_text(), "the worker waits")
+        assert re.search(f"Not sent so far.*{failing}", log.read_text())
     project.deployment.stop_worker(None)
 
     assert str(DeadLetter.objects.get().source_id) == failing
