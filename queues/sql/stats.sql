@@ -16,9 +16,12 @@ CREATE FUNCTION queues_count_{{work}}(p_now timestamptz DEFAULT statement_timest
 ) LANGUAGE sql STABLE AS $$
     -- The alias p_queue is the name that the placeholder in_queue refers to.
     WITH streams AS MATERIALIZED (
-        SELECT p_queue, stream_id, queues_blocked_after_{{work}}(p_queue, stream_id) AS blocked_after,
-               queues_delayed_after_{{work}}(p_queue, stream_id, p_now) AS delayed_after
-          FROM (SELECT DISTINCT {{queue}} AS p_queue, w.stream_id FROM {{work}} w WHERE w.stream_id IS NOT NULL) found
+        SELECT p_queue, found.stream_id,
+               CASE WHEN s.held_by IS NOT NULL THEN queues_blocked_after_{{work}}(p_queue, found.stream_id) END AS blocked_after,
+               CASE WHEN found.is_postponed THEN queues_delayed_after_{{work}}(p_queue, found.stream_id, p_now) END AS delayed_after
+          FROM (SELECT {{queue}} AS p_queue, w.stream_id, max(w.scheduled_for) > p_now AS is_postponed
+                  FROM {{work}} w WHERE w.stream_id IS NOT NULL GROUP BY 1, 2) found
+          LEFT JOIN wh_streams s ON s.queue = p_queue AND s.stream_id = found.stream_id
     ), leased AS (
         SELECT s.queue AS p_queue, s.stream_id FROM wh_streams s
          WHERE s.lease_expiry > p_now AND split_part(s.queue, ':', 1) = '{{work}}'

@@ -66,7 +66,14 @@ SELECT key FROM unnest(%(keys)s::text[]) AS lanes(key)
 # For each lane in `keys`, counts the messages that are not retrying: those that are due, due later, or blocked. It
 # examines up to `limit` messages whose own time has come, and as many others.
 # `is_key` is `= lanes.key`, or `IS NULL` for the key None. One condition for both cases could not use the index.
+# `held` and `postponed` save the lookups for ordinary streams. If one of them is cut short, every stream is looked up.
 _NOT_RETRYING_SQL = f"""
+WITH held AS (
+    SELECT stream_id FROM wh_streams WHERE held_by IS NOT NULL LIMIT {MAX_EXACT_DEPTH}
+), postponed AS (
+    SELECT stream_id FROM {{table}} WHERE {_IS_QUEUED} AND scheduled_for > %(now)s
+     ORDER BY scheduled_for LIMIT {MAX_EXACT_DEPTH}
+)
 SELECT lanes.key, counts.* FROM unnest(%(keys)s::text[]) AS lanes(key) CROSS JOIN LATERAL (
     WITH scanned AS (
         (SELECT scheduled_for, stream_id, position FROM {{table}}
@@ -77,8 +84,11 @@ SELECT lanes.key, counts.* FROM unnest(%(keys)s::text[]) AS lanes(key) CROSS JOI
           WHERE {{lane}} {{is_key}} AND {_IS_QUEUED} AND failing_since IS NULL AND scheduled_for > %(now)s
           ORDER BY {{lane}}, scheduled_for DESC LIMIT %(limit)s)
     ), streams AS MATERIALIZED (
-        SELECT stream_id, queues_blocked_after_{{table}}({{queue}}, stream_id) AS blocked_after,
-               CASE WHEN min(scheduled_for) <= %(now)s
+        SELECT stream_id,
+               CASE WHEN stream_id IN (SELECT * FROM held) OR (SELECT count(*) FROM held) = {MAX_EXACT_DEPTH}
+                    THEN queues_blocked_after_{{table}}({{queue}}, stream_id) END AS blocked_after,
+               CASE WHEN min(scheduled_for) <= %(now)s AND (
+                         stream_id IN (SELECT * FROM postponed) OR (SELECT count(*) FROM postponed) = {MAX_EXACT_DEPTH})
                     THEN queues_delayed_after_{{table}}({{queue}}, stream_id, %(now)s) END AS delayed_after
           FROM scanned WHERE stream_id IS NOT NULL GROUP BY stream_id
     ), states AS (
