@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from deadletters.letters.queries import rows as letter_rows
     from deadletters.letters.queries import sources, text_search
     from deadletters.live_queues import pauses as pause_services
+    from deadletters.notes import services as note_services
     from deadletters.recovery.policies import forms as policy_forms
     from deadletters.recovery.policies import preview as policy_preview
     from deadletters.recovery.policies import services as policy_services
@@ -25,6 +26,7 @@ _MODULE_BY_NAME = {
     "group_services": "deadletters.groups.services",
     "letter_rows": "deadletters.letters.queries.rows",
     "letter_services": "deadletters.letters.services",
+    "note_services": "deadletters.notes.services",
     "pause_services": "deadletters.live_queues.pauses",
     "policy_forms": "deadletters.recovery.policies.forms",
     "policy_preview": "deadletters.recovery.policies.preview",
@@ -41,6 +43,7 @@ __all__ = [
     "group_services",
     "letter_rows",
     "letter_services",
+    "note_services",
     "pause_services",
     "policy_forms",
     "policy_preview",

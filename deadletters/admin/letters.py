@@ -1,6 +1,7 @@
 """The admin for dead letters.
 
 Operators can edit a letter's triage fields, and apply an action such as hold or give up. Everything else is read-only.
+A comment that is saved without any change becomes a note.
 """
 
 from collections.abc import Sequence
@@ -8,7 +9,7 @@ from functools import partial
 from typing import Any
 
 from django import forms
-from django.contrib import admin
+from django.contrib import admin, messages
 from django.db.models import Q, QuerySet
 from django.http import HttpRequest
 from django.template.loader import render_to_string
@@ -52,6 +53,7 @@ NARROW_LENGTH = 24
 class LetterAdminForm(build_triage_form(LetterTriageForm)):  # type: ignore[misc]
     # The service validates the action, so the choices only fill the menu.
     action = forms.CharField(required=False, widget=forms.Select, help_text="Applied when you save.")
+    note_only = forms.BooleanField(required=False, help_text="Add the comment as a note, without holding the letter.")
 
 
 @admin.register(DeadLetter)
@@ -125,6 +127,7 @@ class DeadLetterAdmin(TriageAdmin):
         "operator_disposition": "The action that an operator requested. It overrides the policies.",
         "payload_links": "On the dashboard, with secrets masked.",
         "payloads_table": "Empty unless the payload was edited.",
+        "reason": "Recorded in the audit log. Saved on its own, it is a note, and holds the letter for inspection.",
         "reason_label": "The category of the error. A policy can select letters by it.",
         "recoveries_total": "How often an operator, a policy or a deploy has sent the task again.",
         "recovery_attempts": "These count towards a policy's limit. Releasing the letter restarts the count.",
@@ -187,8 +190,10 @@ class DeadLetterAdmin(TriageAdmin):
 
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
         fieldsets = super().get_fieldsets(request, obj)
-        if not self.has_change_permission(request, obj):
-            _heading, triage_section = fieldsets[0]
+        _heading, triage_section = fieldsets[0]
+        if self.has_change_permission(request, obj):
+            triage_section["fields"].append("note_only")
+        else:
             triage_section["fields"].remove("action")
         if not request.user.has_perm("queues.view_deliverylogentry"):
             for _heading, section in fieldsets:
@@ -213,6 +218,18 @@ class DeadLetterAdmin(TriageAdmin):
             context = {"released": released, "condition": "If you give up:"}
             field.help_text += render_to_string("deadletters/components/released_messages.html", context)
         return form_class
+
+    def save_model(self, request: HttpRequest, obj: DeadLetter, form: Any, change: Any) -> None:
+        arguments = {"dead_letter_id": obj.pk, "user": request.user, "text": form.cleaned_data["reason"]}
+        is_note_only = form.cleaned_data["note_only"]
+        if not arguments["text"] or set(form.changed_data) & set(self.triage_fields):
+            super().save_model(request, obj, form, change)
+        elif not is_note_only:
+            _note, hold = lazy.note_services.add_note_and_hold(**arguments)
+            level = messages.INFO if hold.is_complete else messages.WARNING
+            self.message_user(request, f"Note added. {hold.describe()}".strip(), level)
+        if arguments["text"] and is_note_only:
+            lazy.note_services.add_note(**arguments)
 
     def call_service(self, obj: DeadLetter, **kwargs: Any) -> "lazy.letter_services.ChangeSet":
         action = kwargs["changes"].pop("action", "")

@@ -60,6 +60,7 @@ ACTIONS = {
     "merge_groups": (gettext_lazy("Merge groups"), gettext_lazy("Merged other groups into %(target)s")),
     "unmerge_group": (gettext_lazy("Unmerge group"), gettext_lazy("Undid a merge of %(target)s")),
     "note": (gettext_lazy("Note"), gettext_lazy("Added a note")),
+    "note_hold": (gettext_lazy("Hold after a note"), gettext_lazy("Held %(target)s for inspection with a note")),
     "subject_note": (gettext_lazy("Subject note"), gettext_lazy("Added a note to a subject of type %(subject_type)s")),
     "delete_note": (gettext_lazy("Delete note"), gettext_lazy("Deleted a note by %(author)s")),
     "edit": (gettext_lazy("Edit payload"), gettext_lazy("Edited the payload of %(target)s")),

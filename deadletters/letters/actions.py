@@ -19,7 +19,7 @@ from deadletters.base.labels import get_label
 from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.letters import reopening
 from deadletters.lifecycle.rules import GIVEN_UP, HELD, OPEN, RECOVERING, REDELIVERED, Event, get_statuses
-from deadletters.models import DeadLetter, Disposition, RecoveryStatus
+from deadletters.models import DeadLetter, Disposition, HoldReason, RecoveryStatus
 
 _STATUS_NAMES = {status: name for name, status in STATUSES.items()}
 
@@ -216,7 +216,7 @@ _TABLE = (
         statuses=get_statuses(Event.REOPEN, to=OPEN),
         values={"operator_disposition": Disposition.NONE, "recovery_status": OPEN},
         past_label=_("Reopened"),
-        description=_("Opens letters again, so that they can be recovered."),
+        description=_("Opens letters again, so that they can be recovered. Those that were held are held again."),
         undo="give_up",
     ),
     Action(
@@ -248,7 +248,9 @@ _TABLE = (
         label=_("Add note"),
         permission=permissions.ADD_NOTE,
         past_label=_("Added a note to"),
-        description=_("Notes cannot be edited."),
+        description=_(
+            "A note also holds the unresolved letters for inspection, so that no policy or deploy sends them."
+        ),
         key="n",
     ),
     Action(name="edit", label=_("Edit"), permission=permissions.EDIT_PAYLOAD, statuses=(OPEN, HELD)),
@@ -285,17 +287,22 @@ def get_differences(letter: DeadLetter, values: Mapping[str, Any]) -> dict[str, 
     if values.get("operator_disposition") == Disposition.HOLD_INDEFINITELY:
         # A hold that the letter has inherited from its group becomes a hold on the letter itself.
         values = {**values, "held_by_group": None}
+    has_own_hold = letter.operator_disposition == Disposition.HOLD_INDEFINITELY and not letter.held_by_group
+    if has_own_hold and values.get("recovery_status") == GIVEN_UP:
+        # Giving up replaces the disposition, so remember the operator's hold as one that outlasts it.
+        values = {**values, "hold_reason": HoldReason.INSPECT}
     is_reopening = letter.recovery_status == GIVEN_UP and values.get("recovery_status") == OPEN
     if is_reopening and letter.hold_reason:
-        # `hold_reason` shows that the system was holding the letter when it was given up. Reopening restores that hold.
+        # `hold_reason` shows that the letter was held when it was given up. Reopening restores that hold.
         values = {**values, "recovery_status": HELD}
 
     differences = {name: value for name, value in values.items() if value != getattr(letter, name)}
     if letter.recovery_status == RECOVERING:
         # A recovering letter keeps its status. Its disposition takes effect when the recovery ends.
         differences.pop("recovery_status", None)
-    if letter.recovery_status == REDELIVERED and letter.operator_disposition == Disposition.HOLD_INDEFINITELY:
-        # An unconfirmed (`REDELIVERED`) letter keeps an operator's hold when it is reopened.
+    was_closed_by_report = is_reopening or letter.recovery_status == REDELIVERED
+    if was_closed_by_report and letter.operator_disposition == Disposition.HOLD_INDEFINITELY:
+        # A letter that a worker's report has closed still has its operator's hold, and keeps it when it is reopened.
         differences.pop("operator_disposition", None)
     return differences
 

@@ -254,6 +254,7 @@ WARNING_RULES: Mapping[WarningCode, WarningRule] = {
 HOLD_DECISIONS = {
     HoldReason.RESTORED: Decision.INSPECT,
     HoldReason.INSPECT: Decision.INSPECT,
+    HoldReason.NOTED: Decision.INSPECT,
     HoldReason.NO_OUTCOME: Decision.INSPECT,
     HoldReason.REFUSED: Decision.REFUSED,
     HoldReason.NEEDS_BUILD: Decision.REFUSED,

@@ -25,6 +25,7 @@ CANCEL_BATCH_ROWS = 250
 
 _HOLDS_AFTER_RESTORE: dict[str | None, HoldReason] = {
     HoldReason.INSPECT: HoldReason.INSPECT,
+    HoldReason.NOTED: HoldReason.INSPECT,
     HoldReason.NO_OUTCOME: HoldReason.INSPECT,
     HoldReason.REFUSED: HoldReason.REFUSED,
     HoldReason.NEEDS_BUILD: HoldReason.REFUSED,

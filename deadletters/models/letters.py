@@ -117,11 +117,13 @@ class Disposition(models.IntegerChoices):
 class HoldReason(models.TextChoices):
     """The reason why the system, and not an operator, has put a letter on hold.
 
-    If two reasons apply, the letter keeps the reason that is listed first.
+    If two reasons apply, the letter keeps the reason that is listed first. `NOTED` marks a letter that got a note while
+    it was being recovered. Unlike `INSPECT`, which it becomes, it outlasts the failure of that recovery.
     """
 
     RESTORED = "restored", gettext_lazy("Database restored")
     INSPECT = "inspect", gettext_lazy("Work may be done")
+    NOTED = "noted", gettext_lazy("Note added during recovery")
     REFUSED = "refused", gettext_lazy("Recovery refused")
     NEEDS_BUILD = "needs_build", gettext_lazy("Needs a new build")
     NO_OUTCOME = "no_outcome", gettext_lazy("No result")

@@ -2,16 +2,20 @@
 
 A form that is submitted twice must not add two notes. Each service therefore locks the note's target, and then
 looks for an identical note with `NoteQuerySet.find_duplicates`.
+
+An operator's note also holds the letters that it is about, unless they choose "Note only". A program's note does not.
 """
 
 from typing import Any
 from uuid import UUID
 
+from django.core.exceptions import ValidationError
 from django.db import transaction
 from django.db.models import QuerySet
+from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.log import Actor, authorize_ignoring_limits, authorize_selection
+from deadletters.audit.log import Actor, authorize_ignoring_limits, authorize_letter, authorize_selection
 from deadletters.base.fields import clean_note
 from deadletters.base.source_permissions import (
     SourceDenied,
@@ -21,7 +25,9 @@ from deadletters.base.source_permissions import (
 )
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.search_index import get_note_index
-from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, GroupFingerprint, Note
+from deadletters.letters.services import bulk
+from deadletters.letters.services.inspection import NoteHold, hold_after_note
+from deadletters.models import UNRESOLVED, DeadLetter, DeadLetterSubject, FailureGroup, GroupFingerprint, Note
 from deadletters.subjects.queries import get_subject_key, list_subject_queues, select_subject_letters
 from queues.db import execute
 
@@ -86,6 +92,39 @@ def add_subject_note(*, subject_type: str, subject_id: str, text: str, user: Any
     # The audit entry outlives a purge of the subject's letters, so it does not name the subject.
     log.record(actor=actor, action="subject_note", after={"note_id": note.pk, "subject_type": subject_type[:200]})
     return note
+
+
+@transaction.atomic
+def add_note_and_hold(*, text: str, user: Any, dead_letter_id: UUID) -> tuple[Note, NoteHold]:
+    """Add a note to a letter like `add_note`, and hold the letter for inspection if it is unresolved.
+
+    The permission to add notes is enough, because a hold delays work and cannot lose it.
+    """
+    actor = authorize_letter(user, ACTIONS["note"].permission, dead_letter_id)
+    hold = hold_after_note([dead_letter_id], actor)
+    return add_note(text=text, user=user, dead_letter_id=dead_letter_id), hold
+
+
+@transaction.atomic
+def add_subject_note_and_hold(*, subject_type: str, subject_id: str, text: str, user: Any) -> tuple[Note, NoteHold]:
+    """Add a note to a subject like `add_subject_note`, and hold its unresolved letters of the user's sources.
+
+    Raises:
+        ValidationError: The text is invalid, or there are more than `bulk.MAX_LETTERS` letters to hold.
+    """
+    actor = authorize_subject_note(user, subject_type, subject_id)
+    letters = select_subject_letters(get_subject_key(subject_type, subject_id)).filter(recovery_status__in=UNRESOLVED)
+    sources = get_allowed_sources(user, ACTIONS["note"].permission)
+    permitted = letters.filter(sources.as_filter()).order_by()
+    letter_ids = sorted(permitted.values_list("pk", flat=True)[: bulk.MAX_LETTERS + 1])
+    if len(letter_ids) > bulk.MAX_LETTERS:
+        message = _("A note can hold at most %(limit)s letters. Press “Note only”, and hold their groups.")
+        raise ValidationError(message % {"limit": f"{bulk.MAX_LETTERS:,}"}, code="too_many")
+    hold = NoteHold(forbidden=0 if sources.is_all else letters.exclude(sources.as_filter()).count())
+    # Hold first: a purge also locks a letter before the row that links it to the subject.
+    for start in range(0, len(letter_ids), bulk.BATCH_ROWS):
+        hold += hold_after_note(letter_ids[start : start + bulk.BATCH_ROWS], actor)
+    return add_subject_note(subject_type=subject_type, subject_id=subject_id, text=text, user=user), hold
 
 
 def authorize_subject_note(user: Any, subject_type: str, subject_id: str) -> Actor:

@@ -82,7 +82,7 @@ def test_draft_is_deleted_when_its_note_appears_after_a_lost_response(page):
     expect(page.get_by_label("New note")).to_have_value("")
 
 
-@pytest.mark.parametrize("button", ["Add note", "Hold with this note"])
+@pytest.mark.parametrize("button", ["Add note", "Note only"])
 def test_draft_is_deleted_although_its_note_is_shown_masked(page, button):
     page.get_by_label("New note").fill("It works with password=" + "x" * 12)
 

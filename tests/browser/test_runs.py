@@ -130,8 +130,8 @@ def test_note_form_holds_its_letter(open_page, operator):
     page.goto(f"{page.url}#notes")  # As in the links of a review.
     page.get_by_label("New note").fill("Paid by phone")
 
-    page.get_by_role("button", name="Hold with this note").click()
+    page.get_by_role("button", name="Add note").click()
 
-    expect(page.locator("[data-wait=held]")).to_be_visible()
+    expect(page.locator("[data-wait=inspect]")).to_be_visible()
     expect(page.get_by_label("New note")).to_be_empty()
     assert letter.notes.count() == 1

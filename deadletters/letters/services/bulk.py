@@ -30,6 +30,7 @@ from deadletters.letters.forms import LetterTriageForm
 from deadletters.letters.queries import listing
 from deadletters.letters.search_index import get_note_index
 from deadletters.letters.services.changes import ChangeSet
+from deadletters.letters.services.inspection import NoteHold, hold_after_note
 from deadletters.letters.services.triage import find_refused_retries, get_action, record_changes, save_values
 from deadletters.lifecycle.transitions import Cancellation
 from deadletters.models import DeadLetter, Note
@@ -51,12 +52,14 @@ class BulkResult:
         skipped: The number of skipped letters for each reason. The keys are translated labels.
         started_at: The time of the request's first audit entry, or None if no letters were selected.
         cancellation: The recoveries that were cancelled, and those that could no longer be cancelled.
+        note_hold: The letters that a note has held.
     """
 
     ids: Sequence[UUID] = ()
     skipped: Mapping[str, int] = field(default_factory=dict)
     started_at: datetime | None = None
     cancellation: Cancellation = field(default_factory=Cancellation)
+    note_hold: NoteHold = field(default_factory=NoteHold)
 
     @property
     def count(self) -> int:
@@ -105,6 +108,7 @@ def bulk_triage(
     changes: Mapping[str, Any] | None = None,
     reason: str = "",
     description: str,
+    hold_noted: bool = False,
 ) -> BulkResult:
     """Apply one action to many letters.
 
@@ -118,6 +122,7 @@ def bulk_triage(
         changes: The values of the action's fields, or the `text` of a note.
         reason: A comment for the audit log. It is required if the action has `needs_reason`.
         description: The selection as it was shown to the user, for the audit log.
+        hold_noted: A note also holds its letters for inspection.
 
     Raises:
         PermissionDenied: The user lacks the permission, or has it for none of the letters.
@@ -142,6 +147,7 @@ def bulk_triage(
     skipped = Counter[str]()
     started_at = None
     cancellation = Cancellation()
+    note_hold = NoteHold()
     for start in range(0, len(letter_ids), BATCH_ROWS):
         batch = letter_ids[start : start + BATCH_ROWS]
         with transaction.atomic():
@@ -158,6 +164,7 @@ def bulk_triage(
             if note:
                 assert started_at is not None  # The first batch has set it.
                 changed = _add_notes(allowed, note, actor, reason, started_at)
+                note_hold += hold_after_note([letter.pk for letter in allowed], actor) if hold_noted else NoteHold()
             else:
                 changed = save_values(allowed, values, actor, reason)
             batch_cancellations = (change.cancellation for change in changed.values())
@@ -177,7 +184,9 @@ def bulk_triage(
                 _("gone"): len(batch) - len(letters) - forbidden_count,
             }
         )
-    return BulkResult(ids=changed_ids, skipped=dict(skipped), started_at=started_at, cancellation=cancellation)
+    return BulkResult(
+        ids=changed_ids, skipped=dict(skipped), started_at=started_at, cancellation=cancellation, note_hold=note_hold
+    )
 
 
 def revoke_and_hold(*, user: Any, name: str, token_id: int | None = None, reason: str = "") -> tuple[int, int]:

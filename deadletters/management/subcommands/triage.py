@@ -1,7 +1,7 @@
 """The subcommands that triage letters and groups.
 
 - `triage` sets fields of one letter or group, such as its owner.
-- `note` adds a note to one letter or group.
+- `note` adds a note to one letter or group, and holds the letter.
 - Subcommands such as `hold` apply a predefined change to the given letters. They are generated from `TRIAGE_ACTIONS`.
 """
 
@@ -19,6 +19,7 @@ from deadletters.groups.services import change_group
 from deadletters.letters import services
 from deadletters.letters.actions import TRIAGE_ACTIONS
 from deadletters.letters.forms import GroupTriageForm, LetterTriageForm
+from deadletters.letters.services.inspection import NoteHold
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError, add_subcommand
 from deadletters.management.subcommands.options import add_comment_option
 from deadletters.models import DeadLetter
@@ -42,9 +43,10 @@ def register(subparsers: Any) -> None:
             parser.add_argument("ids", metavar="ID", nargs="+", type=UUID, help="dead letter IDs")
             _add_field_options(parser, action.fields)
 
-    parser = add_subcommand(subparsers, "note", handle_note, "add a note to a dead letter or group")
+    parser = add_subcommand(subparsers, "note", handle_note, "add a note to a group, or to a letter and hold it")
     _add_target_options(parser)
     parser.add_argument("--text", required=True, help="text of the note")
+    parser.add_argument("--note-only", action="store_true", help="do not hold the letter for inspection")
 
     parser = add_subcommand(
         subparsers,
@@ -94,10 +96,13 @@ def handle_action(context: Context, *, action: str) -> int:
 def handle_note(context: Context) -> int:
     options = context.options
     _check_target(options)
-    note = note_services.add_note(
-        text=options.text, user=context.user, dead_letter_id=options.id, group_id=options.group
-    )
-    context.write_result({"note_id": note.pk}, "Note added.")
+    arguments = {"text": options.text, "user": context.user, "dead_letter_id": options.id}
+    if options.group or options.note_only:
+        note, hold = note_services.add_note(**arguments, group_id=options.group), NoteHold()
+    else:
+        note, hold = note_services.add_note_and_hold(**arguments)
+    result = {"note_id": note.pk, "held": bool(hold), **hold.cancellation.as_json()}
+    context.write_result(result, f"Note added. {hold.describe()}".strip())
     return SUCCESS
 
 

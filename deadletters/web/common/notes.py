@@ -4,12 +4,16 @@ from collections.abc import Iterable
 from typing import Any
 
 from django import forms
+from django.contrib import messages
 from django.http import HttpRequest, HttpResponse
-from django_htmx.http import trigger_client_event
+from django.utils.translation import gettext as _
+from django_htmx.http import HttpResponseClientRedirect, trigger_client_event
 
 from deadletters.base.fields import clean_note
+from deadletters.letters.services.inspection import NoteHold
 from deadletters.models import Note
 from deadletters.web.common.forms import NoteCheckingForm
+from deadletters.web.common.http import wants_fragment
 
 
 class NoteForm(forms.Form):
@@ -20,6 +24,7 @@ class NoteForm(forms.Form):
 
     # CharField would reject a NUL character, which the services accept.
     text = forms.Field(required=False)
+    note_only = forms.BooleanField(required=False)
 
     def clean_text(self) -> str:
         text: str = self.cleaned_data["text"] or ""
@@ -42,6 +47,15 @@ def is_only_new_note(request: HttpRequest, note: Note, notes: Iterable[Note]) ->
     form = NoteCheckingForm(request.POST)
     form.set_notes([other for other in notes if other != note])
     return form.is_valid_without_new_notes()
+
+
+def reload_after_note(request: HttpRequest, redirect: HttpResponse, hold: NoteHold) -> HttpResponse:
+    """Report a new note and its hold, and load the whole page that `redirect` leads to, also for htmx."""
+    level = messages.SUCCESS if hold.is_complete else messages.WARNING
+    messages.add_message(request, level, f"{_('Note added.')} {hold.describe()}".strip())
+    if wants_fragment(request):
+        return confirm_note_saved(HttpResponseClientRedirect(redirect["Location"]))
+    return redirect
 
 
 def confirm_note_saved(response: HttpResponse) -> HttpResponse:

@@ -12,14 +12,13 @@ from django.utils.timezone import get_current_timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST
-from django_htmx.http import HttpResponseClientRedirect
 
 from deadletters.audit.log import authorize, authorize_letter
 from deadletters.base.display import dates
-from deadletters.base.exceptions import error_message
 from deadletters.base.labels import letter_count
 from deadletters.letters import services
 from deadletters.letters.actions import ACTIONS, TRIAGE_ACTIONS, TRIAGE_PERMISSIONS, Action
+from deadletters.letters.services.inspection import NoteHold
 from deadletters.lifecycle.transitions import RecoverResult
 from deadletters.models import DeadLetter, Note, RecoveryStatus
 from deadletters.notes import services as note_services
@@ -27,7 +26,7 @@ from deadletters.notes.queries import get_related_notes
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import wants_fragment
-from deadletters.web.common.notes import NoteForm, confirm_note_saved, is_only_new_note
+from deadletters.web.common.notes import NoteForm, confirm_note_saved, is_only_new_note, reload_after_note
 from deadletters.web.common.users import get_owner_warning
 from deadletters.web.letters.action_forms import RecoverForm, TriageActionForm
 from deadletters.web.letters.detail import (
@@ -131,22 +130,21 @@ def triage(request: HttpRequest, dead_letter_id: UUID, name: str = "") -> HttpRe
 @require_permission(ACTIONS["note"].permission)
 @require_POST
 def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Add a note to a letter in any status. If the POST data has `hold`, also hold the letter."""
+    """Add a note to a letter in any status. Unless the form says `note_only`, also hold an unresolved letter."""
     letter = get_letter_or_404(dead_letter_id, lock=True, with_payload=False)
     authorize_letter(request.user, ACTIONS["note"].permission, letter.pk)
-    if request.POST.get("hold"):
-        authorize_letter(request.user, ACTIONS["hold"].permission, letter.pk)
     form = NoteForm(request.POST)
     if not form.is_valid():
         return _render_rejected_note(request, letter, form)
-    note = note_services.add_note(dead_letter_id=letter.pk, text=form.cleaned_data["text"], user=request.user)
+    text = form.cleaned_data["text"]
+    if form.cleaned_data["note_only"]:
+        note, hold = note_services.add_note(dead_letter_id=letter.pk, text=text, user=request.user), NoteHold()
+    else:
+        note, hold = note_services.add_note_and_hold(dead_letter_id=letter.pk, text=text, user=request.user)
 
-    if request.POST.get("hold"):
-        return _hold_after_note(request, letter)
-    if wants_fragment(request):
+    if wants_fragment(request) and not hold:
         return confirm_note_saved(_render_added_note(request, letter, note))
-    messages.success(request, _("Note added."))
-    return redirect_to_letter(request, letter.pk)
+    return reload_after_note(request, redirect_to_letter(request, letter.pk), hold)
 
 
 def _render_rejected_note(request: HttpRequest, letter: DeadLetter, form: NoteForm) -> HttpResponse:
@@ -166,23 +164,6 @@ def _render_added_note(request: HttpRequest, letter: DeadLetter, note: Note) -> 
     if is_only_new_note(request, note, related_notes):
         context["added_note"] = note
     return render(request, "deadletters/components/notes.html", context)
-
-
-def _hold_after_note(request: HttpRequest, letter: DeadLetter) -> HttpResponse:
-    """Hold a letter and load its whole page again. The new note stays even if the letter can no longer be held."""
-    try:
-        changed = services.change_letter(dead_letter_id=letter.pk, user=request.user, action="hold")
-    except ValidationError as error:
-        messages.warning(request, f"{_('Note added, but the letter was not held.')} {error_message(error)}")
-    else:
-        outcome = _("The letter was already held.")
-        if changed:
-            outcome = describe_triage(ACTIONS["hold"], letter, changed)
-        messages.success(request, f"{_('Note added.')} {outcome}")
-    response = redirect_to_letter(request, letter.pk)
-    if wants_fragment(request):
-        return confirm_note_saved(HttpResponseClientRedirect(response["Location"]))
-    return response
 
 
 def describe_recovery(response: services.RecoverResponse) -> str:

@@ -235,6 +235,7 @@ def apply(request: HttpRequest) -> HttpResponse:
             changes=form.cleaned_data,
             reason=form.cleaned_data.get("reason", ""),
             description=description,
+            hold_noted=not request.POST.get("note_only"),
         )
     except ValidationError as exc:
         form.add_service_error(exc)
@@ -326,7 +327,7 @@ def _add_result_message(request: HttpRequest, selection: SelectionForm, result: 
         context["undo_count"] = len(undo_ids)
         context["undo_label"] = BULK_ACTIONS[action.undo].label
     html = render_to_string("deadletters/letters/_bulk_message.html", context)
-    is_complete = result.count and not result.cancellation.too_late
+    is_complete = result.count and not result.cancellation.too_late and result.note_hold.is_complete
     level = messages.SUCCESS if is_complete else messages.WARNING
     messages.add_message(request, level, html)
 

@@ -45,6 +45,7 @@ from deadletters.letters.queries import detail as queries
 from deadletters.letters.queries import related, streams, timeline
 from deadletters.letters.queries.attempts import count_attempts
 from deadletters.letters.services.edit import get_edit_restriction
+from deadletters.letters.services.inspection import is_held_by_note
 from deadletters.models import DeadLetter, Decision, Note, Occurrence, RecoveryStatus
 from deadletters.notes.queries import get_related_notes
 from deadletters.recovery.queries.letter_waits import LetterWait, get_eta, get_wait
@@ -213,8 +214,11 @@ def is_recoverable(letter: DeadLetter) -> bool:
 
 
 def needs_own_page(letter: DeadLetter) -> bool:
-    """Return True if a letter is held, or `letters/_header.html` has a warning to read before its recovery."""
-    if letter.recovery_status == RecoveryStatus.HELD or letter.get_warnings():
+    """Return True if a letter is held, or `letters/_header.html` has a warning to read before its recovery.
+
+    The hold of a note does not count, because a subject's page shows the note too.
+    """
+    if (letter.recovery_status == RecoveryStatus.HELD and not is_held_by_note(letter)) or letter.get_warnings():
         return True
     if letter.unrecoverable_reason or letter.refusal or queries.has_reported_warning(letter):
         return True
@@ -236,7 +240,7 @@ def get_notes_context(request: HttpRequest, letter: DeadLetter, related_notes: S
         "note_url": reverse("deadletters:letter_add_note", args=[letter.pk]) + get_list_query(request),
         "note_key": letter.pk,
         "max_note": MAX_NOTE,
-        "offers_hold": ACTIONS["hold"].applies_to(letter) and ACTIONS["hold"].is_permitted(request.user, letter),
+        "offers_hold": letter.recovery_status in ACTIONS["hold"].statuses,
         "can_add_note": ACTIONS["note"].is_permitted(request.user, letter),
         "can_purge_notes": ACTIONS["purge"].is_permitted(request.user, letter),
         "now": timezone.now(),

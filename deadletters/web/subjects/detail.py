@@ -143,6 +143,7 @@ def get_page_context(
         "note_url": build_subject_url("subject_add_note", subject_type, subject_id),
         "note_key": subject_key,
         "max_note": MAX_NOTE,
+        "offers_hold": True,  # A letter can arrive after the page has loaded, and a poll does not replace the form.
         "can_add_note": has_permission(request.user, permissions.ADD_NOTE) and not refusal,
         "can_purge_notes": may_purge_subject_notes(request.user, subject_type, subject_id),
     }

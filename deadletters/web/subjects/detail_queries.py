@@ -405,7 +405,8 @@ def get_history(rows: Sequence[LetterRow], notes: Sequence[Note]) -> History:
             add(letter.pk, occurrence.recovery_sent_at, "sent", _("Recovery sent"), by=sender)
 
     # Skip the audit entries for notes and recoveries, because those have their own events.
-    actions = OperatorAction.objects.filter(dead_letter_id__in=labels).exclude(action__in=["note", "recover"])
+    actions = OperatorAction.objects.filter(dead_letter_id__in=labels)
+    actions = actions.exclude(action__in=["note", "note_hold", "recover"])
     for action in actions.order_by("-at", "-id")[: MAX_EVENTS + 1]:
         add(action.dead_letter_id, action.at, "action", capfirst(describe(action)), text=action.reason, by=action.actor)
 

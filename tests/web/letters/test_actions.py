@@ -189,7 +189,8 @@ def test_empty_owner_unassigns(page):
 
 
 def test_note_is_stored_audited_and_shown(page):
-    response = page.post(get_url("letter_add_note", create_letter()), {"text": " first\r\nsecond "}, headers=HTMX)
+    data = {"text": " first\r\nsecond ", "note_only": "on"}
+    response = page.post(get_url("letter_add_note", create_letter()), data, headers=HTMX)
 
     note = Note.objects.get()
     assert (note.text, note.author) == ("first\nsecond", "olga")

@@ -7,7 +7,7 @@ from deadletters.base.permissions import ADD_NOTE, GROUPS, TRIAGE
 from deadletters.bootstrap import after_migrate, before_migrate
 from deadletters.groups import rollup
 from deadletters.letters import services
-from deadletters.models import Note, RecoveryStatus
+from deadletters.models import Note
 from tests.support.api import APIClient
 from tests.support.factories import create_letter, create_user
 from tests.support.grouping import get_letter_group
@@ -58,20 +58,6 @@ def test_bulk_note_reaches_the_sources_of_both_permissions(stranger):
     services.bulk_triage(user=user, ids=ids, action="note", changes={"text": "Called"}, description="")
 
     assert set(own(Note).values_list("dead_letter__source_table", flat=True)) == {"billing", "shop"}
-
-
-@pytest.mark.parametrize(("source", "may_hold"), [("shop", True), ("billing", False)])
-def test_hold_with_a_note_needs_triage_for_the_source(signed_in, stranger, source, may_hold):
-    client = signed_in(join(join(stranger, None, ADD_NOTE), ["shop"], TRIAGE))
-    letter = create_letter(source_table=source)
-    assert bool(select(client.get(letter.get_absolute_url()), ".note-form [name=hold]")) == may_hold
-
-    response = client.post(get_url("letter_add_note", letter), {"text": "Paid by phone", "hold": "on"})
-
-    letter.refresh_from_db()
-    assert response.status_code == (302 if may_hold else 403)
-    assert (letter.recovery_status == RecoveryStatus.HELD) == may_hold
-    assert letter.notes.exists() == may_hold
 
 
 @pytest.mark.parametrize("action", ["hold", "give_up", "assign"])

@@ -189,7 +189,7 @@ def test_adding_a_note_acknowledges_no_other_note(page, has_unread_note, status)
     if has_unread_note:
         add_note(letter, "group")
 
-    note = {"text": "Fixed.", "latest_note": data["latest_note"]}
+    note = {"text": "Fixed.", "note_only": "on", "latest_note": data["latest_note"]}
     response = page.post(get_url("letter_add_note", letter.pk), note, headers=HTMX)
     data |= {field["name"]: field["value"] for field in select(response, "input[hx-swap-oob]")}
 
@@ -201,7 +201,7 @@ def test_related_notes_stay_on_the_page_after_a_note_is_submitted(page, text):
     letter = create_customer_letter()
     add_note(letter, "group")
 
-    response = page.post(get_url("letter_add_note", letter.pk), {"text": text}, headers=HTMX)
+    response = page.post(get_url("letter_add_note", letter.pk), {"text": text, "note_only": "on"}, headers=HTMX)
 
     assert "Do not recover." in get_notes(response)
 
@@ -327,39 +327,6 @@ def test_notes_are_read_without_scanning_the_subjects_of_other_letters():
 
     assert "Seq Scan on deadletters_subjects" not in plan
     assert "Filter: (subject_key =" not in plan
-
-
-@pytest.mark.parametrize("headers", [{}, HTMX])
-@pytest.mark.parametrize(("choice", "status"), [({}, RecoveryStatus.PENDING), ({"hold": "on"}, RecoveryStatus.HELD)])
-def test_note_form_holds_the_letter_on_request(page, headers, choice, status):
-    letter = create_letter()
-    form = select_one(page.get(letter.get_absolute_url()), "#notes form:has([name=hold])")
-
-    page.post(form["action"], {"text": "Paid by phone", **choice}, headers=headers)
-
-    letter.refresh_from_db()
-    assert letter.recovery_status == status
-    assert letter.notes.count() == 1
-
-
-def test_invalid_note_holds_nothing(page):
-    letter = create_letter()
-
-    response = page.post(get_url("letter_add_note"), {"text": " ", "hold": "on"})
-
-    letter.refresh_from_db()
-    assert response.status_code == 422
-    assert letter.recovery_status == RecoveryStatus.PENDING
-
-
-def test_note_is_kept_if_it_is_too_late_to_hold_the_letter(page):
-    letter = create_letter(status=RecoveryStatus.RECOVERED)
-
-    response = page.post(get_url("letter_add_note"), {"text": "Paid by phone", "hold": "on"}, follow=True)
-
-    assert letter.notes.count() == 1
-    assert "not held" in response.text
-    assert not select(response, "#notes [name=hold]")
 
 
 def test_newer_notes_on_subjects_do_not_fold_the_note_of_the_group(page):

@@ -113,7 +113,7 @@ def test_own_note_counts_as_seen_unless_another_has_arrived(page, letter, has_ot
     if has_other_note:
         add_note(letter)
 
-    response = page.post(note_url, {"text": "Fixed", "latest_note": 0}, headers=HTMX)
+    response = page.post(note_url, {"text": "Fixed", "note_only": "on", "latest_note": 0}, headers=HTMX)
 
     assert bool(select(response, "[name=latest_note]")) is not has_other_note
 

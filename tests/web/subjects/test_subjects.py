@@ -177,7 +177,7 @@ def test_note_is_shown_on_its_subject_and_as_a_related_note(page, headers):
     create_order_letter(("order", "2"))
     url = select_one(open_subject(page), "#notes form")["action"]
 
-    response = page.post(url, {"text": "refunded, token=abc123"}, headers=headers, follow=True)
+    response = page.post(url, {"text": "refunded, token=abc123", "note_only": "on"}, headers=headers, follow=True)
 
     assert get_text(response, "#notes .text") == f"refunded, token={MASK}"
     assert not select(response, ".event-note .subject")
@@ -191,7 +191,7 @@ def test_note_is_audited_without_the_subject_id(page):
     for _ in range(2):  # The second request is a double submit.
         page.post(get_url("subject_add_note"), {"text": "refunded"})
 
-    action = OperatorAction.objects.get()
+    action = OperatorAction.objects.exclude(action="note_hold", text=None).get()
     assert (action.actor, action.after) == ("olga", {"note_id": Note.objects.get().pk, "subject_type": "order"})
 
 

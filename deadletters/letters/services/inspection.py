@@ -1,0 +1,133 @@
+"""Hold letters for inspection because of a note.
+
+A note such as "Refunded by hand" can mean that a message must never run again. Policies and deploys cannot read it, so
+the letter waits for an operator. Unlike the action Hold, this hold needs attention, so the letter is not forgotten.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from uuid import UUID
+
+from django.db.models import Exists, OuterRef, Q
+from django.utils.translation import ngettext
+
+from deadletters.audit import log
+from deadletters.audit.log import Actor
+from deadletters.lifecycle.policy_updates import cancel_unwanted_recoveries
+from deadletters.lifecycle.rules import HELD, RECOVERING, Event
+from deadletters.lifecycle.transitions import Cancellation, apply_event, cancel_recoveries
+from deadletters.models import DeadLetter, Disposition, HoldReason, RecoveryItem, RunKind
+from deadletters.models.letters import DeadLetterQuerySet
+
+AUDIT_ACTION = "note_hold"
+
+
+@dataclass(frozen=True, kw_only=True)
+class NoteHold:
+    """The letters that a note has held. An instance is falsy if there is nothing to report.
+
+    Attributes:
+        held: The number of letters that are held now.
+        recovering: The number of letters whose recovery goes on. They are held if it fails.
+        forbidden: The number of unresolved letters that were not held, because they are of other users' sources.
+        cancellation: The automatic recoveries that were cancelled, and those that could no longer be cancelled.
+    """
+
+    held: int = 0
+    recovering: int = 0
+    forbidden: int = 0
+    cancellation: Cancellation = field(default_factory=Cancellation)
+
+    def __bool__(self) -> bool:
+        return bool(self.held or self.recovering or self.forbidden)
+
+    def __add__(self, other: "NoteHold") -> "NoteHold":
+        return NoteHold(
+            held=self.held + other.held,
+            recovering=self.recovering + other.recovering,
+            forbidden=self.forbidden + other.forbidden,
+            cancellation=self.cancellation | other.cancellation,
+        )
+
+    @property
+    def is_complete(self) -> bool:
+        """False if the message of some letter may still run."""
+        return not (self.recovering or self.forbidden)
+
+    def describe(self) -> str:
+        """Return translated sentences with the counts."""
+        sentences = []
+        if count := self.held:
+            text = ngettext("Held %(count)s letter for inspection.", "Held %(count)s letters for inspection.", count)
+            sentences.append(text % {"count": f"{count:,}"})
+        if self.cancellation.withdrawn:
+            sentences.append(Cancellation(withdrawn=self.cancellation.withdrawn).describe())
+        if count := self.recovering:
+            text = ngettext(
+                "%(count)s letter is being recovered and may still run. It is held if it fails.",
+                "%(count)s letters are being recovered and may still run. They are held if they fail.",
+                count,
+            )
+            sentences.append(text % {"count": f"{count:,}"})
+        if count := self.forbidden:
+            text = ngettext(
+                "%(count)s letter was not held, because your permission does not cover its source.",
+                "%(count)s letters were not held, because your permission does not cover their sources.",
+                count,
+            )
+            sentences.append(text % {"count": f"{count:,}"})
+        return " ".join(sentences)
+
+
+def hold_after_note(letter_ids: Sequence[UUID], actor: Actor) -> NoteHold:
+    """Hold and audit the unresolved letters that a new note is about. The caller has checked the permission."""
+    held_ids, cancellation = hold_for_inspection(letter_ids)
+    recovering = _select_undecided(letter_ids).filter(recovery_status=RECOVERING)
+    recovering_ids = list(recovering.values_list("pk", flat=True))
+    recovering.update(hold_reason=HoldReason.NOTED)
+    entries = [
+        {"dead_letter_id": letter_id, "after": cancellation.for_letter(letter_id).as_json() or None}
+        for letter_id in [*held_ids, *recovering_ids]
+    ]
+    if entries:
+        log.record_many(entries, actor=actor, action=AUDIT_ACTION)
+    return NoteHold(held=len(held_ids), recovering=len(recovering_ids), cancellation=cancellation)
+
+
+def hold_for_inspection(letter_ids: Sequence[UUID]) -> tuple[list[UUID], Cancellation]:
+    """Lock letters, cancel their automatic recoveries, and hold those that are then open or held.
+
+    Letters that an operator has already dealt with are left alone: those that are held individually, given up, or being
+    recovered manually. Return the IDs of the held letters, and the cancelled recoveries. The caller audits them.
+    """
+    list(DeadLetter.objects.filter(pk__in=letter_ids).locked().values_list("pk"))  # Evaluated only to lock the rows.
+    letters = _select_undecided(letter_ids)
+
+    # `current_item_id` is the item that is recovering the letter.
+    automatic_items = RecoveryItem.objects.filter(pk=OuterRef("current_item_id")).exclude(run__kind=RunKind.MANUAL)
+    cancellation = cancel_recoveries(letters.filter(Exists(automatic_items)))
+    if cancellation:
+        cancel_unwanted_recoveries()  # Later letters of a stream must not overtake a cancelled letter.
+
+    held_ids = apply_event(letters.values_list("pk", flat=True), Event.HOLD, HoldReason.INSPECT)
+    # A letter that was held after a database restore has kept the reason `RESTORED`. Replace that reason, because the
+    # command `after-restore --release` releases all such letters at once.
+    letters.filter(pk__in=held_ids, hold_reason=HoldReason.RESTORED).update(hold_reason=HoldReason.INSPECT)
+    return held_ids, cancellation
+
+
+def is_held_by_note(letter: DeadLetter) -> bool:
+    """Return True if a note has held a letter for inspection, and no operator holds it or its group."""
+    if (letter.recovery_status, letter.hold_reason) != (HELD, HoldReason.INSPECT):
+        return False
+    if letter.operator_disposition == Disposition.HOLD_INDEFINITELY:
+        return False
+    return log.select_entries(AUDIT_ACTION).filter(dead_letter_id=letter.pk, at__gte=letter.dead_lettered_at).exists()
+
+
+def _select_undecided(letter_ids: Sequence[UUID]) -> DeadLetterQuerySet:
+    """Return those of the letters that no operator has held individually or given up."""
+    # `held_by_group` is set if the letter has only inherited the hold of its group.
+    has_own_hold = Q(operator_disposition=Disposition.HOLD_INDEFINITELY, held_by_group=None)
+    letters = DeadLetter.objects.filter(pk__in=letter_ids)
+    return letters.exclude(has_own_hold).exclude(operator_disposition=Disposition.MARK_PERMANENTLY_FAILED)
