@@ -123,6 +123,8 @@ _QUOTED = r"""(?: '(?>[^'\n]|'')*+'? | "[^"\n]*+"? )"""  # A quoted string, whos
 _NEXT = r"""(?: [ ]++ | ['"],[ ]?['"] )"""  # Between the arguments of a command, as a string or as a list.
 _ARGUMENT = rf"""(?P<secret> {_QUOTED} | [^\s'"-][^\s'"]*+ )"""  # A command's argument, but not its next option.
 _SEGMENT = r"[\w@.~%=•-]"  # One character of a segment of a URL's path.
+# A key that stands in the place of a user name: 12 characters or more with a digit, or any 20.
+_USER_KEY = r"(?= [\w.~%+=-]{20} | [A-Za-z_.~%+=-]{0,19}+ \d ) [\w.~%+=-]{12,200}+"
 
 
 def _option(command: str, option: str, separator: str = f"{_NEXT}?") -> str:
@@ -150,16 +152,19 @@ _SYNTAX_PATTERNS = {
     "django-insecure-": r"""django-insecure- (?P<secret> [^\s'"]++ )""",
     "sha}": r"\{S?SHA\} (?P<secret> [\w+/=]{20,}+ )",
     # Credentials in URLs and connection strings.
-    # The first line of the next pattern is for "://user:password@", and the second for "://token@", where the token has
-    # at least 20 characters. In a truncated URL, a truncation marker ("…") can take the place of the "@". A password
-    # can also run to the end of the text, but a port number, as in "://host:5432", is not masked.
+    # The first line of the next pattern is for "://key@" and "://key:x@", where the password is empty or a dummy. The
+    # second is for "://user:password@", and the third for "://token@", where the token has at least 20 characters of
+    # any kind. In a truncated URL, a truncation marker ("…") can take the place of the "@". A password can also run to
+    # the end of the text, but a port number, as in "://host:5432", is not masked.
     "://": r"""
-        :// (?: [^\s:/\[]{0,200}+ : (?= [^\s/]{0,2000}@ | [^\s/…]{1,2000}+ \n?… | (?!\d{1,5}\W*+\Z) [^\s/]++ \Z )
+        :// (?: (?= """ + _USER_KEY + r""" (?: : (?: x | x-oauth-basic | api_token )? )? @ )
+              | [^\s:/\[]{0,200}+ : (?= [^\s/]{0,2000}@ | [^\s/…]{1,2000}+ \n?… | (?!\d{1,5}\W*+\Z) [^\s/]++ \Z )
               | (?= [^\s:/@]{20,}+ @ | [^\s:/@.…]++ \n?… ) )        # A token in the place of the user
         (?P<secret> [^\s/"]+ (?=@) | [^\s/]+ (?=@) | [^\s/…]++ )    # It may have been truncated before it was stored.
     """,
     # A password in a URL, where the password contains a slash or the slashes of "://" are escaped
     "@": r"""(?: :// | :\\/\\/ ) [\w.%-]{0,100}+ : (?! \d{1,5}\b ) (?P<secret> [^\s@'"]{1,200}+ ) @ \w""",
+    ":x-oauth-basic@": rf"(?<![\w.~%+=-]) (?P<secret> {_USER_KEY} ) :x-oauth-basic@",
     "@tcp(": r"""(?<![\w.-]) [\w.-]++ : (?P<secret> \S{1,200}? ) @tcp\(""",  # Go's MySQL driver
     "jdbc:oracle": r"jdbc:oracle:\w++:\w++/ (?P<secret> [^\s@]{1,200}+ ) @",
     ":5432:": r"^ [\w.*-]++ :5432: [\w*-]++ : [\w*-]++ : (?P<secret> \S++ )",  # .pgpass
@@ -176,6 +181,12 @@ _SYNTAX_PATTERNS = {
     "hc-ping.com/": rf"hc-ping\.com/ (?P<secret> {_SEGMENT}++ )",
     "infura.io": rf"infura\.io/v3/ (?P<secret> {_SEGMENT}++ )",
     "alchemy.com": rf"alchemy\.com/v2/ (?P<secret> {_SEGMENT}++ )",
+    # A key after its name, such as /api_key/<key>, but not a source file in a directory of that name
+    **{
+        f"{word}/": rf"/ (?: (?:access|api|auth|refresh) [_-]? )? {word} / (?=[a-z_.~%=-]{{0,200}}+\d)"
+                    rf"(?P<secret> {_SEGMENT}{{12,}}+ ) (?<!\.py|\.js|\.ts|\.rb|\.go) (?<!\.java)"
+        for word in ("token", "api_key", "api-key", "apikey")
+    },
     # One-time links, such as /password-reset/<token>
     **{
         word: rf"/ [a-z_-]{{0,10}}? {word} [a-z_-]{{0,10}}+ / (?:[\w-]{{1,12}}/)?"
