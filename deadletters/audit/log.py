@@ -29,13 +29,14 @@ from django.db.models import QuerySet
 from django.db.models.functions import Left, Now
 from django.http import HttpRequest
 
+from deadletters.base.fields import clean_reason
 from deadletters.base.requests import get_client_address
 from deadletters.base.source_permissions import SourceDenied, explain_refusal, explain_selection_refusal, has_permission
 from deadletters.common.text import make_storable
 from deadletters.models import AuditText, DeadLetter, OperatorAction
 from deadletters.models.activity import NAME_PREFIX
 from queues.db import fetch_value
-from queues.masking.text import mask_and_truncate, mask_text
+from queues.masking.text import mask_and_truncate
 
 DENIED = "denied"
 DENIAL_WINDOW = timedelta(hours=1)
@@ -153,6 +154,9 @@ def record(
         before, after: The old and new values, which must be JSON-serializable. Their keys can never be erased, so do
             not use text from a user or a message as a key.
         reason: The user's comment. Secrets in it are masked.
+
+    Raises:
+        ValidationError: The comment is too long.
     """
     targets = {"dead_letter_id": dead_letter_id, "group_id": group_id, "run_id": run_id, "message_id": message_id}
     return record_many([{**targets, "before": before, "after": after}], actor=actor, action=action, reason=reason)[0]
@@ -167,7 +171,7 @@ def record_many(
     The entries share `actor`, `action` and `reason`. Each mapping in `entries` holds the remaining arguments of
     `record()` for one entry, such as `dead_letter_id` and `after`.
     """
-    reason = mask_text(make_storable(reason))
+    reason = clean_reason(reason)
     shared = {"actor": actor.name, "actor_id": actor.id, "action": action, **_describe_client()}
     entries = list(entries)
     if len(entries) > 1:

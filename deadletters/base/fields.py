@@ -7,7 +7,8 @@ from django import forms
 from django.core.exceptions import ValidationError
 from django.utils.translation import gettext_lazy as _
 
-from deadletters.common.text import make_storable
+from deadletters.common.text import MASK, make_storable
+from deadletters.models.activity import ERASED
 from queues.masking.text import mask_text
 
 MAX_REASON = 500
@@ -70,6 +71,22 @@ class MaskedTextMixin:
     def _restore(self, name: str) -> Any:
         stored, submitted = getattr(self.instance, name), self.cleaned_data[name]
         return stored if isinstance(stored, str) and submitted == mask_text(stored) else submitted
+
+
+def clean_reason(reason: str) -> str:
+    """Return a user's comment as it is stored: normalised and masked. Cleaning the result again changes nothing.
+
+    Raises:
+        ValidationError: The comment is too long. It is never cut, because masking may not recognise half of a secret.
+    """
+    reason = make_storable(reason.replace("\r\n", "\n").strip())
+    # A mask can be longer than the text that it has replaced, so it counts as one character.
+    length = len(reason.replace(MASK, "*").replace(ERASED, "*"))
+    if length > MAX_REASON:
+        message = _("A comment can have at most %(limit)s characters; this one has %(length)s.")
+        params = {"limit": f"{MAX_REASON:,}", "length": f"{length:,}"}
+        raise ValidationError({"reason": ValidationError(message % params, code="max_length")})
+    return mask_text(reason)
 
 
 def clean_note(text: str) -> str:

@@ -32,7 +32,7 @@ from deadletters.erasure import reports
 from deadletters.erasure.mentions import Mentions
 from deadletters.erasure.reports import ErasureReport, Kept
 from deadletters.erasure.steps import Step, Steps, select_letters
-from deadletters.letters.services.changes import clean_reason
+from deadletters.letters.services.changes import require_reason
 from deadletters.models import Erasure, LegalHold
 from deadletters.subjects import erased, scan
 from deadletters.subjects.finding import find_subjects
@@ -113,7 +113,7 @@ def erase_subject(
     deadline = time.monotonic() + (REQUEST_SECONDS if seconds is None else seconds)
     actor = _authorize(user, subject_type, subject_id)
     mentions = Mentions(subject_type, subject_id)
-    reason = clean_reason(mentions.redact_comment(reason))
+    reason = mentions.redact_comment(require_reason(reason))
     with statement_timeout(conf().page_timeout_seconds):
         erasure = None if restart else _find_running(user, actor, mentions)
         if erasure is None:

@@ -45,7 +45,7 @@ from deadletters.exports.shapes import (
 )
 from deadletters.letters.calls import describe_task
 from deadletters.letters.queries import detail, listing
-from deadletters.letters.services.changes import clean_reason
+from deadletters.letters.services.changes import require_reason
 from deadletters.lifecycle.rules import HELD, WarningClass
 from deadletters.models import DeadLetter, Decision, HoldReason
 from deadletters.models.recovery import DeployRetry
@@ -267,7 +267,7 @@ def export_payload(*, dead_letter_id: UUID, user: Any, reason: str) -> queries.S
         ValidationError: `reason` is blank.
     """
     actor = log.authorize_letter(user, permissions.REVEAL, dead_letter_id)
-    reason = clean_reason(reason)
+    reason = require_reason(reason)
     payload = queries.get_stored_payload(dead_letter_id)
     log.record(
         actor=actor,

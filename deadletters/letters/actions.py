@@ -248,9 +248,7 @@ _TABLE = (
         label=_("Add note"),
         permission=permissions.ADD_NOTE,
         past_label=_("Added a note to"),
-        description=_(
-            "A note also holds the unresolved letters for inspection, so that no policy or deploy sends them."
-        ),
+        description=_("A note also holds unresolved letters for inspection, so that no policy or deploy sends them."),
         key="n",
     ),
     Action(name="edit", label=_("Edit"), permission=permissions.EDIT_PAYLOAD, statuses=(OPEN, HELD)),

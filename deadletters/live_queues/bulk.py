@@ -35,6 +35,7 @@ from django.utils.translation import gettext as _
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits
 from deadletters.base import permissions
+from deadletters.base.fields import clean_reason
 from deadletters.base.filters import MessageFilter
 from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.common.text import make_storable
@@ -243,7 +244,7 @@ def apply(selection: Selection, *, user: Any, reason: str = "") -> Selection:
     """
     source, action = selection.source, selection.action
     authorize_ignoring_limits(user, PERMISSIONS[action])
-    reason = services.clean_required_reason(reason) if action == DEAD_LETTER else services.clean_reason(reason)
+    reason = services.clean_required_reason(reason) if action == DEAD_LETTER else clean_reason(reason)
     if not selection.positions:
         return selection
     queue_name, positions = next(iter(selection.positions.items()))

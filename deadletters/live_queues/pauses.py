@@ -19,6 +19,7 @@ from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits
 from deadletters.base import permissions
 from deadletters.base.exceptions import AlreadyPaused, field_error
+from deadletters.base.fields import clean_reason
 from deadletters.common.text import make_storable
 from deadletters.live_queues.queries.names import is_known_lane
 from deadletters.live_queues.queries.pauses import LANE_KINDS, get_active
@@ -32,7 +33,6 @@ from queues.transports.routes import RESERVED_PREFIXES
 from queues.workers import wakeups
 
 MAX_LANE_LENGTH = 500
-MAX_REASON_LENGTH = 500
 UNKNOWN_NAME = "unknown_name"
 UNKNOWN_MESSAGES = {
     Source.INBOX: gettext_lazy("No such message type is known, so nothing was paused."),
@@ -112,11 +112,16 @@ def pause(
     actor = authorize(user, permissions.TRIAGE, sources=get_affected_sources(source, value.strip()))
     check_pause(source=source, kind=kind, value=value, until=until, allow_unknown=allow_unknown)
     scope = {"source": source, "kind": kind, "value": _get_lane(source, value)}
+    reason = clean_pause_reason(reason)
     SourcePause.objects.filter(**scope, until__lte=Now()).delete()
     try:
         with transaction.atomic():
             source_pause = SourcePause.objects.create(
-                **scope, until=until, paused_by=actor.name, paused_at=paused_at or Now(), reason=clean_reason(reason)
+                **scope,
+                until=until,
+                paused_by=actor.name,
+                paused_at=paused_at or Now(),
+                reason=clean_pause_reason(reason),
             )
     except IntegrityError as exc:  # A unique constraint allows one pause for each scope and user.
         raise AlreadyPaused from exc
@@ -138,7 +143,7 @@ def change_pause(*, pause_id: int, user: Any, reason: str, until: datetime | Non
     before = describe(source_pause)
     if until != source_pause.until:
         _check_until(until)
-    source_pause.reason, source_pause.until = clean_reason(reason), until
+    source_pause.reason, source_pause.until = clean_pause_reason(reason), until
     if describe(source_pause) != before:
         source_pause.save(update_fields=["reason", "until"])
         log.record(
@@ -157,7 +162,7 @@ def resume(*, pause_id: int, user: Any, reason: str = "") -> SourcePause:
     """
     actor, source_pause = _authorize_and_lock(user, pause_id)
     SourcePause.objects.filter(pk=pause_id).delete()
-    log.record(actor=actor, action="resume", before=describe(source_pause), reason=clean_reason(reason))
+    log.record(actor=actor, action="resume", before=describe(source_pause), reason=clean_pause_reason(reason))
     wakeups.wake(source_pause.source)
     return source_pause
 
@@ -323,6 +328,6 @@ def _check_until(until: datetime | None) -> None:
         raise field_error("until", _("must be in the future"))
 
 
-def clean_reason(reason: str) -> str:
+def clean_pause_reason(reason: str) -> str:
     """Return a pause's reason as one line that can be stored."""
-    return " ".join(make_storable(reason).split())[:MAX_REASON_LENGTH]
+    return clean_reason(" ".join(clean_reason(reason).split()))  # Some secrets are recognised only with their lines.

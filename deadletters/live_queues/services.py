@@ -16,9 +16,8 @@ from django.utils.translation import gettext as _
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits
 from deadletters.base import permissions
-from deadletters.base.exceptions import reason_required
-from deadletters.common.text import make_storable
 from deadletters.letters.actions import ACTIONS, TRIAGE_COLUMNS
+from deadletters.letters.services.changes import require_reason
 from deadletters.letters.services.triage import save_values
 from deadletters.lifecycle.creation import ManualMove, move_manually
 from deadletters.lifecycle.transitions import ignore_etas
@@ -37,8 +36,6 @@ from queues.models.messages import MODELS
 from queues.store import controls
 from queues.store.controls import RunNowResult, StopResult
 from queues.workers import wakeups
-
-MAX_REASON_LENGTH = 2_000
 
 
 @transaction.atomic
@@ -210,7 +207,7 @@ def unblock_stream(*, queue: str, stream_id: UUID, held_by: UUID, user: Any, rea
         dead_letter_id=held_by,
         before=before,
         after={},
-        reason=clean_reason(reason),
+        reason=reason,
     )
     wakeups.wake(Queue.named(queue).source)
     return True
@@ -236,17 +233,9 @@ def describe_message(source: str, message: Any) -> dict[str, Any]:
 
 def _audit(actor: Actor, action: str, source: str, message: Any, outcome: str, reason: str) -> None:
     after = {"source": source, "outcome": str(outcome)}
-    log.record(
-        actor=actor, action=action, **describe_message(source, message), after=after, reason=clean_reason(reason)
-    )
+    log.record(actor=actor, action=action, **describe_message(source, message), after=after, reason=reason)
 
 
 def clean_required_reason(reason: str) -> str:
     """Return the reason for dead-lettering messages. Raises ValidationError if it is blank."""
-    if not (reason := clean_reason(reason)):
-        raise reason_required(_("to dead-letter a message"))
-    return reason
-
-
-def clean_reason(reason: str) -> str:
-    return make_storable(reason.replace("\r\n", "\n").strip())[:MAX_REASON_LENGTH]
+    return require_reason(reason, _("to dead-letter a message"))

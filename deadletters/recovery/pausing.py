@@ -33,7 +33,7 @@ from deadletters.letters.queries.sources import check_source
 from deadletters.lifecycle.pauses import ALL_SOURCES, get_paused_sources, get_recovery_pauses, lock_pauses
 from deadletters.lifecycle.rules import RECOVERING
 from deadletters.lifecycle.transitions import CANCEL_BATCH_ROWS, MAX_CANCELLED
-from deadletters.live_queues.pauses import clean_reason, name_authors
+from deadletters.live_queues.pauses import clean_pause_reason, name_authors
 from deadletters.models import DeadLetter, RecoveryRun, RunKind
 from deadletters.recovery import services, snapshot, store
 from deadletters.recovery.plan import Duplicates, Plan
@@ -124,7 +124,7 @@ def pause(*, user: Any, sources: Sequence[str] = (), reason: str = "", paused_at
     lock_pauses()
     paused_by_actor = set(get_recovery_pauses().filter(paused_by=actor.name).values_list("value", flat=True))
     added = source_tables - paused_by_actor
-    fields = {"paused_at": paused_at or database_now(), "reason": clean_reason(reason), "until": None}
+    fields = {"paused_at": paused_at or database_now(), "reason": clean_pause_reason(reason), "until": None}
     for value in added:
         SourcePause.with_recovery.update_or_create(
             source=RECOVERY, kind=RECOVERY, value=value, paused_by=actor.name, defaults=fields

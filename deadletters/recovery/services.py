@@ -25,10 +25,10 @@ from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits, authorize_selection
 from deadletters.base import permissions, wakeups
 from deadletters.base.exceptions import StaleChange, field_error
+from deadletters.base.fields import clean_reason
 from deadletters.base.filters.selection import BuildRetry, Letters, Matching, Scope
 from deadletters.base.source_permissions import describe_sources, get_allowed_sources
 from deadletters.client.messaging.messages import CELERY_FORMAT
-from deadletters.common.text import make_storable
 from deadletters.connectors import destinations
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.contents.payloads.patches import Patch
@@ -50,7 +50,6 @@ CONFIRM_ABOVE = 100
 """Starting a larger run requires the user to confirm the number of letters."""
 MAX_INLINE_SNAPSHOT = 1_000
 """The snapshot of a larger run is taken by a worker instead of during the request."""
-MAX_REASON_LENGTH = 1_000
 
 
 @transaction.atomic
@@ -224,7 +223,7 @@ def start(
     _check_plan(user, run, plan)
     waiting = runs.count_waiting(run_id)
     _check_count(count, waiting)
-    reason = make_storable(reason)[:MAX_REASON_LENGTH] or run.reason
+    reason = clean_reason(reason) or run.reason
     if plan.skip_noted:
         waiting -= noted.skip_and_hold(run_id, actor, reason)
     if plan.skip_warned:
@@ -394,7 +393,7 @@ def _create_run(scope: Scope, plan: Plan, actor: Actor, reason: str, **fields: A
         plan=plan.as_json(),
         actor=actor.name,
         actor_id=actor.id,
-        reason=make_storable(reason)[:MAX_REASON_LENGTH],
+        reason=clean_reason(reason),
         **fields,
     )
 

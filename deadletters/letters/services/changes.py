@@ -1,4 +1,4 @@
-"""Helpers that the services share: `ChangeSet` describes a change, and `clean_reason` validates the user's reason."""
+"""Helpers that the services share: `ChangeSet` describes a change, and `require_reason` checks a comment."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -9,11 +9,9 @@ from uuid import UUID
 from django.utils.translation import gettext as _
 
 from deadletters.base.exceptions import reason_required
-from deadletters.base.fields import MAX_REASON
-from deadletters.common.text import make_storable
+from deadletters.base.fields import clean_reason
 from deadletters.letters.queries.released import ReleasedMessages
 from deadletters.lifecycle.transitions import Cancellation
-from queues.masking.text import mask_text
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -55,9 +53,9 @@ def _to_json(value: Any) -> Any:
     return str(value) if isinstance(value, UUID) else value
 
 
-def clean_reason(reason: str) -> str:
-    """Mask and truncate a required reason for the audit log. Raise `ValidationError` if it is blank."""
-    reason = mask_text(make_storable(reason.replace("\r\n", "\n").strip()))[:MAX_REASON]
+def require_reason(reason: str, purpose: str = "") -> str:
+    """Return `clean_reason(reason)`. Raise `ValidationError` if it is blank. For `purpose`, see `reason_required`."""
+    reason = clean_reason(reason)
     if not reason:
-        raise reason_required(_("for the audit log"))
+        raise reason_required(purpose or _("for the audit log"))
     return reason

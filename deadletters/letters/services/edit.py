@@ -32,7 +32,7 @@ from deadletters.contents.payloads.letters import mask_letter
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import versions
 from deadletters.letters.queries.detail import get_letter
-from deadletters.letters.services.changes import clean_reason
+from deadletters.letters.services.changes import require_reason
 from deadletters.models import DeadLetter, DeadLetterPayload
 from deadletters.models.run_reasons import ItemReason
 from deadletters.subjects import scan
@@ -163,7 +163,7 @@ def edit_payload(*, user: Any, dead_letter_id: UUID, text: str, reason: str, row
         StaleChange: The letter changed after the draft was loaded.
     """
     actor = authorize_letter(user, EDIT.permission, dead_letter_id)
-    reason = clean_reason(reason)
+    reason = require_reason(reason)
     draft = get_draft(dead_letter_id=dead_letter_id, user=user, needs_text=False)
     _value, payload = _validate_edit(dead_letter_id, draft, text, row_version)
     return save_version(dead_letter_id, actor, reason, row_version, payload=payload)
@@ -176,7 +176,7 @@ def restore_payload(*, user: Any, dead_letter_id: UUID, version: int, reason: st
     Raises `DeadLetterPayload.DoesNotExist` for an unknown version, in addition to the errors of `edit_payload`.
     """
     actor = authorize_letter(user, EDIT.permission, dead_letter_id)
-    return save_version(dead_letter_id, actor, clean_reason(reason), row_version, restore=version)
+    return save_version(dead_letter_id, actor, require_reason(reason), row_version, restore=version)
 
 
 def compare(*, dead_letter_id: UUID, version: int, with_version: int, user: Any, max_bytes: int) -> Sequence[DiffLine]:

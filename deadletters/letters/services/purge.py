@@ -21,7 +21,7 @@ from deadletters.base.filters import Cursor, LetterFilter
 from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import listing
-from deadletters.letters.services.changes import clean_reason
+from deadletters.letters.services.changes import require_reason
 from deadletters.models import UNRESOLVED, DeadLetter, RecoveryStatus
 from deadletters.subjects.holds import purge_unless_held
 from queues.core.sources import SOURCES
@@ -100,7 +100,7 @@ def purge_letters(
     """
     ids = list(dict.fromkeys(dead_letter_ids))
     actor = authorize_selection(user, ACTIONS["purge"].permission, DeadLetter.objects.filter(pk__in=ids))
-    reason = clean_reason(reason)
+    reason = require_reason(reason)
     if len(ids) > MAX_PURGED:
         raise field_error(
             "letters", _("are limited to %(limit)s at a time") % {"limit": f"{MAX_PURGED:,}"}, code="too_many"

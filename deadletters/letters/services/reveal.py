@@ -19,7 +19,7 @@ from deadletters.contents.payloads.letters import MAX_FIELD_LENGTH, mask_letter,
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import versions
 from deadletters.letters.queries.detail import get_letter
-from deadletters.letters.services.changes import clean_reason
+from deadletters.letters.services.changes import require_reason
 from deadletters.models import DeadLetter
 from queues.masking.text import mask_text
 
@@ -58,7 +58,7 @@ def reveal_value(*, dead_letter_id: UUID, user: Any, field: str, reason: str) ->
         ValidationError: The reason is blank, or the field is not masked.
     """
     actor = authorize_letter(user, ACTIONS["reveal"].permission, dead_letter_id)
-    reason = clean_reason(reason)
+    reason = require_reason(reason)
     letter = get_letter(dead_letter_id)
     ACTIONS["reveal"].check_status(letter)
     value = _read_value(letter, field)

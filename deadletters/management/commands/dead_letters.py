@@ -17,6 +17,7 @@ from django.db import OperationalError
 from django.utils.module_loading import module_has_submodule
 
 from deadletters.base.exceptions import DeadLettersError, StaleChange, error_message
+from deadletters.base.fields import clean_reason
 from deadletters.base.source_permissions import SourceDenied
 from deadletters.management.subcommands import (
     edit,
@@ -73,6 +74,7 @@ class Command(BaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         context = Context(options=Namespace(**options), stdout=self.stdout, stderr=self.stderr)
         try:
+            clean_reason(options.get("comment") or "")  # Refuse a long comment before any question or slow work.
             with explain_interrupt():
                 exit_code = options["handler"](context)
         except BrokenPipeError:

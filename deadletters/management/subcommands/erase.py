@@ -15,7 +15,7 @@ from deadletters.base.exceptions import error_message
 from deadletters.common.text import escape_controls
 from deadletters.erasure.reports import ErasureReport
 from deadletters.erasure.services import CONFLICTS, erase_subject, preview_erasure
-from deadletters.letters.services.changes import clean_reason
+from deadletters.letters.services.changes import require_reason
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, add_subcommand
 from deadletters.management.subcommands.options import add_comment_option
 from queues.management.interrupts import explain_interrupt
@@ -44,7 +44,7 @@ def handle_erase(context: Context) -> int:
     try:
         report = preview_erasure(**arguments)
         if not options.dry_run:
-            clean_reason(options.comment)  # Reject a missing comment before asking for confirmation.
+            require_reason(options.comment)  # Reject a missing comment before asking for confirmation.
             for line in _describe(report):
                 context.write_message(line)
             context.confirm("Permanently erase the subject?")

@@ -89,6 +89,8 @@ def resume(request: HttpRequest, pause_id: int) -> HttpResponse:
     except SourcePause.DoesNotExist:
         conflict = _("That pause had already ended. Nothing was changed.")
         return _render_overview(request, conflict=conflict, status=HTTPStatus.CONFLICT)
+    except ValidationError as error:
+        return _render_overview(request, conflict=" ".join(error.messages), status=HTTPStatus.UNPROCESSABLE_ENTITY)
     messages.success(request, message)
     return redirect("deadletters:queue_overview")
 

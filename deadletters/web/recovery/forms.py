@@ -15,7 +15,6 @@ from django.utils.translation import ngettext
 from deadletters.base.fields import LocalDateTimeField, ReasonField
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.contents.payloads.patches import Patch
-from deadletters.live_queues.pauses import MAX_REASON_LENGTH
 from deadletters.models import RecoveryRun
 from deadletters.recovery import plan
 from deadletters.recovery.plan import Duplicates, Plan
@@ -257,7 +256,7 @@ class JointPauseForm(ActionForm):
         help_text=_("Work that has started still finishes."),
         required=False,
     )
-    reason = ReasonField(label=_("Reason"), help_text=_("Shown on every page."), max_length=MAX_REASON_LENGTH)
+    reason = ReasonField(label=_("Reason"), help_text=_("Shown on every page."))
 
     @classmethod
     def offering(cls, choices: Mapping[str, str]) -> Self:
