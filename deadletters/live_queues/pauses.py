@@ -121,7 +121,7 @@ def pause(
                 until=until,
                 paused_by=actor.name,
                 paused_at=paused_at or Now(),
-                reason=clean_pause_reason(reason),
+                reason=reason,
             )
     except IntegrityError as exc:  # A unique constraint allows one pause for each scope and user.
         raise AlreadyPaused from exc

@@ -164,7 +164,7 @@ def bulk_triage(
             if note:
                 assert started_at is not None  # The first batch has set it.
                 changed = _add_notes(allowed, note, actor, reason, started_at)
-                note_hold += hold_after_note([letter.pk for letter in allowed], actor) if hold_noted else NoteHold()
+                note_hold += _hold_noted(allowed, actor, is_wanted=hold_noted)
             else:
                 changed = save_values(allowed, values, actor, reason)
             batch_cancellations = (change.cancellation for change in changed.values())
@@ -223,6 +223,10 @@ def triage_unresolved(
         )
         changed_count += result.count
     return changed_count
+
+
+def _hold_noted(letters: Sequence[DeadLetter], actor: Actor, *, is_wanted: bool) -> NoteHold:
+    return hold_after_note([letter.pk for letter in letters], actor) if is_wanted else NoteHold()
 
 
 def _add_notes(

@@ -110,7 +110,7 @@ def test_cleared_fields_become_null(staff_client, group):
 
 def test_unchanged_form_writes_nothing(staff_client, letter, group):
     for row in (letter, group):
-        assert save(staff_client, row, get_post_data(staff_client, row, reason="no reason")).status_code == 302
+        assert save(staff_client, row, get_post_data(staff_client, row, reason="")).status_code == 302
 
     assert not OperatorAction.objects.exists()
     assert DeadLetter.objects.get().row_version == letter.row_version
