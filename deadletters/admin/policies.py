@@ -9,6 +9,7 @@
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
+from uuid import UUID
 
 from django import forms
 from django.contrib import admin, messages
@@ -25,10 +26,11 @@ from deadletters.admin.columns import comment
 from deadletters.admin.forms import OptimisticLockForm
 from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange, add_service_error
+from deadletters.base.fields import clean_reason
 from deadletters.base.source_permissions import describe_sources
 from deadletters.common.text import truncate
 from deadletters.lifecycle.transitions import Cancellation
-from deadletters.models import DeadLetter, LegalHold, RecoveryPolicy
+from deadletters.models import DeadLetter, FailureGroup, GroupAlias, LegalHold, RecoveryPolicy
 from deadletters.recovery.queries.build_retries import get_deploy_retries
 from queues.admin.base import MAX_LINE
 from queues.masking.text import mask_and_truncate, mask_subject
@@ -254,9 +256,20 @@ class LegalHoldForm(OptimisticLockForm):
     """Places or lifts a legal hold."""
 
     lift = forms.BooleanField(required=False, help_text="End the legal hold, so that its letters can be deleted.")
+    # Hidden until a subject has matched nothing.
+    confirm = forms.BooleanField(label="Add the hold anyway", required=False, widget=forms.HiddenInput)
 
     class Meta:
         widgets = dict.fromkeys(("subject_type", "subject_id", "reason"), AdminTextInputWidget)
+
+    def clean_reason(self) -> Any:
+        reason = super().clean_reason()
+        if reason == self.instance.reason:
+            return reason
+        try:
+            return clean_reason(reason)
+        except ValidationError as error:
+            raise ValidationError(error.error_dict["reason"]) from error
 
     def clean(self) -> None:
         super().clean()
@@ -273,6 +286,18 @@ class LegalHoldForm(OptimisticLockForm):
             # Attach the error to a field. Django then skips the check constraint, which would report it a second time.
             message = "Enter exactly one target: a letter ID, a group ID, or a subject type and ID."
             self.add_error("dead_letter_id", ValidationError(message, code="invalid_target"))
+        elif not subject_type or not subject_id:
+            self._check_exists(cleaned.get("dead_letter_id"), cleaned.get("group_id"))
+        elif not cleaned.get("confirm") and (problem := lazy.subject_holds.explain_unmatched(subject_type, subject_id)):
+            # The subject may fail later, so the hold can still be right.
+            self.fields["confirm"].widget = forms.CheckboxInput()
+            self.add_error("confirm", ValidationError(problem, code="unmatched"))
+
+    def _check_exists(self, letter_id: UUID | None, group_id: UUID | None) -> None:
+        if letter_id and not DeadLetter.objects.filter(pk=letter_id).exists():
+            self.add_error("dead_letter_id", ValidationError("There is no letter with this ID.", code="not_found"))
+        if group_id and not any(model.objects.filter(pk=group_id).exists() for model in (FailureGroup, GroupAlias)):
+            self.add_error("group_id", ValidationError("There is no group with this ID.", code="not_found"))
 
 
 @admin.register(LegalHold)
@@ -327,7 +352,9 @@ class LegalHoldAdmin(AuditedAdmin):
         return list(letters.values_list("source_table", flat=True)) or None
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
-        lift = ("lift",) if obj is not None and self.has_change_permission(request, obj) else ()
+        if obj is None:
+            return [*super().get_fields(request, obj), "confirm"]
+        lift = ("lift",) if self.has_change_permission(request, obj) else ()
         return [*super().get_fields(request, obj), *lift]
 
     def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:

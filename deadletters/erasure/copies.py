@@ -18,6 +18,7 @@ from django.db.models import Exists, F, Func, OuterRef, Q, QuerySet, TextField, 
 from django.db.models.functions import Cast
 
 from deadletters.base import wakeups
+from deadletters.common.failures.failure import shorten_id
 from deadletters.erasure.mentions import Mentions, join_columns
 from deadletters.groups import regrouping, rollup
 from deadletters.models import (
@@ -47,6 +48,8 @@ from queues.models import DeliveryLogEntry
 
 GROUP_FIELDS = ("title", "pattern", "location", "message_type", "sample_line", "sample_message", "ticket", "runbook")
 """The text fields of a `FailureGroup` in which the ID is replaced."""
+SEARCH_KEYS = ("filter", "scope")
+"""The keys under which audit entries record a search."""
 ERASED_SCOPE = {"erased": True}
 """Replaces the scope (the selection of letters) of a recovery run that filtered by the subject.
 
@@ -60,9 +63,10 @@ class Copies:
 
     def __init__(self, mentions: Mentions) -> None:
         self.mentions = mentions
+        self.stored_id = shorten_id(mentions.id)
         # Finds the *kept* letters, which still have a subject with this ID after the purge (the query is lazy). Either
         # they could not be purged, or their subject has another type (order 42 rather than customer 42).
-        self.same_id_links = DeadLetterSubject.objects.filter(id__iexact=mentions.id)
+        self.same_id_links = DeadLetterSubject.objects.filter(id__iexact=self.stored_id)
 
     def find(self, rows: QuerySet[Any], *fields: str) -> Iterator[Any]:
         """Lock and yield the rows that mention the ID in one of the fields."""
@@ -185,6 +189,17 @@ class Copies:
             if any(getattr(run, name) != value for name, value in values.items()):
                 store.update_run(run.pk, **values)
                 count += 1
+        return count + self._erase_run_searches(runs)
+
+    def _erase_run_searches(self, runs: QuerySet[RecoveryRun]) -> int:
+        """Erase a bare ID from the searches of runs, which the audit log shows. A preparing run needs its search."""
+        count = 0
+        has_id = self.mentions.as_bare_filter(F("scope_label"))
+        for run in runs.filter(has_id).exclude(state=RunState.PREPARING).select_for_update(no_key=True):
+            label = self.mentions.redact_search(run.scope_label)
+            if label != run.scope_label:
+                store.update_run(run.pk, scope=ERASED_SCOPE, scope_label=label)
+                count += 1
         return count
 
     def erase_unused_patches(self, letter_ids: Iterable[UUID]) -> int:
@@ -227,7 +242,22 @@ class Copies:
     def erase_audit_texts(self, texts: QuerySet[AuditText]) -> int:
         """Erase the ID from the comments and values in the audit log, except for letters under a legal hold."""
         held_entries = OperatorAction.objects.filter(IS_PROTECTED, text=OuterRef("pk"))
-        return self.erase_text(texts.exclude(Exists(held_entries)), "before", "after", "reason")
+        texts = texts.exclude(Exists(held_entries))
+        count = self.erase_text(texts, "before", "after", "reason")
+        # Whoever searched for a bare 42 was probably looking for the subject, and the log does not need the number.
+        searches = Q(before__has_any_keys=SEARCH_KEYS) | Q(after__has_any_keys=SEARCH_KEYS)
+        has_id = self.mentions.as_bare_filter(join_columns(AuditText, "before", "after"))
+        for text in texts.filter(searches, has_id).select_for_update(of=["self"], no_key=True):
+            before, after = self._redact_searches(text.before), self._redact_searches(text.after)
+            if (before, after) != (text.before, text.after):
+                count += AuditText.objects.filter(pk=text.pk).update(before=before, after=after)
+        return count
+
+    def _redact_searches(self, values: dict[str, Any] | None) -> dict[str, Any] | None:
+        """Return the `before` or `after` of an audit entry without the ID in its searches."""
+        if values is None:
+            return None
+        return values | {key: self.mentions.redact_search(values[key]) for key in SEARCH_KEYS if key in values}
 
     def erase_connector_states(self, states: QuerySet[ConnectorState]) -> int:
         # `warnings` maps the text of each warning to a time, and `redact` does not change the keys of a dictionary.
@@ -249,7 +279,7 @@ class Copies:
         """
         letters = DeadLetter.objects.filter(source_id=OuterRef("message_id"))
         versions = DeadLetterPayload.objects.filter(message_id=OuterRef("message_id"))
-        entries = entries.filter(~Exists(letters), ~Exists(versions)).alias(types=get_subject_types(self.mentions.id))
+        entries = entries.filter(~Exists(letters), ~Exists(versions)).alias(types=get_subject_types(self.stored_id))
         count = entries.filter(types__contains=[self.mentions.type]).update(failure_message=None, failure_detail=None)
         # Continue with the entries that list no subject with this ID.
         entries = entries.filter(types=[])

@@ -15,6 +15,7 @@ from django.db.models import Expression, F, Field, Func, Model, Q, TextField, Va
 from django.db.models.functions import Cast
 from django.db.models.lookups import IRegex
 
+from deadletters.common.failures.failure import shorten_id
 from deadletters.models.activity import ERASED
 from queues.core.messages import as_uuid, stream_uuid
 
@@ -54,6 +55,8 @@ class Mentions:
         self.type, self.id = subject_type, subject_id
         self.is_distinctive = _is_distinctive(subject_id)
         type_forms, id_forms = _build_forms_pattern(subject_type), _build_forms_pattern(subject_id)
+        if shorten_id(subject_id) != subject_id:
+            id_forms = f"(?:{id_forms}|{_build_forms_pattern(shorten_id(subject_id))})"
         type_before = f"{type_forms}{_SEPARATOR}"
         type_after = f'", "(?:subject_)?type": "{type_forms}"'  # jsonb writes a subject's ID before its type.
         start, end = _build_start_pattern(subject_id), _build_end_pattern(subject_id)
@@ -68,6 +71,9 @@ class Mentions:
         anywhere = f"({_WORD_START}{type_before}|{start}){id_or_stream}"
         next_to_type = f'({_WORD_START}{type_before}|id": "(?={id_forms}{type_after})){id_or_stream}'
         self._anywhere = re.compile(anywhere, re.IGNORECASE)
+        # In a search, the ID starts a value or follows a space. "order:42" and the time "10:42" are something else.
+        self._searched = re.compile(rf"""(?<![^\s"'“#]){id_forms}{end}(?!:)""", re.IGNORECASE)
+        self._id_forms = id_forms
         self._others = _compile_other_ids(other_ids, end)
 
         # `_sql_pattern` is looser than `_regex`. It leaves out the lookarounds, which are slow in PostgreSQL.
@@ -127,6 +133,33 @@ class Mentions:
     def redact_comment(self, comment: str) -> str:
         """Replace the ID in a comment about the subject. Unlike `redact`, this also replaces a bare ID such as 42."""
         return self._anywhere.sub(rf"\1{ERASED}", comment)
+
+    def redact_search(self, search: Any) -> Any:
+        """Replace even a bare ID in a recorded search: a filter's terms, or a description such as "Letters (Text: 42)".
+
+        A description without terms, such as "42 selected letters", is returned unchanged.
+        """
+        if isinstance(search, dict):
+            return {name: self._redact_searched(value) for name, value in search.items()}
+        if not isinstance(search, str):
+            return search
+        start, colon, terms = search.partition(": ")
+        return start + colon + self._redact_searched(terms)
+
+    def _redact_searched(self, value: Any) -> Any:
+        if not isinstance(value, str):
+            return value
+        parts = self._split(value)
+        parts[::2] = [self._searched.sub(ERASED, part) for part in parts[::2]]
+        return "".join(parts)
+
+    def is_only_bare_in(self, text: str) -> bool:
+        """Return True if `text` has the ID only without its type, where it may mean something else."""
+        return not self.are_in(text) and any(map(self._anywhere.search, self._split(text)[::2]))
+
+    def as_bare_filter(self, text: Expression | F) -> Q:
+        """Return a query condition that selects the rows whose `text` contains the ID, with or without its type."""
+        return Q(IRegex(text, self._id_forms))
 
     def as_filter(self, text: Expression) -> Q:
         """Return a query condition that selects the rows whose `text` may mention the ID.

@@ -14,14 +14,23 @@ from django.db.models import Case, Count, Exists, Func, OuterRef, Q, QuerySet, V
 from django.db.models.functions import Left
 from django.utils.translation import gettext_lazy as _
 
+from deadletters.common.failures.failure import DEFAULT_LIMITS
 from deadletters.erasure.mentions import Mentions
-from deadletters.erasure.steps import LETTER_TABLES, MAX_LISTED_LETTERS, list_searched_models
+from deadletters.erasure.steps import (
+    BARE_NOTES,
+    LETTER_TABLES,
+    MASKED_LETTERS,
+    MAX_LISTED_LETTERS,
+    list_searched_models,
+)
 from deadletters.exports.released import RELEASED
 from deadletters.exports.shapes import Choice, Dict, Id, Integer, List, Nested, Shape, Text
 from deadletters.letters.queries.released import ReleasedMessages, find_released_messages
-from deadletters.models import DeadLetter, DeadLetterSubject, Erasure, LegalHold, OperatorAction, RecoveryStatus
+from deadletters.models import DeadLetter, DeadLetterSubject, Erasure, LegalHold, Note, OperatorAction, RecoveryStatus
 from deadletters.models.activity import NAME_PREFIX
-from deadletters.subjects.holds import IS_LEGALLY_HELD, IS_POSSIBLY_HELD
+from deadletters.models.subjects import RULE_POSITION
+from deadletters.subjects.holds import IS_LEGALLY_HELD, IS_POSSIBLY_HELD, LACKS_SUBJECTS, count_masked_letters
+from deadletters.subjects.queries import list_stored_ids
 from queues.masking.text import mask_subject, mask_text
 from queues.models import Stream, StreamBlock
 
@@ -87,6 +96,13 @@ NOT_SEARCHED = _(
     "Other letters, queued messages, events and audit entries may mention the ID. They were not searched, because that"
     " needs the reveal permission for every source."
 )
+MASKED_SUBJECTS = _(
+    "Letters whose subjects are masked or not known yet. They were not searched, because that needs the reveal"
+    " permission for every source."
+)
+UNREAD_SUBJECTS = _("Letters with masked subjects. There are too many to preview, but the erasure searches them.")
+MISSING_SUBJECTS = _("Letters that named too many subjects to store. The missing ones were not searched. Review them.")
+BARE_ID = _("Notes that have the ID without the subject's type, where it may mean something else. Review them.")
 SHORT_ID = _("The ID could be an ordinary word or number, so it counts as a mention only next to the subject's type.")
 ARCHIVES = _("Retention archives, which may contain the subject. Restoring them leaves its letters out.")
 ELSEWHERE = {
@@ -153,6 +169,11 @@ class ErasureReport:
     def labelled_copies(self) -> list[tuple[Any, int]]:
         return [(label, self.copies[name]) for name, label in COPY_LABELS.items() if name in self.copies]
 
+    @property
+    def has_unsearched(self) -> bool:
+        """True if some letters that could have the subject were not searched."""
+        return any(kept.code in ("masked_subjects", "missing_subjects") for kept in self.kept)
+
     def as_json(self) -> dict[str, Any]:
         return ERASURE.serialize(self)
 
@@ -198,7 +219,9 @@ def list_other_subjects(letters: QuerySet[Any], mentions: Mentions) -> list[dict
     # "rules_pending" and "blocks_stream" letters are counted too, although the erasure may keep them.
     erasable = letters.exclude(code__in=["recovering", "legal_hold"])
     links = DeadLetterSubject.objects.filter(dead_letter__in=erasable.values("pk"))
-    counts = links.exclude(type=mentions.type, id=mentions.id).values_list("type", "id").annotate(n=Count("*"))
+    stored_ids = list_stored_ids(mentions.id)
+    links = links.exclude(Q(id__in=stored_ids) | Q(secret_id__in=stored_ids), type=mentions.type)
+    counts = links.values_list("type", "id").annotate(n=Count("*"))
     counts = counts.order_by(Case(When(type=mentions.type, then=0), default=1), "-n", "type")
     return [
         {"type": mask_text(subject_type), "id": mentions.redact(mask_subject(subject_type, subject_id)), "letters": n}
@@ -223,12 +246,14 @@ def list_kept_rows(erasure: Erasure) -> Iterator[Kept]:
 
     That search is skipped if the user lacks the reveal permission. A single "not_searched" entry then says so.
     """
+    # `{table: {"count": number of rows, "letters": first letter ids}}`. Each table is removed as it is reported.
+    mentions = {name: row for name, row in erasure.mentions.items() if name != MASKED_LETTERS}
+    if notes := mentions.pop(BARE_NOTES, None):
+        yield Kept(code="notes", reason=str(BARE_ID), tables=[Note._meta.db_table], **notes)
     if not erasure.can_reveal:
         tables = [model._meta.db_table for model in list_searched_models()]
         yield Kept(code="not_searched", reason=str(NOT_SEARCHED), tables=tables)
         return
-    # `{table: {"count": number of rows, "letters": first letter ids}}`. The loop removes the tables that it reports.
-    mentions = dict(erasure.mentions)
     for code, (reason, known_tables) in KEPT_ROWS.items():
         if rows := {table: mentions.pop(table) for table in known_tables if table in mentions}:
             counts = [row["count"] for row in rows.values()]
@@ -238,6 +263,19 @@ def list_kept_rows(erasure: Erasure) -> Iterator[Kept]:
             yield Kept(code=code, reason=str(reason), count=count, tables=[*rows], letters=letters[:MAX_LISTED_LETTERS])
     for table, row in mentions.items():  # The tables that `KEPT_ROWS` does not list.
         yield Kept(code="other_rows", reason=OTHER_ROWS % {"table": table}, count=row["count"], tables=[table])
+
+
+def list_unsearched(subject_type: str, *, can_reveal: bool) -> Iterator[Kept]:
+    """Yield `Kept` entries for the letters that could have the subject, but that the erasure cannot search."""
+    if not can_reveal and (count := count_masked_letters(subject_type)):
+        yield Kept(code="masked_subjects", reason=str(MASKED_SUBJECTS), count=count, tables=LETTER_TABLES)
+    # Only a letter with the most subjects that a failure can store needs the slower test.
+    last_links = DeadLetterSubject.objects.filter(position__range=(DEFAULT_LIMITS.subjects, RULE_POSITION - 1))
+    lacking = DeadLetter.objects.filter(LACKS_SUBJECTS, pk__in=last_links.values("dead_letter")).order_by("pk")
+    if count := lacking.count():
+        letters = list(map(str, lacking.values_list("pk", flat=True)[:MAX_LISTED_LETTERS]))
+        reason = str(MISSING_SUBJECTS)
+        yield Kept(code="missing_subjects", reason=reason, count=count, tables=LETTER_TABLES, letters=letters)
 
 
 def list_unreachable(*, is_distinctive: bool) -> Iterator[Kept]:

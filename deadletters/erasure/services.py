@@ -14,6 +14,7 @@ from copy import deepcopy
 from datetime import timedelta
 from itertools import dropwhile, zip_longest
 from typing import Any
+from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import OperationalError, transaction
@@ -31,11 +32,12 @@ from deadletters.conf import conf
 from deadletters.erasure import reports
 from deadletters.erasure.mentions import Mentions
 from deadletters.erasure.reports import ErasureReport, Kept
-from deadletters.erasure.steps import Step, Steps, select_letters
+from deadletters.erasure.steps import MASKED_LETTERS, Step, Steps, select_letters
 from deadletters.letters.services.changes import require_reason
 from deadletters.models import Erasure, LegalHold
-from deadletters.subjects import erased, scan
+from deadletters.subjects import erased, holds, scan
 from deadletters.subjects.finding import find_subjects
+from deadletters.subjects.queries import list_stored_ids
 from deadletters.subjects.rules import load_rules, record_settings
 from queues.db import execute
 from queues.masking.text import mask_subject
@@ -56,19 +58,31 @@ def preview_erasure(*, user: Any, subject_type: str, subject_id: str, unblock_st
     """Count the letters that an erasure would delete and keep. Nothing is changed."""
     _authorize(user, subject_type, subject_id)
     _refuse_if_held(subject_type, subject_id)
-    letters = reports.classify(select_letters(subject_type, subject_id), unblock_streams=unblock_streams)
     mentions = Mentions(subject_type, subject_id)
+    can_reveal = _can_reveal(user)
+    unsearched = list(reports.list_unsearched(subject_type, can_reveal=can_reveal))
+    masked_ids: list[UUID] = []
+    if can_reveal:
+        entries = holds.select_masked_entries(subject_type)
+        candidate_ids = list(entries.order_by("pk").values_list("pk", flat=True)[:MAX_UNSEEN])
+        started_at = time.monotonic()
+        masked_ids = holds.find_masked_letters(candidate_ids, subject_type, subject_id, seconds=REQUEST_SECONDS)
+        if len(candidate_ids) == MAX_UNSEEN or (candidate_ids and time.monotonic() - started_at >= REQUEST_SECONDS):
+            unsearched.append(Kept(code="masked_subjects", reason=str(reports.UNREAD_SUBJECTS), count=entries.count()))
+    subject_letters = select_letters(mentions, can_reveal=can_reveal, masked_ids=masked_ids)
+    letters = reports.classify(subject_letters, unblock_streams=unblock_streams)
     groups = reports.list_kept_letters(letters)
     kept = [group for group in groups if group.code != "purgeable"]
     reason = _("Queued messages, events, older audit entries and other letters that mention the ID.")
     return ErasureReport(
         state="preview",
         other_subjects=reports.list_other_subjects(letters, mentions),
-        released=reports.find_released(select_letters(subject_type, subject_id), mentions),
+        released=reports.find_released(subject_letters, mentions),
         letters=sum(group.count or 0 for group in groups if group.code == "purgeable"),
         remaining_letters=sum(group.count or 0 for group in kept),
         kept=[
             *kept,
+            *unsearched,
             Kept(code="mentions", reason=reason),
             *reports.list_unreachable(is_distinctive=mentions.is_distinctive),
         ],
@@ -94,7 +108,7 @@ def erase_subject(
     Args:
         user: Needs the purge permission for every source.
         subject_type: The subject's type.
-        subject_id: The subject's ID, exactly as it is stored.
+        subject_id: The subject's ID, in the same case as it is stored.
         reason: A required comment. The ID is removed from it.
         count: The number of letters that the preview showed. The erasure is refused if there are more letters now.
             None skips this check.
@@ -142,7 +156,7 @@ def erase_subject(
                 log.record(actor=actor, action="erase_finish", after=after, reason=reason)
                 return report
         if not has_advanced or time.monotonic() >= deadline:
-            remaining = select_letters(subject_type, subject_id).count()
+            remaining = select_letters(mentions, can_reveal=erasure.can_reveal).count()
             return ErasureReport(state="running", letters=erasure.erased.get("letters", 0), remaining_letters=remaining)
 
 
@@ -176,7 +190,8 @@ def _apply_rules(subject_type: str) -> None:
 
 
 def _refuse_if_held(subject_type: str, subject_id: str) -> None:
-    if hold := LegalHold.objects.filter(lifted_at=None, subject_type=subject_type, subject_id=subject_id).first():
+    subject_ids = [subject_id, *list_stored_ids(subject_id)]
+    if hold := LegalHold.objects.filter(lifted_at=None, subject_type=subject_type, subject_id__in=subject_ids).first():
         problem = _("is under legal hold %(id)s. None of its data can be erased until the hold is lifted") % {
             "id": hold.pk
         }
@@ -191,8 +206,12 @@ def _identify(user: Any, actor: log.Actor, mentions: Mentions) -> dict[str, Any]
     return {
         "digest": erased.get_digests(mentions.type, mentions.id)[0],
         "actor_id": actor.id,
-        "can_reveal": get_allowed_sources(user, permissions.REVEAL).is_all,
+        "can_reveal": _can_reveal(user),
     }
+
+
+def _can_reveal(user: Any) -> bool:
+    return get_allowed_sources(user, permissions.REVEAL).is_all
 
 
 def _find_running(user: Any, actor: log.Actor, mentions: Mentions) -> Erasure | None:
@@ -293,7 +312,8 @@ def _build_result(erasure: Erasure, mentions: Mentions, *, unblock_streams: bool
 
     The subject's remaining letters are counted now, because new letters may have arrived during the erasure.
     """
-    letters = select_letters(mentions.type, mentions.id)
+    masked_ids = erasure.mentions.get(MASKED_LETTERS, {}).get("letters", ())
+    letters = select_letters(mentions, can_reveal=erasure.can_reveal, masked_ids=masked_ids)
     kept = reports.list_kept_letters(reports.classify(letters, unblock_streams=unblock_streams))
     copies = dict(erasure.erased)
     return ErasureReport(
@@ -304,6 +324,7 @@ def _build_result(erasure: Erasure, mentions: Mentions, *, unblock_streams: bool
         remaining_letters=sum(group.count or 0 for group in kept),
         kept=[
             *kept,
+            *reports.list_unsearched(mentions.type, can_reveal=erasure.can_reveal),
             *reports.list_kept_rows(erasure),
             *reports.list_unreachable(is_distinctive=mentions.is_distinctive),
         ],

@@ -15,7 +15,7 @@ from uuid import UUID
 
 from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, router
-from django.db.models import Exists, Model, OuterRef, QuerySet
+from django.db.models import Exists, F, Model, OuterRef, QuerySet
 
 from deadletters import signals
 from deadletters.base.timeouts import statement_timeout
@@ -33,6 +33,7 @@ from deadletters.models import (
     FailureGroup,
     GroupAlias,
     LegalHold,
+    LetterSearchEntry,
     Note,
     RecoveryItem,
     RecoveryRun,
@@ -40,7 +41,9 @@ from deadletters.models import (
     SubjectCount,
     SubjectDelta,
 )
-from deadletters.subjects.queries import get_subject_key
+from deadletters.subjects import holds
+from deadletters.subjects.queries import get_subject_key, select_links
+from queues.masking.text import mask_text
 from queues.models import DeliveryLogEntry, OutboxMessage
 from queues.routers import list_app_labels
 
@@ -48,6 +51,13 @@ PURGE_BATCH_SIZE = 500
 SCAN_BATCH_SIZE = 2_000
 MAX_LISTED_LETTERS = 20
 MAX_SIMILAR_IDS = 200
+RULE_BATCH_SIZE = 100
+MAX_KEPT_MASKED = 10_000
+
+MASKED_LETTERS = "masked letters"
+"""The key in `Erasure.mentions` of the letters that only a rule links to the subject, and that could not be deleted."""
+BARE_NOTES = "bare notes"
+"""The key in `Erasure.mentions` of the notes that have the ID without its type."""
 
 LETTER_TABLES = (
     "wh_dead_letters", "deadletters_occurrences", "deadletters_payload_versions", "deadletters_search_entries",
@@ -84,14 +94,14 @@ class Step:
     batch_size: int = SCAN_BATCH_SIZE
 
 
-def select_letters(subject_type: str, subject_id: str) -> QuerySet[DeadLetter]:
-    """Return the letters that have the subject."""
-    return DeadLetter.objects.filter(pk__in=_select_links(subject_type, subject_id).values("dead_letter"))
-
-
-def _select_links(subject_type: str, subject_id: str) -> QuerySet[DeadLetterSubject]:
-    key = get_subject_key(subject_type, subject_id)
-    return DeadLetterSubject.objects.filter(subject_key=key, type=subject_type, id=subject_id)
+def select_letters(
+    mentions: Mentions, *, can_reveal: bool, masked_ids: Sequence[UUID | str] = ()
+) -> QuerySet[DeadLetter]:
+    """Return the letters that have the subject, and those in `masked_ids`, in which only a rule finds it."""
+    letter_ids = select_links(mentions.type, mentions.id, with_secret=can_reveal).values("dead_letter")
+    if masked_ids:
+        letter_ids = letter_ids.union(DeadLetter.objects.filter(pk__in=masked_ids).order_by().values("pk"))
+    return DeadLetter.objects.filter(pk__in=letter_ids)
 
 
 def _list_similar_ids(mentions: Mentions) -> list[str]:
@@ -116,7 +126,7 @@ class Steps:
     def __init__(self, erasure: Erasure, mentions: Mentions, *, user: Any, reason: str, unblock_streams: bool) -> None:
         self.erasure = erasure
         self.mentions = mentions
-        self.links = _select_links(mentions.type, mentions.id)
+        self.links = select_links(mentions.type, mentions.id, with_secret=erasure.can_reveal)
         # When acme-corp is erased, texts about the customer acme-corp-eu must not change. `copies` therefore gets its
         # own `Mentions`, which skips such similar IDs.
         similar_ids = _list_similar_ids(mentions)
@@ -127,10 +137,15 @@ class Steps:
         copies = self.copies
         models = list_searched_models()
         yield Step("letters", self.links, self.purge_linked, PURGE_BATCH_SIZE)
+        if self.erasure.can_reveal:  # Otherwise the result would confirm a guess at a masked value.
+            entries = holds.select_masked_entries(self.mentions.type)
+            yield Step("masked_letters", entries, self.purge_masked, RULE_BATCH_SIZE)
         yield Step("subject", Erasure.objects.filter(pk=self.erasure.pk), self.erase_subject)
         yield Step("groups", FailureGroup.objects.all(), copies.erase_groups, PURGE_BATCH_SIZE)
         yield Step("merged_groups", GroupAlias.objects.all(), copies.erase_merged_groups)
         yield Step("notes", Note.objects.all(), copies.erase_notes)
+        if not self.mentions.is_distinctive:
+            yield Step("bare_notes", Note.objects.all(), self.count_bare_notes)
         yield Step("latest_notes", DeadLetter.objects.all(), copies.erase_latest_notes)
         yield Step("runs", RecoveryRun.objects.all(), copies.erase_runs)
         yield Step("saved_views", SavedView.objects.all(), copies.erase_saved_views)
@@ -156,6 +171,26 @@ class Steps:
         """Delete the letters that `links` point to, and return the number of deleted letters."""
         letter_ids = list(links.values_list("dead_letter", flat=True))
         return len(self.purge(DeadLetter.objects.filter(pk__in=letter_ids)))
+
+    def purge_masked(self, entries: QuerySet[LetterSearchEntry]) -> int:
+        """Delete the letters in which a rule finds the subject in a masked value. They are counted under "letters"."""
+        letter_ids = holds.find_masked_letters(
+            list(entries.values_list("pk", flat=True)), self.mentions.type, self.mentions.id
+        )
+        purged = self.purge(DeadLetter.objects.filter(pk__in=letter_ids))
+        self.add_erased("letters", len(purged))
+        if kept := [str(letter_id) for letter_id in letter_ids if letter_id not in purged]:
+            self._add_mentions(MASKED_LETTERS, len(kept), kept, limit=MAX_KEPT_MASKED)
+        return 0
+
+    def count_bare_notes(self, notes: QuerySet[Note]) -> int:
+        """Count the notes that show the ID without its type, and record for each a letter whose page shows it."""
+        mentions = self.copies.mentions
+        candidates = notes.filter(mentions.as_bare_filter(F("text"))).select_related("group")
+        if matches := [note for note in candidates if mentions.is_only_bare_in(mask_text(note.text))]:
+            letter_ids = filter(None, map(_find_showing_letter, matches[:MAX_LISTED_LETTERS]))
+            self._add_mentions(BARE_NOTES, len(matches), list(map(str, letter_ids)))
+        return 0
 
     def purge_notifications(self, letters: QuerySet[DeadLetter]) -> int:
         """Delete the notifications among `letters` that mention the subject, and return their number."""
@@ -239,18 +274,30 @@ class Steps:
         text = join_columns(rows.model)
         candidates = rows.filter(self.mentions.as_filter(text)).values_list(text, key).iterator(chunk_size=20)
         if keys := {row_key for row_text, row_key in candidates if self.mentions.are_in(row_text)}:
-            totals = self.erasure.mentions.setdefault(table, {"count": 0, "letters": []})
-            totals["count"] += len(keys)
-            if table in LETTER_TABLES:
-                # The report must not show a letter id that contains the subject's ID.
-                listed = [letter_id for letter_id in sorted(map(str, keys)) if not self.mentions.are_in(letter_id)]
-                totals["letters"] = [*totals["letters"], *listed][:MAX_LISTED_LETTERS]
+            # The report must not show a letter id that contains the subject's ID.
+            letter_ids = sorted(map(str, keys)) if table in LETTER_TABLES else []
+            self._add_mentions(table, len(keys), [pk for pk in letter_ids if not self.mentions.are_in(pk)])
         return 0
+
+    def _add_mentions(self, name: str, count: int, letter_ids: list[str], limit: int = MAX_LISTED_LETTERS) -> None:
+        totals = self.erasure.mentions.setdefault(name, {"count": 0, "letters": []})
+        totals["count"] += count
+        totals["letters"] = list(dict.fromkeys([*totals["letters"], *letter_ids]))[:limit]
 
     def add_erased(self, name: str, count: int) -> None:
         """Add `count` to the number of erased items that the report shows under `name`."""
         if count:
             self.erasure.erased[name] = self.erasure.erased.get(name, 0) + count
+
+
+def _find_showing_letter(note: Note) -> UUID | None:
+    """Return a letter whose page shows a note: the note's own letter, or one of its group or subject."""
+    if note.group:
+        return note.group.sample_letter_id
+    if note.subject_key:
+        links = DeadLetterSubject.objects.filter(subject_key=note.subject_key).order_by("dead_letter_id")
+        return links.values_list("dead_letter_id", flat=True).last()
+    return note.dead_letter_id
 
 
 def list_searched_models() -> list[type[Model]]:

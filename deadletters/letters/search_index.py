@@ -39,8 +39,17 @@ from deadletters.contents.payloads.page_errors import index_errors
 from deadletters.letters import descriptions
 from deadletters.letters.backlogs import find_newest_work
 from deadletters.letters.calls import describe_task
-from deadletters.models import DeadLetter, FailureGroup, IndexVersion, LetterSearchEntry, Note, SubjectCount
+from deadletters.models import (
+    DeadLetter,
+    DeadLetterSubject,
+    FailureGroup,
+    IndexVersion,
+    LetterSearchEntry,
+    Note,
+    SubjectCount,
+)
 from deadletters.models.search import OUTDATED, PENDING
+from deadletters.subjects.secret_ids import update_secret_ids
 from queues.logs import get_logger
 from queues.masking.text import MASK, mask_and_truncate, mask_subject, mask_text
 
@@ -309,8 +318,12 @@ def _index_letters(letter_ids: Sequence[UUID], deadline: float, *, smallest_firs
     readable = DeadLetter.objects.filter(pk__in=[entry.pk for entry in built.values() if entry.errors is not None])
     for letter_id, has_unnamed in readable.values_list("pk", _HAS_UNNAMED_ARGUMENTS):
         built[letter_id].has_unnamed_arguments = has_unnamed
+    secret_links = DeadLetterSubject.objects.filter(dead_letter__in=list(built), secret_id__isnull=False)
+    with_secrets = {entry.pk for entry in built.values() if entry.has_secrets}
+    # A letter whose subjects could not be updated stays stale, so that it is tried again.
+    locked_ids = update_secret_ids(with_secrets.union(secret_links.values_list("dead_letter_id", flat=True)))
     with transaction.atomic():
-        entries_after = set(entries.filter(pk__in=list(built)).select_for_update(skip_locked=True))
+        entries_after = set(entries.filter(pk__in=built.keys() - locked_ids).select_for_update(skip_locked=True))
         unchanged = entries_before & entries_after
         # An upsert is much faster than the CASE expression of bulk_update().
         LetterSearchEntry.objects.bulk_create(

@@ -12,6 +12,7 @@ from functools import lru_cache
 
 import jmespath
 from django.contrib.postgres.fields import ArrayField
+from django.contrib.postgres.indexes import HashIndex
 from django.core.exceptions import ValidationError
 from django.db import models
 from django.db.models import Q
@@ -41,7 +42,8 @@ MAX_GROWTH = 256
 class DeadLetterSubject(models.Model):
     """A subject of a letter, named by one of its failures or found by a `SubjectRule`.
 
-    `subject_key` is a fixed-size hash of `type` and `id`, either of which can be too long to index.
+    `subject_key` is a fixed-size hash of `type` and `id`, either of which can be too long to index. If the ID is masked
+    in the letter's payload, it is in `secret_id`, and `id` is a stand-in. See `subjects.secret_ids`.
     """
 
     pk = models.CompositePrimaryKey("dead_letter_id", "position")
@@ -52,6 +54,7 @@ class DeadLetterSubject(models.Model):
     type = models.TextField()
     id = models.TextField()
     subject_key = models.UUIDField()
+    secret_id = models.TextField(null=True)
 
     class Meta:
         db_table = "deadletters_subjects"
@@ -60,7 +63,13 @@ class DeadLetterSubject(models.Model):
         indexes = [
             # For finding the letters of a subject.
             models.Index(name="deadletters_subjects_key", fields=["subject_key", "dead_letter"]),
+            HashIndex(name="deadletters_subjects_secret", fields=["secret_id"], condition=Q(secret_id__isnull=False)),
         ]
+
+    @property
+    def real_id(self) -> str:
+        """The ID that the failure named. It may be secret, so never show it."""
+        return self.secret_id or self.id
 
 
 class SubjectCount(models.Model):

@@ -14,7 +14,7 @@ from django.conf import settings
 from django.db.models import Q, QuerySet
 from django.utils.crypto import salted_hmac
 
-from deadletters.common.failures.failure import Subject
+from deadletters.common.failures.failure import Subject, shorten_id
 from deadletters.conf import conf
 from deadletters.models import DeadLetter, DeadLetterSubject, Erasure
 from deadletters.subjects.finding import Finding, find_subjects
@@ -34,7 +34,7 @@ def get_key_id(key: str | bytes) -> str:
 
 def get_digests(subject_type: str, subject_id: str) -> list[str]:
     """Return the hash of a subject under each of `get_keys()`."""
-    value = json.dumps([subject_type, subject_id])
+    value = json.dumps([subject_type, shorten_id(subject_id)])
     return [salted_hmac("deadletters.erasure", value, secret=key, algorithm="sha256").hexdigest() for key in get_keys()]
 
 
@@ -115,7 +115,9 @@ def find_erased_letters(
         findings[pk].precedes_erasure = True
     # Add the subjects that are already stored for each letter to those that the rules have found.
     for link in DeadLetterSubject.objects.filter(dead_letter__in=findings):
-        findings[link.dead_letter_id].subjects.append(Subject(link.type, link.id))
+        findings[link.dead_letter_id].subjects.append(Subject(link.type, link.real_id))
+    for finding in findings.values():
+        finding.subjects += [Subject(*subject) for subject in finding.masked_subjects]
     # If a letter matches several erasures, prefer one whose key is still known. Those sort last, and so win below.
     erasures = sorted(find_erasures(list(findings.values())).items(), key=lambda item: is_verifiable(item[1]))
     return {letter_id: erasure for (letter_id, _subject), erasure in erasures}

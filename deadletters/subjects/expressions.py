@@ -18,9 +18,8 @@ import jmespath
 from jmespath import functions
 
 from deadletters.common.calls import name_arguments
-from deadletters.common.failures.failure import DEFAULT_LIMITS, Subject
+from deadletters.common.failures.failure import DEFAULT_LIMITS, Subject, shorten_id
 from deadletters.common.json_text import Gap, JSONObject, RawJSON
-from deadletters.common.text import excerpt
 from deadletters.contents.payloads.letters import MaskedLetter
 from deadletters.models import SubjectRule
 from queues.masking.documents import Masked
@@ -94,7 +93,7 @@ def find_ids(rule: SubjectRule, document: Mapping[str, Any]) -> list[str]:
     except (TypeError, ValueError, ArithmeticError):  # Such as length() of a missing field. A retry would not help.
         return []
     values = result if isinstance(result, list) else [result]
-    return list(dict.fromkeys(excerpt(str(value), DEFAULT_LIMITS.subject) for value in values if is_id(value)))
+    return list(dict.fromkeys(shorten_id(str(value)) for value in values if is_id(value)))
 
 
 def evaluate(rule: SubjectRule, document: Mapping[str, Any], limit: int = DEFAULT_LIMITS.subjects) -> list[Subject]:

@@ -44,7 +44,8 @@ class Finding:
         edited_version: The number of the payload's current version, or None if the payload was never edited.
         reset_at: When the letter's contents last changed. The finding is not saved if they have changed again since.
         rules: The rules that match the letter's source and type.
-        masked_subjects: The (type, ID) pairs that masking keeps out of `subjects`. Only legal holds may use them.
+        masked_subjects: The (type, ID) pairs that masking keeps out of `subjects`. Only legal holds and erasures may
+            use them.
         was_unregistered: A worker did not know the task, so its positional string arguments may be masked.
         problem: Why subjects may be missing, or "".
     """

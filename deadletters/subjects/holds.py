@@ -7,21 +7,37 @@ Masked subjects are not stored, so SQL counts every letter that has one as possi
 a letter again, and compares those subjects with the holds.
 """
 
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
+from difflib import get_close_matches
 from functools import partial
 from uuid import UUID
 
 from django.db import transaction
-from django.db.models import BooleanField, Exists, Func, OuterRef, Q, QuerySet, UUIDField
+from django.db.models import BooleanField, Exists, Func, OuterRef, Q, QuerySet, TextField, UUIDField
+from django.db.models.functions import Coalesce
+from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.models import DeadLetterSubject, GroupAlias, LegalHold, LetterSearchEntry, Note, Occurrence
+from deadletters.common.failures.failure import shorten_id
+from deadletters.models import (
+    DeadLetterSubject,
+    GroupAlias,
+    LegalHold,
+    LetterSearchEntry,
+    Note,
+    Occurrence,
+    SubjectDelta,
+)
 from deadletters.subjects import erased, scan
 from deadletters.subjects.finding import Finding, find_subjects
+from deadletters.subjects.listing import MAX_TYPES, list_filter_types
+from deadletters.subjects.queries import list_subject_queues, select_links
 from deadletters.subjects.rules import load_rules, record_settings
 from queues.db import execute, fetch_all
+from queues.masking.text import mask_subject, mask_text
 from queues.models import InboxMessage
 
 RULE_SECONDS = 3
@@ -35,6 +51,13 @@ _is_in = partial(Func, "dead_letter_id", template=_IS_IN_VIEW, output_field=Bool
 IS_LEGALLY_HELD = _is_in(view="deadletters_legally_held")
 IS_POSSIBLY_HELD = _is_in(view="deadletters_possibly_held")
 IS_PROTECTED = Q(IS_LEGALLY_HELD) | Q(IS_POSSIBLY_HELD)
+LACKS_SUBJECTS = _is_in(view="deadletters_lacking_subjects")
+
+# The `shorten_id` of a legal hold's subject.
+_SHORTENED_ID = Coalesce(
+    Func("subject_id", template="(deadletters_list_stored_ids(%(expressions)s))[2]", output_field=TextField()),
+    "subject_id",
+)
 
 
 @transaction.atomic(savepoint=False)
@@ -75,7 +98,8 @@ def _find_held_by_masked_subject(findings: Sequence[Finding]) -> set[UUID]:
     if not any(finding.masked_subjects for finding in findings):
         return set()
     execute("LOCK TABLE deadletters_legal_holds IN SHARE MODE")
-    held_subjects = set(LegalHold.objects.filter(lifted_at=None).values_list("subject_type", "subject_id"))
+    subject_holds = LegalHold.objects.filter(lifted_at=None, subject_type__isnull=False)
+    held_subjects = {(hold.subject_type, shorten_id(hold.subject_id or "")) for hold in subject_holds}
     return {finding.letter_id for finding in findings if finding.masked_subjects & held_subjects}
 
 
@@ -115,6 +139,51 @@ def relies_on_rules(subject_type: str) -> bool:
     return LetterSearchEntry.objects.filter(Q(subjects_version__lt=version) | Q(subjects_version__gt=version)).exists()
 
 
+def select_masked_entries(subject_type: str) -> QuerySet[LetterSearchEntry]:
+    """Return the search entries of the letters in which a rule could find a subject of this type that is not stored."""
+    rules, version = load_rules()
+    if not any(rule.subject_type == subject_type for rule in rules):
+        return LetterSearchEntry.objects.none()
+    return LetterSearchEntry.objects.filter(Q(subjects_version__lt=version) | Q(subjects_version__gt=version))
+
+
+def count_masked_letters(subject_type: str) -> int:
+    """Count the letters that could have a subject of this type without showing it. The count reveals no ID."""
+    secret_links = DeadLetterSubject.objects.filter(type=subject_type, secret_id__isnull=False)
+    return secret_links.values("dead_letter_id").union(select_masked_entries(subject_type).values("pk")).count()
+
+
+def find_masked_letters(
+    letter_ids: Sequence[UUID], subject_type: str, subject_id: str, *, seconds: float = math.inf
+) -> list[UUID]:
+    """Return those of the letters in which a rule finds the subject only in the original, unmasked values."""
+    rules = [rule for rule in load_rules().rules if rule.subject_type == subject_type]
+    subject = (subject_type, shorten_id(subject_id))
+    findings = find_subjects(letter_ids, rules, seconds=seconds)
+    return [finding.letter_id for finding in findings if subject in finding.masked_subjects]
+
+
+def explain_unmatched(subject_type: str, subject_id: str) -> str:
+    """Return why a legal hold on a subject may protect nothing, or "" if the subject has letters or queued messages.
+
+    The result never depends on a masked value, and never suggests an ID. Either would help a user to guess one.
+    """
+    is_masked = mask_subject(subject_type, subject_id) != subject_id
+    if not is_masked and (
+        select_links(subject_type, subject_id).exists() or list_subject_queues(subject_type, subject_id)
+    ):
+        return ""
+    sentences = [_("No letter was found for this subject.")]
+    new_types = SubjectDelta.objects.values_list("subject_type", flat=True).distinct()[:MAX_TYPES]
+    types = {*list_filter_types(), *new_types, *(rule.subject_type for rule in load_rules().rules)}
+    by_folded = {name.casefold(): name for name in sorted(types - {subject_type}) if mask_text(name) == name}
+    for folded in get_close_matches(subject_type.casefold(), by_folded, n=1, cutoff=0.75):
+        sentences.append(_("Did you mean the type “%(type)s”?") % {"type": by_folded[folded]})
+    if is_masked or count_masked_letters(subject_type):
+        sentences.append(_("Subjects that are masked were not counted, but the hold covers them."))
+    return " ".join(sentences)
+
+
 def protects_occurrences(fingerprint: str) -> bool:
     """Return True if a fingerprint's group is under a legal hold, and some failure still has that fingerprint."""
     is_held = bool(fetch_all("SELECT 1 FROM deadletters_held_fingerprints WHERE fingerprint = %s", [fingerprint]))
@@ -125,7 +194,7 @@ def exclude_protected_notes(notes: QuerySet[Note]) -> QuerySet[Note]:
     """Leave out the notes that must be neither changed nor deleted, because a legal hold covers or may cover them."""
     held_links = DeadLetterSubject.objects.filter(IS_PROTECTED, subject_key=OuterRef("subject_key"))
     subject_holds = LegalHold.objects.filter(lifted_at=None, subject_type__isnull=False).alias(
-        key=Func("subject_type", "subject_id", function="deadletters_subject_key", output_field=UUIDField())
+        key=Func("subject_type", _SHORTENED_ID, function="deadletters_subject_key", output_field=UUIDField())
     )
     return (
         notes.exclude(IS_PROTECTED)  # The note is about a protected letter.

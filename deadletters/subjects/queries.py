@@ -15,22 +15,27 @@ from uuid import UUID
 
 from django.db.models import Q, QuerySet
 
-from deadletters.models import UNRESOLVED, DeadLetter, RecoveryStatus
+from deadletters.common.failures.failure import DEFAULT_LIMITS, shorten_id
+from deadletters.common.text import escape_controls
+from deadletters.contents.payloads.secrets import load_message_secrets
+from deadletters.models import UNRESOLVED, DeadLetter, DeadLetterSubject, RecoveryStatus
 from queues.core.sources import SOURCES
-from queues.db import fetch_all, fetch_value
+from queues.db import Row, fetch_all, fetch_value
+from queues.models.messages import MODELS
 
 MAX_NAMING_MESSAGES = 1_000
 """How many messages with a given subject ID are read from each queue to find the types of that subject."""
 
-# The distinct (source, type, id) of the subjects with one ID, from at most `limit` unprocessed messages per queue.
+# The distinct (source, type) of the subjects with one ID, from at most `limit` unprocessed messages per queue.
+# `message_id` is one of the messages that name the subject.
 _QUEUED_SUBJECTS_SQL = " UNION ".join(
     f"""
-    SELECT '{source}' AS source, s.type, s.id
-      FROM (SELECT failure_detail FROM {source}
+    SELECT '{source}' AS source, s.type, (array_agg(w.message_id))[1] AS message_id
+      FROM (SELECT {MODELS[source]._meta.pk.column} AS message_id, failure_detail FROM {source}
              WHERE failure_detail -> 'subjects' @> %(subjects)s::jsonb
                AND failure_detail IS NOT NULL AND processed_at IS NULL
              LIMIT %(limit)s) w, deadletters_named_subjects(w.failure_detail) s
-     WHERE s.id = %(id)s
+     WHERE s.id = %(id)s GROUP BY s.type
     """  # noqa: S608 - built from constants
     for source in SOURCES
 )
@@ -71,7 +76,30 @@ class Unfinished:
 
 def get_subject_key(subject_type: str, subject_id: str) -> UUID:
     """Return the hash under which a subject is indexed and counted."""
-    return UUID(str(fetch_value("SELECT deadletters_subject_key(%s, %s)", [subject_type, subject_id])))
+    return UUID(str(fetch_value("SELECT deadletters_subject_key(%s, %s)", [subject_type, shorten_id(subject_id)])))
+
+
+def list_stored_ids(subject_id: str) -> list[str]:
+    """Return the forms in which a subject's ID can be stored. Only a long ID has several."""
+    subject_id = escape_controls(subject_id)
+    if len(subject_id) <= DEFAULT_LIMITS.subject:
+        return [subject_id]
+    return list(fetch_value("SELECT deadletters_list_stored_ids(%s)", [subject_id]))
+
+
+def select_links(subject_type: str, subject_id: str, *, with_secret: bool = False) -> QuerySet[DeadLetterSubject]:
+    """Return the rows that link a subject to its letters, under any stored form of its ID.
+
+    `with_secret` includes the letters in which the ID is masked. It needs the reveal permission, because a match would
+    confirm a guess.
+    """
+    stored_ids = list({subject_id, *list_stored_ids(subject_id)})
+    # The key selects the index entry. Type and ID rule out hash collisions.
+    sql = "SELECT array_agg(deadletters_subject_key(%s, id)) FROM unnest(%s::text[]) AS id"
+    condition = Q(subject_key__in=fetch_value(sql, [subject_type, stored_ids]), id__in=stored_ids)
+    if with_secret:
+        condition |= Q(secret_id__in=stored_ids)
+    return DeadLetterSubject.objects.filter(condition, type=subject_type)
 
 
 def select_subject_letters(key: UUID) -> QuerySet[DeadLetter]:
@@ -81,21 +109,29 @@ def select_subject_letters(key: UUID) -> QuerySet[DeadLetter]:
 
 def names_subject(subject_type: str, subject_id: str) -> Q:
     """Return a condition for the queued messages that list this subject in their `failure_detail`."""
-    return Q(
-        failure_detail__subjects__contains=[{"type": subject_type, "id": subject_id}], failure_detail__isnull=False
-    )
+    subjects = [{"type": subject_type, "id": shorten_id(subject_id)}]
+    return Q(failure_detail__subjects__contains=subjects, failure_detail__isnull=False)
 
 
 def list_subject_queues(subject_type: str, subject_id: str) -> list[str]:
     """Return the names of the queue tables that contain an unprocessed message about this subject."""
-    params = {"subjects": json.dumps([{"type": subject_type, "id": subject_id}]), "id": subject_id, "limit": 1}
-    return sorted({row.source for row in fetch_all(_QUEUED_SUBJECTS_SQL, params)})
+    return sorted({row.source for row in _find_queued({"type": subject_type, "id": subject_id}, limit=1)})
 
 
 def list_queued_types(subject_id: str) -> list[str]:
     """Return the subject types under which queued messages use this ID, such as ["customer", "order"] for "42"."""
-    params = {"subjects": json.dumps([{"id": subject_id}]), "id": subject_id, "limit": MAX_NAMING_MESSAGES}
-    return sorted({row.type for row in fetch_all(_QUEUED_SUBJECTS_SQL, params)})
+    return sorted({row.type for row in _find_queued({"id": subject_id}, limit=MAX_NAMING_MESSAGES)})
+
+
+def _find_queued(subject: Mapping[str, str], *, limit: int) -> list[Row]:
+    """Return the rows of `_QUEUED_SUBJECTS_SQL`, except for an ID that is masked in its message's payload."""
+    subject_id = shorten_id(subject["id"])
+    params = {"subjects": json.dumps([{**subject, "id": subject_id}]), "id": subject_id, "limit": limit}
+    return [
+        row
+        for row in fetch_all(_QUEUED_SUBJECTS_SQL, params)
+        if not load_message_secrets(row.source, [row.message_id])[row.message_id].are_in(subject_id)
+    ]
 
 
 def count_unfinished(subject_type: str, subject_ids: Iterable[str]) -> Mapping[str, Unfinished]:

@@ -134,6 +134,10 @@ class Secrets:
         spans = [(start, end) for start, end in spans if start < end]
         return mask_text(text, known=spans) if spans else text
 
+    def are_in(self, name: str) -> bool:
+        """Return True if a short text, such as a subject's ID, repeats a value that is known to be masked."""
+        return any(start < end for start, end in self._find_known(name))
+
     def hide_in_json(self, value: Any) -> Any:
         """Return a copy of an already masked JSON value, with `hide` applied to every key and value."""
         if self.is_empty:
@@ -156,6 +160,9 @@ class Secrets:
         """
         if "… (truncated, " in text:  # Mask the last characters before each marker, in case they start a secret.
             yield from (match.span() for match in _BEFORE_OUR_CUT.finditer(text))
+        yield from self._find_known(text)
+
+    def _find_known(self, text: str) -> Iterator[Span]:
         if not any(_may_quote(text, secret) for secret in self._spellings):
             return
         without_frames, with_source = _remove_frames(text)

@@ -228,11 +228,12 @@ def mask_subject(subject_type: str, subject_id: str) -> str:
     """Return `subject_id` with its secrets masked.
 
     The whole ID is masked if `subject_type` is a secret name, such as "api_key", or if the type contains a secret.
+    An ID that starts with a mask is the stand-in for a secret one, and is masked as a whole too.
 
     If the result differs from `subject_id`, the caller must not link to the subject or match it in searches. Either
     would reveal the ID.
     """
-    if is_secret(subject_type) or mask_text(subject_type) != subject_type:
+    if subject_id.startswith(MASK) or is_secret(subject_type) or mask_text(subject_type) != subject_type:
         return MASK
     return mask_text(subject_id)
 

@@ -5,10 +5,11 @@ tasks do not affect each other. An exception instance that is raised repeatedly 
 """
 
 from asyncio import CancelledError
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from hashlib import sha256
 from itertools import chain, islice
 from types import FrameType, TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -17,7 +18,7 @@ from deadletters.common.failures.chain import walk
 from deadletters.common.failures.json_safe import SizeLimit, pairs_to_json_safe
 from deadletters.common.failures.tracebacks import HEADER, format_chain, format_summary
 from deadletters.common.introspect import safe_isinstance
-from deadletters.common.text import excerpt, excerpt_ends, safe_str
+from deadletters.common.text import escape_controls, excerpt, excerpt_ends, safe_str, truncate
 
 _DICT_DESCRIPTOR = BaseException.__dict__["__dict__"]
 E = TypeVar("E", bound=BaseException | None)
@@ -53,7 +54,7 @@ class FailureLimits:
         causes: Exceptions in the traceback.
         cause: Characters in the message of each exception in the traceback.
         subjects: Number of subjects.
-        subject: Characters in a subject's type or id.
+        subject: Characters in a subject's type or id. A longer id is stored as its start and a hash of the whole.
         detail: Approximate characters in the detail.
         detail_items: Items per collection in the detail.
         detail_depth: Levels of nesting in the detail.
@@ -72,6 +73,31 @@ class FailureLimits:
 
 
 DEFAULT_LIMITS = FailureLimits()
+MISSING_SUBJECTS_KEY = "… subjects"
+"""The key in a failure's detail that says that it had more subjects than were stored. SQL reads it too."""
+
+
+def shorten_id(subject_id: str, limit: int = DEFAULT_LIMITS.subject) -> str:
+    """Return a subject's ID as it is stored. Shortening the result again changes nothing.
+
+    The hash keeps long IDs with the same start apart. The SQL function `deadletters_list_stored_ids` must agree.
+    """
+    subject_id = escape_controls(subject_id)
+    if len(subject_id) <= limit:
+        return subject_id
+    return f"{truncate(subject_id, limit * 4 // 5)} {sha256(subject_id.encode()).hexdigest()[:32]}"
+
+
+def limit_subjects(subjects: Iterable[Subject], limits: FailureLimits) -> tuple[tuple[Subject, ...], dict[str, str]]:
+    """Return the distinct subjects that a failure stores, and the detail to add if some had to be left out."""
+    distinct = dict.fromkeys(subjects)
+    kept = tuple(
+        Subject(excerpt(subject.type, limits.subject), shorten_id(subject.id, limits.subject))
+        for subject in islice(distinct, limits.subjects)
+    )
+    if len(distinct) > limits.subjects:
+        return kept, {MISSING_SUBJECTS_KEY: f"truncated, {len(distinct):,} in all"}
+    return kept, {}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -264,22 +290,17 @@ def attribution(
     # An exception leaves the innermost `attributed` block first, so reverse its contexts to get the outermost first.
     for node in walk(exc):
         contexts.extend(reversed(_get_instance_dict(node).get(_CONTEXT_ATTRIBUTE, ())))
-    subjects = dict.fromkeys(subject for context in contexts for subject in context.subjects)
+    subjects, remark = limit_subjects((subject for context in contexts for subject in context.subjects), limits)
     merged_detail = pairs_to_json_safe(
         chain.from_iterable(context.detail.items() for context in contexts),
         SizeLimit(characters=limits.detail, items=limits.detail_items, depth=limits.detail_depth),
     )
-    if len(subjects) > limits.subjects:
-        merged_detail["… subjects"] = f"truncated, {len(subjects):,} in all"
     trace = format_chain(
         exc, max_exceptions=limits.causes, max_frames=limits.frames, max_summary_length=limits.cause, callers=callers
     )
     return Failure(
         message=excerpt(format_summary(exc), limits.message),
         trace=excerpt_ends(trace, limits.trace),
-        subjects=tuple(
-            Subject(excerpt(subject.type, limits.subject), excerpt(subject.id, limits.subject))
-            for subject in islice(subjects, limits.subjects)
-        ),
-        detail=merged_detail,
+        subjects=subjects,
+        detail=merged_detail | remark,
     )

@@ -34,7 +34,7 @@ from deadletters.client.messaging.messages import (
 from deadletters.common import typed_json
 from deadletters.common.argument_reprs import REPR_HEADERS, find_hiding_reprs, list_shown_arguments
 from deadletters.common.calls import HIDDEN, MAX_HIDDEN_LENGTH, get_parameters
-from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
+from deadletters.common.failures.failure import DEFAULT_LIMITS, MISSING_SUBJECTS_KEY, Failure, limit_subjects
 from deadletters.common.failures.json_safe import SizeLimit, to_json_safe
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.warnings import (
@@ -382,12 +382,11 @@ class RowBuilder:
 
             self.errors[key] = failure, self.compute_fingerprint(message, failure, collect), hashed_texts
         failure, fingerprint, hashed_texts = self.errors[key]
-        subjects = tuple(
-            Subject(excerpt(subject.type, limits.subject), excerpt(subject.id, limits.subject))
-            for subject in original.subjects[: limits.subjects]
-        )
+        subjects, remark = limit_subjects(original.subjects, limits)
+        if MISSING_SUBJECTS_KEY in original.detail:  # The client's remark must outlast the limits on the detail.
+            remark = {MISSING_SUBJECTS_KEY: excerpt(str(original.detail[MISSING_SUBJECTS_KEY]), limits.subject)}
         if subjects:
-            failure = replace(failure, subjects=subjects)
+            failure = replace(failure, subjects=subjects, detail={**failure.detail, **remark})
         return failure, fingerprint, hashed_texts
 
 

@@ -41,7 +41,7 @@ from deadletters.connectors.importing.rows import RowBuilder
 from deadletters.connectors.importing.sightings import Side
 from deadletters.connectors.receipts import find_tokens
 from deadletters.models import DeadLetter, MessageSuccess
-from deadletters.subjects import erased, holds, scan
+from deadletters.subjects import erased, holds, scan, secret_ids
 from queues import hooks
 from queues.db import execute, fetch_all, fetch_value, uuid_array
 
@@ -130,6 +130,8 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     letter_ids = list(dict.fromkeys(result.dead_letter_id for result in results.values()))
     # Find each letter's subjects, such as its customer. A letter is purged if a subject's data has been erased.
     scan.apply_on_arrival(letter_ids)
+    failures = {result.dead_letter_id: messages[index].failure for index, result in results.items()}
+    secret_ids.update_secret_ids([pk for pk, failure in failures.items() if failure and failure.subjects])
     # A new letter is also purged if its message was sent before the erasure, because its stored failure time may be
     # later than the real one.
     sent_at = {

@@ -18,6 +18,7 @@ from django.db.models.fields.json import KT
 from django.db.models.functions import Left
 
 from deadletters.client.messaging.messages import EXPECTED_KEY
+from deadletters.common.failures.failure import DEFAULT_LIMITS
 from deadletters.common.stack_traces import MAX_TEXT_LENGTH
 from deadletters.connectors import destinations
 from deadletters.connectors.celery import task_queues
@@ -44,6 +45,7 @@ from deadletters.models import (
     RecoveryStatus,
     RecoveryToken,
 )
+from deadletters.subjects.holds import LACKS_SUBJECTS
 from queues.core.messages import as_uuid, stream_uuid
 from queues.core.sources import ALL_STREAMS, INBOX, OUTBOX, PERSPECTIVES
 from queues.masking.quoted import Secrets
@@ -65,6 +67,7 @@ class LetterRecords:
     Attributes:
         occurrences: The letter's latest failures.
         subjects: The orders, customers or other entities that the letter affects.
+        lacks_subjects: A failure has named more subjects than were stored.
         versions: The versions of its payload, if that has been edited.
         items: The letter's entries in recovery runs.
         group: Its failure group, or None until a periodic job has created the group.
@@ -72,6 +75,7 @@ class LetterRecords:
 
     occurrences: Sequence[Occurrence] = ()
     subjects: Sequence[DeadLetterSubject] = ()
+    lacks_subjects: bool = False
     versions: Sequence[DeadLetterPayload] = ()
     items: Sequence[RecoveryItem] = ()
     group: FailureGroup | None = None
@@ -251,9 +255,12 @@ def get_records(letter: DeadLetter) -> LetterRecords:
         fingerprints__fingerprint=letter.error_fingerprint or "",
         fingerprints__version=letter.error_fingerprint_version or 1,
     )
+    subjects = get_subjects(letter)
+    is_full = len(subjects) >= DEFAULT_LIMITS.subjects
     return LetterRecords(
         occurrences=get_occurrences(letter),
-        subjects=get_subjects(letter),
+        subjects=subjects,
+        lacks_subjects=is_full and DeadLetter.objects.filter(LACKS_SUBJECTS, pk=letter.pk).exists(),
         versions=get_versions(letter),
         items=list(items.order_by("-run__created_at")[:MAX_RUNS]),
         group=groups.first(),

@@ -55,7 +55,7 @@ from deadletters.models import (
     RecoveryToken,
 )
 from deadletters.models.letters import EARLIEST_TIME, OWN_STREAM_ID, OWNER_PREFIX, TYPE_PREFIX
-from deadletters.subjects.queries import get_subject_key
+from deadletters.subjects.queries import select_links
 from queues.core.sources import ALL_STREAMS
 from queues.models import Perspective
 
@@ -462,12 +462,7 @@ def _apply_indexed_filters(
     if filters.owner and not filters.is_unassigned:  # `_get_scan_condition` handles unassigned letters.
         letters = letters.alias(owner_prefix=Left("owner", OWNER_PREFIX)).filter(owner_prefix=filters.owner)
     if filters.subject_pair:
-        subject_type, subject_id = filters.subject_pair
-        # The key selects the index entry. Type and id rule out hash collisions.
-        subjects = DeadLetterSubject.objects.filter(
-            subject_key=get_subject_key(subject_type, subject_id), type=subject_type, id=subject_id
-        )
-        letters = letters.filter(pk__in=subjects.values("dead_letter_id"))
+        letters = letters.filter(pk__in=select_links(*filters.subject_pair).values("dead_letter_id"))
     letters = _apply_indexed_search(letters, filters)
     if filters.group_id is None:
         return [letters]

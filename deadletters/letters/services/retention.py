@@ -41,7 +41,7 @@ from deadletters.models import (
     RecoveryStatus,
     RecoveryToken,
 )
-from deadletters.subjects import erased, scan
+from deadletters.subjects import erased, scan, secret_ids
 from deadletters.subjects.finding import find_subjects
 from deadletters.subjects.holds import IS_LEGALLY_HELD, purge_unless_held
 from deadletters.subjects.rules import load_rules
@@ -202,6 +202,7 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
             if letter_id:
                 # Apply the current subject rules to the restored letter.
                 scan.save_findings(find_subjects([letter_id], rules), rules_version)
+                secret_ids.update_secret_ids([letter_id])
                 log.record(actor=actor, action="unarchive", dead_letter_id=letter_id, reason=reason)
             counts[outcome] += 1
     except UnreadableFile as error:

@@ -281,7 +281,7 @@ def test_other_subjects_and_unrelated_text_are_untouched(lead, subject_id):
 
     assert [list(rows.values()) for rows in tables] == before
     assert set(DeadLetter.objects.all()) == {other, unrelated}
-    assert subject_id == EMAIL or get_kept(report) == {}
+    assert subject_id == EMAIL or get_kept(report).keys() <= {"notes"}
 
 
 @pytest.mark.sweep

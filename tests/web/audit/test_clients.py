@@ -65,8 +65,9 @@ def test_each_interface_records_its_own_client_without_a_middleware(settings, ad
 
     api.post(f"/api/v1/letters/{letter.pk}/notes/", {"text": "x"}, "application/json")
     api.post("/api/v1/receipts/")
-    admin_client.post(get_url("letter_add_note"), {"text": "x"}, REMOTE_ADDR="192.0.2.1")
-    admin_client.post(admin_url(LegalHold, "add"), {"group_id": letter.pk, "reason": "x"}, REMOTE_ADDR="192.0.2.2")
+    admin_client.post(get_url("letter_add_note"), {"text": "x", "note_only": "on"}, REMOTE_ADDR="192.0.2.1")
+    hold = {"dead_letter_id": letter.pk, "reason": "x"}
+    admin_client.post(admin_url(LegalHold, "add"), hold, REMOTE_ADDR="192.0.2.2")
     shell.run("tokens", "revoke", token["id"])
 
     assert list(

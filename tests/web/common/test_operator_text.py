@@ -30,7 +30,9 @@ def _mask_email(settings):
 
 
 def test_subject_of_a_hold_is_masked(admin_client, signed_in):
-    admin_client.post(admin_url(LegalHold, "add"), {"subject_type": "email", "subject_id": MARK, "reason": "lawsuit"})
+    admin_client.post(
+        admin_url(LegalHold, "add"), {"subject_type": "email", "subject_id": MARK, "reason": "lawsuit", "confirm": "on"}
+    )
     hold = LegalHold.objects.get()
     admin_client.post(admin_url(LegalHold, "change", hold.pk), {"reason": "over", "lift": "on"})
     client = signed_in(create_user("vic", "Viewers", is_staff=True))
@@ -50,7 +52,9 @@ def test_subject_id_is_masked_if_its_type_was_cut_off():
 
 
 def test_ordinary_subject_of_a_hold_is_shown(admin_client):
-    admin_client.post(admin_url(LegalHold, "add"), {"subject_type": "order", "subject_id": "A-1042", "reason": "x"})
+    admin_client.post(
+        admin_url(LegalHold, "add"), {"subject_type": "order", "subject_id": "A-1042", "reason": "x", "confirm": "on"}
+    )
     change_url = admin_url(LegalHold, "change", LegalHold.objects.get().pk)
 
     for url in ("/audit/", "/audit/export.csv", admin_url(LegalHold, "changelist"), change_url):

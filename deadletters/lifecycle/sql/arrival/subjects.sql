@@ -111,7 +111,8 @@ $$;
 -- Returns true if a subject is under a legal hold. Takes no locks.
 CREATE FUNCTION deadletters_is_subject_held(p_type text, p_id text) RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT EXISTS (SELECT FROM deadletters_legal_holds h
-                    WHERE h.lifted_at IS NULL AND h.subject_type = p_type AND h.subject_id = p_id)
+                    WHERE h.lifted_at IS NULL AND h.subject_type = p_type
+                      AND p_id = ANY (deadletters_list_stored_ids(h.subject_id)))
 $$;
 
 -- Replaces the subjects that rules have found in letters. A subject under a legal hold is always added, and never

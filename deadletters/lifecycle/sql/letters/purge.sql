@@ -22,8 +22,17 @@ CREATE VIEW deadletters_legally_held AS
       JOIN deadletters_held_fingerprints f ON f.fingerprint IN (o.error_fingerprint, o.replaced_fingerprint)
     UNION ALL
     SELECT s.dead_letter_id FROM deadletters_subjects s
-      JOIN deadletters_legal_holds h ON h.subject_type = s.type AND h.subject_id = s.id
-     WHERE h.lifted_at IS NULL;
+      JOIN (SELECT h.subject_type AS type, unnest(deadletters_list_stored_ids(h.subject_id)) AS id
+              FROM deadletters_legal_holds h WHERE h.lifted_at IS NULL AND h.subject_type IS NOT NULL) h
+        ON h.type = s.type AND h.id = coalesce(s.secret_id, s.id);
+
+-- The letters of which a failure has named more subjects than were stored. The key is MISSING_SUBJECTS_KEY
+-- (common/failures/failure.py). A list that several attempts have filled may have overflowed too (queues_merge_details).
+-- A letter can appear repeatedly.
+CREATE VIEW deadletters_lacking_subjects AS
+    SELECT o.dead_letter_id FROM deadletters_occurrences o
+     WHERE o.failure_detail -> 'detail' ? '… subjects'
+        OR o.failure_detail ? 'other_subject_count' AND o.failure_detail -> 'subjects' -> 99 IS NOT NULL;
 
 -- The letters that are not yet known to be under a legal hold, but may turn out to be. They must not be purged yet.
 CREATE VIEW deadletters_possibly_held AS
@@ -37,6 +46,10 @@ CREATE VIEW deadletters_possibly_held AS
            SELECT r.subject_type FROM deadletters_subject_rules r
            UNION ALL
            SELECT unnest(s.subject_types) FROM deadletters_subject_settings s))
+    UNION ALL
+    -- Any subject could be among those that were not stored.
+    SELECT m.dead_letter_id FROM deadletters_lacking_subjects m
+     WHERE EXISTS (SELECT FROM deadletters_legal_holds h WHERE h.lifted_at IS NULL AND h.subject_type IS NOT NULL)
     UNION ALL
     -- Python is about to recompute the letter's fingerprint with a newer version of the algorithm. That may move the
     -- letter to a held group, if any held fingerprint has a newer version than the letter's.

@@ -22,6 +22,17 @@ CREATE FUNCTION deadletters_subject_key(p_type text, p_id text) RETURNS uuid LAN
     SELECT md5(length(p_type)::text || ':' || p_type || ':' || p_id)::uuid
 $$;
 
+-- Returns the forms in which a subject's ID can be stored. A long ID is stored as shorten_id (common/failures/failure.py)
+-- writes it. Stored letters and older clients also have it without a hash: cut once, or by both client and dashboard.
+CREATE FUNCTION deadletters_list_stored_ids(p_id text) RETURNS text[] LANGUAGE sql STABLE PARALLEL SAFE AS $$
+    SELECT CASE WHEN length(p_id) <= 500 THEN ARRAY[p_id] ELSE ARRAY[
+           p_id,
+           left(p_id, 400) || marker || ' ' || left(encode(sha256(convert_to(p_id, 'UTF8')), 'hex'), 32),
+           left(p_id, 500) || marker,
+           left(p_id, 500) || format('… (truncated, %s characters)', 500 + length(marker))] END
+      FROM format('… (truncated, %s characters)', to_char(length(p_id), 'FM9,999,999,999')) AS marker
+$$;
+
 -- Returns the types of the subjects in a failure_detail that have the id p_id. For the id '42', that might be 'order'.
 CREATE FUNCTION deadletters_subject_types(p_detail jsonb, p_id text) RETURNS text[] LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT ARRAY(SELECT s ->> 'type' FROM jsonb_path_query(p_detail, '$.subjects[*]') s WHERE s ->> 'id' = p_id)

@@ -175,4 +175,4 @@ def test_longest_subjects_stay_within_size_limit() -> None:
 
     structure = json.dumps(failure.structure(), ensure_ascii=False)
     assert len(structure) < DEFAULT_LIMITS.subjects * (2 * (DEFAULT_LIMITS.subject + 50) + 50)
-    assert all(subject.id.endswith("… (truncated, 9,000 characters)") for subject in failure.subjects)
+    assert all("… (truncated, 9,000 characters)" in subject.id for subject in failure.subjects)

@@ -104,7 +104,7 @@ def test_subject_limit_is_inclusive() -> None:
 def test_long_subject_is_truncated() -> None:
     (subject,) = attribution(attribute(CardDeclined(), Subject("order", "4" * 9_000))).subjects
 
-    assert subject.id.endswith("… (truncated, 9,000 characters)")
+    assert "… (truncated, 9,000 characters)" in subject.id
     assert len(subject.id) < 600
 
 
