@@ -222,7 +222,7 @@ class Store:
         # because that would keep the letter locked while the caller runs a dead-letter hook.
         findings = find_subjects([dead_letter_id], load_rules().rules)
         stored = DeadLetterSubject.objects.filter(dead_letter=dead_letter_id).order_by("position")
-        subjects = [Subject(row.type, row.id) for row in stored]
+        subjects = [Subject(row.type, row.real_id) for row in stored]
         subjects += [subject for finding in findings for subject in finding.subjects]
         return StoredBody(
             event_data=event_data,

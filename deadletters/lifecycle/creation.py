@@ -26,7 +26,7 @@ from deadletters.common.failures.reasons import SourceReason
 from deadletters.contents.errors.fingerprints import CUSTOM_KEY, compute_fingerprint
 from deadletters.contents.payloads.secrets import load_message_secrets
 from deadletters.lifecycle.rules import RUNS_ONCE
-from deadletters.subjects import scan
+from deadletters.subjects import scan, secret_ids
 from queues.conf import conf
 from queues.core.dead_letters import FailedMessage, RejectedMessage
 from queues.core.outcomes import Cause, FailureReason
@@ -68,6 +68,8 @@ def move_failed(messages: Sequence[FailedMessage]) -> dict[UUID, UUID]:
     )
     letter_ids = dict(rows)
     scan.apply_on_arrival(list(letter_ids.values()))  # Adds the subjects that subject rules find.
+    with_secrets = {message.source_id for message in messages if message.may_have_secrets}
+    secret_ids.update_secret_ids([pk for message_id, pk in letter_ids.items() if message_id in with_secrets])
     # Each move proposed a new letter id. If another id came back, the message already had a letter, so this is a failed
     # recovery. Wake the dispatcher, the job that advances recovery runs, because a run may be waiting for that outcome.
     new_letter_ids = {move["dead_letter_id"] for move in moves}
@@ -121,6 +123,7 @@ def move_manually(
     sql = "SELECT * FROM deadletters_move_batch(%s, %s, NULL, %s, p_force => true)"
     letter_ids = dict(fetch_all(sql, [source, json.dumps(moves), conf().generation]))
     scan.apply_on_arrival(list(letter_ids.values()))
+    secret_ids.update_secret_ids(letter_ids.values())
     return letter_ids
 
 

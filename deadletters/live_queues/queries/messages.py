@@ -37,9 +37,10 @@ from deadletters.base.digests import get_digest
 from deadletters.base.filters import CursorPage, MessageFilter, NumberedCursor
 from deadletters.contents.payloads.bodies import find_large_bodies, get_body_column, read_metadata
 from deadletters.contents.payloads.page_errors import hide_in_message_errors
+from deadletters.contents.payloads.secrets import load_message_secrets
 from deadletters.letters.queries.listing import match_perspective
 from deadletters.live_queues.queries import body_search, depth, pauses, perspectives, workers
-from deadletters.subjects.queries import names_subject
+from deadletters.subjects.queries import list_subject_queues, names_subject
 from queues.conf import conf
 from queues.core.attempts import AttemptCounters
 from queues.core.dead_letters import REMOTE_PREFIX
@@ -47,7 +48,7 @@ from queues.core.registry import Handler, registry
 from queues.core.sources import ALL_STREAMS, PERSPECTIVES, STOPPED_UNTIL
 from queues.db import fetch_all
 from queues.maintenance import stats
-from queues.masking.text import mask_and_truncate
+from queues.masking.text import MASK, mask_and_truncate
 from queues.models import (
     CircuitState,
     DeliveryLogEntry,
@@ -409,6 +410,8 @@ def add_contents(source: str, messages: Sequence[QueuedMessage]) -> list[QueuedM
     subjects = defaultdict(list)
     for row in fetch_all(sql, [[message.id for message in messages], MAX_SUBJECTS, MAX_SUBJECT_LENGTH]):
         subjects[row.message_id].append((row.type, row.id))
+    for message_id, secrets in load_message_secrets(source, list(subjects)).items():
+        subjects[message_id] = [(name, MASK if secrets.are_in(pk) else pk) for name, pk in subjects[message_id]]
     body_ids = {message.body_id for message in messages}
     stream_names = {}
     for body_id, metadata in read_metadata(source, body_ids - find_large_bodies(source, body_ids)):
@@ -523,7 +526,9 @@ def _filter_by_index(source: str, rows: QuerySet[Any], filters: MessageFilter, n
         rows = rows.filter(match_streams(source, filters.stream_ids))
     if filters.subject:
         subject_type, _colon, subject_id = filters.subject.partition(":")
-        rows = rows.filter(names_subject(subject_type, subject_id))
+        # `list_subject_queues` leaves out an ID that is masked in its message, so a guess is not confirmed.
+        is_listed = source in list_subject_queues(subject_type, subject_id)
+        rows = rows.filter(names_subject(subject_type, subject_id)) if is_listed else rows.none()
     return _filter_by_state(source, rows, filters, now)
 
 
