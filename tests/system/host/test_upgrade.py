@@ -131,7 +131,7 @@ def test_upgrade_gives_the_schema_of_a_new_database_and_letters_can_be_recovered
         def charge(message):
             connection.cursor().execute("INSERT INTO handled VALUES (%s)", [str(message.payload["order"])])
 
-        @projects("totals", "shop.OrderPlaced")
+        @projects("totals", "shop.OrderPlaced", independent_streams=True)
         def total(message):
             connection.cursor().execute("INSERT INTO handled VALUES ('event')")
         """,
