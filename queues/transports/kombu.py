@@ -181,11 +181,11 @@ class _VerifiedConnection(Connection):
     """
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
-        super().__init__(*args, **kwargs)
+        super().__init__(*args, **kwargs)  # type: ignore[no-untyped-call]
         self._require_verification()
 
     def switch(self, conn_str: str) -> None:
-        super().switch(conn_str)  # Resets `ssl` for the next host.
+        super().switch(conn_str)  # type: ignore[no-untyped-call]  # Resets `ssl` for the next host.
         self._require_verification()
 
     def _require_verification(self) -> None:
