@@ -16,7 +16,10 @@ from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
+from queues.core.messages import stream_uuid
 from queues.core.registry import handles
+from queues.core.sources import INBOX
+from queues.store.controls import unblock_stream
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.draining import drain
 from tests.support.rows import send_numbers
@@ -50,11 +53,20 @@ def drain_inbox() -> None:
     drain("wh_inbox")
 
 
+def drain_past_letters(count: int, stream: str | None) -> None:
+    """Drain `count` failing messages. If several share `stream`, unblock it after each, so that all become letters."""
+    drain_inbox()
+    stream_id = stream_uuid(stream)
+    if stream_id and count > 1:
+        while unblock_stream(INBOX, stream_id):
+            drain_inbox()
+
+
 def dead_letter_messages(count: int, stream: str | None = None) -> None:
     """Send `count` messages of type `test.N`, drain the inbox, and assert that each has become a dead letter."""
     before = DeadLetter.objects.count()
     send_numbers(count, stream)
-    drain_inbox()
+    drain_past_letters(count, stream)
     assert DeadLetter.objects.count() == before + count
 
 

@@ -116,7 +116,7 @@ def spread_subject(lead, settings, subject_id):
     AlertRule.objects.create(name=f"Watch customer {subject_id}", kind="incident", channel="chat")
     mention, subject = f"customer {subject_id}", f"customer:{subject_id}"
 
-    @handles("test.Mail")
+    @handles("test.Mail", after_death="continue")
     def mail(message):
         error = Terminal(f"{NAME} {message.payload['step']}, {mention}")
         error.__class__ = type(f"{message.payload['step']}Error", (Terminal,), {})
@@ -137,7 +137,7 @@ def spread_subject(lead, settings, subject_id):
     check_rules()
     move_manually(
         "wh_outbox",
-        [ManualMove(OutboxMessage.objects.filter(event_data__body__icontains=NAME)[0].pk)],
+        [ManualMove(OutboxMessage.objects.filter(event_data__body__icontains=NAME)[0].pk, blocks_stream=False)],
         error="The channel is down",
     )
 

@@ -84,7 +84,7 @@ def test_start_racing_with_stop_counts_no_attempt(operator, sql, inbox_row):
 @pytest.mark.sweep
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_each_message_is_handled_once_or_dead_lettered(operator, handlers, effects, seed):
-    @handles("t.Race", max_attempts=1 + seed % 2)
+    @handles("t.Race", max_attempts=1 + seed % 2, after_death="continue")
     def write(message):
         with connection.cursor() as cursor:
             cursor.execute("INSERT INTO test_handler_writes VALUES (%s)", [message.payload])

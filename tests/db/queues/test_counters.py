@@ -42,7 +42,7 @@ def insert_messages(sql, count, source=INBOX):
 def test_every_inbox_insert_and_delete_is_counted(handlers, sql):
     handles("test.Good")(lambda message: None)
 
-    @handles("test.Bad")
+    @handles("test.Bad", after_death="continue")
     def fail(message):
         raise Terminal("no")
 

@@ -36,7 +36,7 @@ from tests.support.factories import create_letter, create_run
 from tests.support.failing_tasks import RAISED, ShopWorker, add_policy
 from tests.support.protocol import acknowledgement
 from tests.support.rows import move_with_sql
-from tests.support.runs import OrderHandler, dead_letter_messages, drain_inbox, item_counts
+from tests.support.runs import OrderHandler, dead_letter_messages, drain_past_letters, item_counts
 from tests.support.sources import DESTINATION, QUEUES, create_driver
 from tests.support.unrelated import own
 from tests.support.waiting import MINUTE, create_policy, pass_time, run_schedule, settle
@@ -74,7 +74,7 @@ def get_letter_id(payload):
 def fail_messages(payloads, stream=None):
     for payload in payloads:
         send("test.N", payload, stream=stream)
-    drain_inbox()
+    drain_past_letters(len(payloads), stream)
 
 
 def test_letter_may_wait_for_the_same_time_across_a_change_to_daylight_saving_time(start_waiting):

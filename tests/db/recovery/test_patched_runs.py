@@ -25,7 +25,7 @@ from tests.support.runs import (
     ALL_LETTERS,
     SINGLE_BATCH,
     OrderHandler,
-    drain_inbox,
+    drain_past_letters,
     item_counts,
     reason_counts,
     run_to_completion,
@@ -52,7 +52,7 @@ def handler(handlers):
 def dead_letter(*payloads, stream=None):
     for payload in payloads:
         send("test.N", payload, stream=stream)
-    drain_inbox()
+    drain_past_letters(len(payloads), stream)
 
 
 def start_patched(user, patch=RENAME_ZIP, plan=SINGLE_BATCH, scope=ALL_LETTERS):

@@ -23,7 +23,7 @@ def flaky(handlers):
     """Register a handler that fails until `works` is set. Return a dict with that flag and the calls."""
     state = {"works": False, "calls": []}
 
-    @handles("test.Flaky", max_attempts=1)
+    @handles("test.Flaky", max_attempts=1, after_death="continue")
     def handler(message):
         state["calls"].append(message.meta)
         if not state["works"]:

@@ -110,13 +110,13 @@ def test_manual_unblock_leaves_the_letter_open(work, letter, sql):
     assert letter.recovery_status == RecoveryStatus.PENDING
 
 
-def test_sql_move_blocks_only_perspective_streams_by_default(work):
+def test_sql_move_blocks_the_stream(work):
     first = work.put("first", stream="s")
     work.put("behind", stream="s")
     move_with_sql(first, source=work.source)
     work.drain()
 
-    assert work.payloads == ([] if work.source == PERSPECTIVES else ["behind"])
+    assert work.payloads == []
 
 
 def test_new_letter_blocks_an_unblocked_stream(work, letter, sql):

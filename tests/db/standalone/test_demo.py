@@ -21,6 +21,7 @@ from deadletters.standalone.demo.orders import ORDERS_PER_FAILURE, SCENARIOS, ge
 from deadletters.standalone.demo.tasks import award_loyalty_points, book_revenue
 from deadletters.web.overview.backlog import MAX_GROUPS, get_backlog
 from queues import attribution, send
+from queues.maintenance.stats import get_stats
 from tests.support.clock import Timeline
 from tests.support.draining import drain
 
@@ -50,7 +51,7 @@ def process_orders(orders: list[dict[str, Any]]) -> None:
 
 
 def drain_all() -> None:
-    """Drain every queue until it is empty, skipping retry delays."""
+    """Drain every queue until only blocked messages remain, skipping retry delays."""
     for _ in range(60):
         for source in SOURCES:
             drain(source)
@@ -58,9 +59,8 @@ def drain_all() -> None:
             for source in SOURCES:
                 cursor.execute(f"UPDATE {source} SET scheduled_for = now() - interval '1 second'")
             cursor.execute("UPDATE wh_streams SET due_at = now() - interval '1 second' WHERE due_at > now()")
-            cursor.execute(" UNION ALL ".join(f"SELECT 1 FROM {source}" for source in SOURCES))
-            if not cursor.fetchall():
-                return
+        if all(source.counters.depth == source.states.blocked for source in get_stats().sources):
+            return
     pytest.fail("The queues did not drain.")
 
 

@@ -272,6 +272,7 @@ def test_confirmation_names_the_hooks_and_the_messages_that_then_run(shop, confi
         calls.append(letter.payload["order"])
 
     hooks.subscribe()
+    handles(MAIL, after_death="continue")(shop.handle_mail)
     shop.mail(1, stream="a"), shop.mail(1, stream="a"), shop.mail(2)
     shipment = shop.ship(1, stream="a")
     shop.fail()

@@ -79,7 +79,7 @@ def test_streams_of_mixed_types_keep_their_order_and_attempt_limits(configure, o
             raise ValueError
 
     for name in ("test.0", "test.1"):
-        handles(name, concurrency=4, max_attempts=2, **options)(handler)
+        handles(name, concurrency=4, max_attempts=2, after_death="continue", **options)(handler)
     send_many([NewMessage(type=f"test.{n // 3 % 2}", payload=n, stream=name) for n in range(9) for name in "abcdef"])
     drain_threaded()
 

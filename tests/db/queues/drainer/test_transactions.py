@@ -101,7 +101,7 @@ def test_handler_that_breaks_its_transaction_fails_alone(effects, configure, mis
     configure(MAX_CONNECTIONS=4)
     calls = []
 
-    @handles("test.N", max_attempts=1)
+    @handles("test.N", max_attempts=1, after_death="continue")
     def handler(message):
         calls.append(message.payload)
         write(message.payload)
@@ -244,7 +244,7 @@ def test_messages_of_a_failed_commit_batch_are_retried_separately(effects, confi
     configure(COMMIT_BATCH_MS=60_000)
     execute("ALTER TABLE test_effects ADD UNIQUE (payload) DEFERRABLE INITIALLY DEFERRED")
     write(1)
-    handles("test.N", batch_commit=True, max_attempts=1)(lambda message: write(message.payload))
+    handles("test.N", batch_commit=True, max_attempts=1, after_death="continue")(lambda message: write(message.payload))
     send_numbers(3, stream="s")
     testing.drain()
 
@@ -435,7 +435,7 @@ def test_advisory_lock_that_a_handler_never_releases_lasts_until_its_commit(monk
 
 def test_reset_that_fails_after_the_commit_does_not_repeat_the_handler(effects, monkeypatch):
     monkeypatch.setattr("queues.drainer.database._DISCARD", "SELECT 1 / 0")
-    handles("test.N", max_attempts=1)(lambda message: write(message.payload))
+    handles("test.N", max_attempts=1, after_death="continue")(lambda message: write(message.payload))
     send_numbers(3, stream="s")
     drain_threaded()
 

@@ -91,7 +91,7 @@ def test_interrupted_handler_gets_a_warning_and_unstarted_messages_run(crash, st
 def test_handler_that_loses_its_lease_runs_once(stream, is_stopped):
     calls = []
 
-    @handles("test.N", atomic=False)
+    @handles("test.N", atomic=False, after_death="continue")
     def handler(message):
         calls.append(message.payload)
         if len(calls) == 1:

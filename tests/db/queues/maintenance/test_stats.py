@@ -48,8 +48,8 @@ def test_empty_database_reports_zeros(capsys):
 def test_rows_are_counted_by_state(work, sql):
     table, key = work.source, work.key
     waiting, delayed, stopped, processed = (work.put(name, stream=name) for name in ("w", "d", "s", "p"))
-    work.put("h1", stream="held")
     recovered = work.put("h2", stream="held", dead_letter_id="00000000-0000-0000-0000-000000000007")
+    work.put("h1", stream="held")
     sql(f"UPDATE {table} SET scheduled_for = now() + interval '1 hour' WHERE {key} = %s", delayed)
     sql(f"UPDATE {table} SET scheduled_for = %s WHERE {key} = %s", STOPPED_UNTIL, stopped)
     sql(f"UPDATE {table} SET processed_at = now() WHERE {key} = %s", processed)
@@ -118,7 +118,7 @@ def test_stopped_takes_precedence_over_stream_lease(work, sql):
     work.claim()
     sql(f"UPDATE {work.source} SET scheduled_for = %s WHERE {work.key} = %s", STOPPED_UNTIL, head)
 
-    assert source_stats(work.source).states == StateCounts(stopped=1, waiting=1)
+    assert source_stats(work.source).states == StateCounts(stopped=1, delayed=1)
 
 
 def test_stream_lease_affects_only_its_perspective(handlers, sql):
@@ -147,8 +147,8 @@ def test_blocked_takes_precedence_over_delayed_but_not_stopped(work, sql):
 
 def test_only_recovered_message_of_blocked_stream_is_in_flight(work):
     letter = uuid4()
-    work.put("behind", stream="s")
     work.put("returned", stream="s", dead_letter_id=letter)
+    work.put("behind", stream="s")
     claims.admit_streams(work.queue)
     Stream.objects.filter(queue=work.queue.name).update(held_by=letter)
 

@@ -84,6 +84,7 @@ def fail_on_receipt(message_id):
 
 
 REPEATABLE = [fail_in_drainer, fail_in_perspective, fail_by_sql, fail_manually, fail_in_connector]
+BLOCKING = (fail_in_perspective, fail_by_sql, fail_manually)
 EVERY_WAY = pytest.mark.parametrize("fail", [*REPEATABLE, fail_on_receipt])
 
 
@@ -118,7 +119,7 @@ def test_policy_without_recoveries_holds_the_letter(fail, sql):
 
     assert (letter.recovery_status, letter.next_recovery_at) == (RecoveryStatus.HELD, None)
     assert bool(sql(f"SELECT 1 FROM queues_stream_blocks WHERE {own_sql('queues_stream_blocks')}")) is (
-        fail is fail_in_perspective
+        fail in BLOCKING
     )
 
 
@@ -148,7 +149,7 @@ def test_new_letter_of_a_held_group_is_neither_exhausted_nor_sent(fail, recoveri
     assert get_statuses() == {RecoveryStatus.HELD}
     assert not own(RecoveryRun).exists()
     assert len(sql(f"SELECT 1 FROM queues_stream_blocks WHERE {own_sql('queues_stream_blocks')}")) == (
-        2 if fail is fail_in_perspective else 0
+        2 if fail in BLOCKING else 0
     )
 
 
