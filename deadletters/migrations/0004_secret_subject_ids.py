@@ -13,4 +13,6 @@ class Migration(migrations.Migration):
                 fields=["secret_id"], name="deadletters_subjects_secret", condition=models.Q(secret_id__isnull=False)
             ),
         ),
+        # This view reads the new column, which could otherwise not be dropped.
+        migrations.RunSQL(migrations.RunSQL.noop, "DROP VIEW IF EXISTS deadletters_legally_held"),
     ]

@@ -216,7 +216,7 @@ def test_tutorial_works_from_startproject_to_its_test(reader):
 
     recovered_tax = reader.take("Read the recovered tax")  # This applies the fix.
     reader.host.manage("dead_letters", "run-scheduled")
-    assert read_status() == "1 open"
+    assert read_status() == "1 held"
     browser.press("Recover")
     wait_until(lambda: read_status() == "1 recovered", "the letter is recovered")
     reader.run(recovered_tax)

@@ -42,6 +42,7 @@ CHANGED_TABLES = {
     "deadletters_notes": "SELECT id, dead_letter_id, text FROM deadletters_notes",
     "deadletters_source_workers": "SELECT id, worker_id, last_seen_at FROM deadletters_source_workers",
     "deadletters_subject_settings": "SELECT id, subject_types FROM deadletters_subject_settings",
+    "deadletters_subjects": "SELECT to_jsonb(s) - 'secret_id' FROM deadletters_subjects s",
     "delivery_log": "SELECT message_id, logged_at, outcome FROM delivery_log",
     "django_content_type": "SELECT id, model FROM django_content_type",
     "wh_dead_letters": "SELECT to_jsonb(l) - 'hold_reason' FROM wh_dead_letters l",
