@@ -52,7 +52,7 @@ if "BENCH_DELAYED" in os.environ:  # Further types would slow down the polls of 
         handles(f"bench.write_and_mark {name}", **options)(write_and_mark)
 
 
-@handles("bench.write_on_recovery", max_attempts=1)
+@handles("bench.write_on_recovery", max_attempts=1, after_death="continue")
 def write_on_recovery(message):
     if message.meta.dead_letter_id is None:
         raise ValueError("This message only succeeds when it is recovered.")

@@ -152,6 +152,8 @@ def recover_stream(bench: Bench) -> None:
         reset()
         send_backlog("bench.write_on_recovery", count, stream="orders")
         workers.wait_until(partial(is_empty, "wh_inbox"), interval=0.1)
+        # The handler lets the stream continue so that every message fails. Their recovery must still be ordered.
+        execute("UPDATE wh_dead_letters SET source_row = source_row - 'is_unordered' WHERE source_row ? 'is_unordered'")
         scope = Matching(filters=LetterFilter(type="bench.write_on_recovery", status="open"))
         run = RecoveryRun.objects.filter(pk=services.prepare(user=user, scope=scope))
         workers.wait_until(run.filter(state=RunState.READY).exists)

@@ -83,6 +83,7 @@ def create_letters(messages: Sequence[NewMessage]) -> None:
     samples = DeadLetter.objects.filter(message_type__in=types)
     failures = {
         sample.message_type: {
+            "blocks_stream": False,
             "cause": sample.cause,
             "attempts": sample.attempts_when_dlq,
             "failure_reason": sample.failure_reason,

@@ -28,7 +28,7 @@ def handle(message):
         os.kill(os.getpid(), signal.SIGKILL)
 
 
-register_in_all_modes("soak", handle)
+register_in_all_modes("soak", handle, after_death="continue")
 projects(PERSPECTIVE, EVENT_TYPE, independent_streams=True, after_death="continue", **MODES["concurrent"])(handle)
 
 

@@ -10,6 +10,7 @@ BROKER = os.environ["SOAK_BROKER"]
 QUEUES = {
     **bench.QUEUES,
     "ROUTES": {"soak.*": {"transport": "kombu", "url": BROKER} if BROKER else "inbox"},
+    "HOLD_OUTBOX_TYPES": [],  # Nobody recovers the letters, so the streams must continue without them.
     "MAX_ATTEMPTS": 3,
     "BACKOFF_BASE_SECONDS": 0.1,
     "BACKOFF_MAX_SECONDS": 1,

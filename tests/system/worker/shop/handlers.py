@@ -107,7 +107,7 @@ def decline(message):
     raise Terminal("declined")
 
 
-@handles("test.Crash", max_attempts=3)
+@handles("test.Crash", max_attempts=3, after_death="continue")
 def write_and_crash(message):
     succeed(message)
     crash()
