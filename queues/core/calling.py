@@ -7,7 +7,8 @@ and delete the message. `call` therefore awaits coroutines, with a time limit, a
 import asyncio
 import inspect
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
 
@@ -29,7 +30,8 @@ DEADLINE_CHECK_SECONDS = 0.5
 
 current_headers: ContextVar[Mapping[str, object] | None] = ContextVar("current_headers", default=None)
 """The headers of the message that is being handled. New messages inherit the request IDs among them."""
-_is_sending_forbidden: ContextVar[bool] = ContextVar("is_sending_forbidden", default=False)
+is_sending_forbidden: ContextVar[bool] = ContextVar("is_sending_forbidden", default=False)
+"""True while a projection, or its on_commit() callback, runs for an old event and lacks `sends_on_replay`."""
 
 
 def call_with_message(function: Callable[..., object], message: Message | DeadLetter) -> object:
@@ -46,16 +48,23 @@ def call_with_message(function: Callable[..., object], message: Message | DeadLe
 
 def call_projection(projection: Projection, event: Message) -> object:
     """Call a projection with an event. For an old event, `check_may_send` raises unless the projection allows that."""
-    token = _is_sending_forbidden.set(event.meta.is_replay and not projection.sends_on_replay)
-    try:
+    with guard_replay(projection, is_replay=event.meta.is_replay):
         return call_with_message(projection.handler.function, event)
+
+
+@contextmanager
+def guard_replay(projection: Projection, *, is_replay: bool) -> Iterator[None]:
+    """Set `is_sending_forbidden` for a block that applies events to a projection."""
+    token = is_sending_forbidden.set(not projection.may_send(is_replay=is_replay))
+    try:
+        yield
     finally:
-        _is_sending_forbidden.reset(token)
+        is_sending_forbidden.reset(token)
 
 
 def check_may_send() -> None:
     """Raise `Terminal` if the caller is a projection that may not create messages or events during a replay."""
-    if _is_sending_forbidden.get():
+    if is_sending_forbidden.get():
         raise Terminal(
             "A perspective called send(), publish() or append_event() for an old event. Skip the call if"
             " event.meta.is_replay is true, or pass sends_on_replay=True to @projects for a backfill. Then recover"

@@ -169,6 +169,10 @@ class Projection:
         """The perspective's current name, followed by its former names."""
         return (self.perspective, *self.former_names)
 
+    def may_send(self, *, is_replay: bool) -> bool:
+        """Return True if the function may create messages and events while it applies an old or a new event."""
+        return self.sends_on_replay or not is_replay
+
     @property
     def is_sequential(self) -> bool:
         """True if the perspective applies one event at a time across all streams (`independent_streams=False`)."""

@@ -72,6 +72,7 @@ class Delivery:
         runs_once: The handler is not atomic and has one attempt, so it is not called again after an interruption.
         has_logged_error: An error was logged while the handler was running.
         event_type: The type of a perspective's event, once its body has been read.
+        may_send: False for an old event whose projection may not create messages.
         headers: The message's headers. An `on_dead_letter` hook gets the dead letter's headers instead. Cleared when
             the handler starts, to save memory.
         hide_secrets: For an `on_dead_letter` hook, a function that masks the dead letter's secrets in an error text.
@@ -94,6 +95,7 @@ class Delivery:
     runs_once: bool = False
     has_logged_error: bool = False
     event_type: str | None = None
+    may_send: bool = True
     headers: Mapping[str, object] | None = None
     hide_secrets: Callable[[str], str] | None = None
     thread_id: int | None = None

@@ -190,6 +190,7 @@ def _prepare_event(delivery: Delivery, perspective: str, body: Body) -> Callable
     if projection and event_type in applied_types:
         event = _build_message(delivery, body, applied_types[event_type])
         delivery.headers = get_headers(event)
+        delivery.may_send = projection.may_send(is_replay=event.meta.is_replay)
         return _with_tracing(partial(perspectives.apply, projection, perspective, event), event)
     if not PerspectiveSubscription.objects.filter(perspective_name=perspective, event_type=event_type).exists():
         # Calling this returns a `Skipped`, which the drainer records as a success with this reason.

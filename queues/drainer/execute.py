@@ -395,7 +395,11 @@ class JobRunner:
             result.skip_reason = returned.reason
         if callbacks := self.session.take_callbacks(after=earlier_callbacks):
             # Messages that the callbacks send inherit the request IDs in the headers.
-            result.callbacks = [(partial(calling.current_headers.set, headers), False), *callbacks]
+            result.callbacks = [
+                (partial(calling.current_headers.set, headers), False),
+                (partial(calling.is_sending_forbidden.set, not delivery.may_send), False),
+                *callbacks,
+            ]
         self.journal.set_state(delivery.index, State.UNRECORDED)
         return result
 

@@ -20,6 +20,7 @@ from django.core.management.base import BaseCommand, CommandError
 from django.db import OperationalError
 from tqdm import tqdm
 
+from queues.core.calling import guard_replay
 from queues.core.messages import stream_uuid
 from queues.core.registry import registry
 from queues.core.sources import PERSPECTIVES, Queue
@@ -192,7 +193,8 @@ class Command(BaseCommand):
         rebuilt = applied = failed = 0
         for stream_id in sorted({_resolve_stream(stream) for stream in self.options["stream"]}):
             try:
-                result = rebuild.rebuild_stream(self.projection, self.key, stream_id)
+                with guard_replay(self.projection, is_replay=True):  # This also covers the on_commit() callbacks.
+                    result = rebuild.rebuild_stream(self.projection, self.key, stream_id)
             except Exception as error:  # A projection can raise anything.
                 failed += 1
                 self._warn(stream_id, f"failed: {_describe(error)}")

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from django.core.management import CommandError, call_command
+from django.db import transaction
 
 from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter
@@ -191,6 +192,21 @@ def test_rebuild_of_one_stream_sends_nothing(app, capsys):
 
     assert "is_replay" in capsys.readouterr().err
     assert get_mails() == [1]
+
+
+def test_callback_sends_only_for_a_new_event(app):
+    def mail_after_commit(event):
+        transaction.on_commit(lambda: mail(event))
+
+    append_event("old", SALE, 1)
+    app.deploy(lambda: projects("sales", SALE, independent_streams=True, rewind=print)(mail_after_commit))
+    append_event("new", SALE, 2)
+
+    drain_source(PERSPECTIVES)
+    with pytest.raises(CommandError):
+        rebuild("--stream", "new")
+
+    assert get_mails() == [2]
 
 
 def test_backfill_may_send_for_old_events(app):
