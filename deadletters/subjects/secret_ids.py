@@ -13,7 +13,7 @@ from django.db import transaction
 from django.utils.crypto import salted_hmac
 
 from deadletters.contents.payloads.secrets import load_letter_secrets
-from deadletters.models import DeadLetter, DeadLetterSubject
+from deadletters.models import DeadLetter, DeadLetterSubject, Note
 from deadletters.models.subjects import RULE_POSITION
 from deadletters.subjects.queries import get_subject_key
 from queues.masking.quoted import UNKNOWN_SECRETS
@@ -59,7 +59,9 @@ def _toggle(link: DeadLetterSubject) -> None:
         # The hash keeps different subjects apart in counts. Without the key, it cannot confirm a guess.
         digest = salted_hmac("deadletters.secret_id", link.id, algorithm="sha256").hexdigest()
         link.id, link.secret_id = MASK + digest[:32], link.id
-    link.subject_key = get_subject_key(link.type, link.id)
+    old_key, link.subject_key = link.subject_key, get_subject_key(link.type, link.id)
+    if not DeadLetterSubject.objects.filter(subject_key=old_key).exists():  # No letter would show the notes any more.
+        Note.objects.filter(subject_key=old_key).update(subject_key=link.subject_key)
     # A letter that fails again names the same subject again.
     if deleted_count and not siblings.filter(subject_key=link.subject_key).exists():
         link.save(force_insert=True)

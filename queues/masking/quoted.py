@@ -135,8 +135,12 @@ class Secrets:
         return mask_text(text, known=spans) if spans else text
 
     def are_in(self, name: str) -> bool:
-        """Return True if a short text, such as a subject's ID, repeats a value that is known to be masked."""
-        return any(start < end for start, end in self._find_known(name))
+        """Return True if a short text, such as a subject's ID, repeats a value that is masked, or that may be.
+
+        As in `hide`, any value of a document that is too large to examine may be, if that has a sign of a secret.
+        """
+        shared = (span for document in self._unexamined for span in _find_shared(name, document))
+        return not self._is_searchable or any(start < end for start, end in chain(self._find_known(name), shared))
 
     def hide_in_json(self, value: Any) -> Any:
         """Return a copy of an already masked JSON value, with `hide` applied to every key and value."""

@@ -157,7 +157,8 @@ _SYNTAX_PATTERNS = {
     # any kind. In a truncated URL, a truncation marker ("…") can take the place of the "@". A password can also run to
     # the end of the text, but a port number, as in "://host:5432", is not masked.
     "://": r"""
-        :// (?: (?= """ + _USER_KEY + r""" (?: : (?: x | x-oauth-basic | api_token )? )? @ )
+        :// (?: (?= """ + _USER_KEY + r"""
+                    (?: : (?: x | x-oauth-basic | (?:api_)?token | unused | none | dummy )? )? @ )
               | [^\s:/\[]{0,200}+ : (?= [^\s/]{0,2000}@ | [^\s/…]{1,2000}+ \n?… | (?!\d{1,5}\W*+\Z) [^\s/]++ \Z )
               | (?= [^\s:/@]{20,}+ @ | [^\s:/@.…]++ \n?… ) )        # A token in the place of the user
         (?P<secret> [^\s/"]+ (?=@) | [^\s/]+ (?=@) | [^\s/…]++ )    # It may have been truncated before it was stored.
@@ -185,7 +186,7 @@ _SYNTAX_PATTERNS = {
     **{
         f"{word}/": rf"/ (?: (?:access|api|auth|refresh) [_-]? )? {word} / (?=[a-z_.~%=-]{{0,200}}+\d)"
                     rf"(?P<secret> {_SEGMENT}{{12,}}+ ) (?<!\.py|\.js|\.ts|\.rb|\.go) (?<!\.java)"
-        for word in ("token", "api_key", "api-key", "apikey")
+        for word in ("token", "tokens", "api_key", "api-key", "apikey")
     },
     # One-time links, such as /password-reset/<token>
     **{

@@ -12,6 +12,8 @@ KEY = "q7Zr" + "4kLm" * 2
     [
         ("https://{}:@api.example/v1", f"https://{MASK}@api.example/v1"),
         ("https://{}:x-oauth-basic@git.example/a.git", f"https://{MASK}@git.example/a.git"),
+        ("https://{}:unused@help.example", f"https://{MASK}@help.example"),
+        ("https://api.example/tokens/{}", f"https://api.example/tokens/{MASK}"),
         ("https://{}:X@help.example", f"https://{MASK}@help.example"),
         ("https://{}:api_token@track.example", f"https://{MASK}@track.example"),
         ("clone {}:x-oauth-basic@git.example/a.git", f"clone {MASK}:x-oauth-basic@git.example/a.git"),
