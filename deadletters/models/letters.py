@@ -153,6 +153,9 @@ reason (`Decision`), although their times and recovery runs can make the reasons
 The key starts with the message type, so that the index `wh_dead_letters_waits` can be searched by a prefix of the type.
 """
 
+PERIODIC_SQL = """(l.origin @> '{"is_periodic": true}' OR l.metadata ? 'is_periodic')"""
+"""The SQL condition that Celery beat has sent the task or the message of the letter `l`."""
+
 QUEUE_POSITION_SQL = "coalesce(source_row -> 'position', '0')"
 """The SQL for the position that a letter's message had in its queue, which orders the letters of a stream.
 

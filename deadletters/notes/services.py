@@ -28,7 +28,7 @@ from deadletters.letters.search_index import get_note_index
 from deadletters.letters.services import bulk
 from deadletters.letters.services.inspection import NoteHold, hold_after_note
 from deadletters.models import UNRESOLVED, DeadLetter, DeadLetterSubject, FailureGroup, GroupFingerprint, Note
-from deadletters.subjects.queries import get_subject_key, list_subject_queues, select_subject_letters
+from deadletters.subjects.queries import get_subject_key, list_subject_queues, select_links, select_subject_letters
 from queues.db import execute
 
 
@@ -113,7 +113,9 @@ def add_subject_note_and_hold(*, subject_type: str, subject_id: str, text: str, 
         ValidationError: The text is invalid, or there are more than `bulk.MAX_LETTERS` letters to hold.
     """
     actor = authorize_subject_note(user, subject_type, subject_id)
-    letters = select_subject_letters(get_subject_key(subject_type, subject_id)).filter(recovery_status__in=UNRESOLVED)
+    # The user has seen this ID on a page, so including the letters that mask it confirms no guess.
+    links = select_links(subject_type, subject_id, with_secret=True)
+    letters = DeadLetter.objects.filter(pk__in=links.values("dead_letter"), recovery_status__in=UNRESOLVED)
     sources = get_allowed_sources(user, ACTIONS["note"].permission)
     permitted = letters.filter(sources.as_filter()).order_by()
     letter_ids = sorted(permitted.values_list("pk", flat=True)[: bulk.MAX_LETTERS + 1])

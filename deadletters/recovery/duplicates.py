@@ -24,6 +24,7 @@ from deadletters.contents.payloads.letters import PARAMETERS
 from deadletters.lifecycle.rules import Event
 from deadletters.lifecycle.transitions import apply_event
 from deadletters.models import DeadLetter, Decision, Disposition, ItemState, RecoveryRun, RecoveryStatus
+from deadletters.models.letters import PERIODIC_SQL
 from deadletters.models.run_reasons import ItemReason
 from deadletters.recovery import store
 from deadletters.recovery.plan import Plan
@@ -72,7 +73,7 @@ WITH ranked AS (
       FROM deadletters_recovery_items i
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = i.dead_letter_id LIMIT 1) l
      WHERE i.run_id = %s AND i.state <> 'skipped' AND i.call_id IS NOT NULL
-       AND (l.origin @> '{{"is_periodic": true}}' OR l.metadata ? 'is_periodic')
+       AND {PERIODIC_SQL}
        AND (i.state IN ('waiting', 'sent', 'recovered')
             OR l.recovery_status = {RecoveryStatus.PENDING} AND l.next_recovery_at IS NOT NULL)
 )

@@ -25,7 +25,7 @@ from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits, authorize_selection
 from deadletters.base import permissions, wakeups
 from deadletters.base.exceptions import StaleChange, field_error
-from deadletters.base.fields import clean_reason
+from deadletters.base.fields import MAX_REASON, clean_reason
 from deadletters.base.filters.selection import BuildRetry, Letters, Matching, Scope
 from deadletters.base.source_permissions import describe_sources, get_allowed_sources
 from deadletters.client.messaging.messages import CELERY_FORMAT
@@ -223,7 +223,10 @@ def start(
     _check_plan(user, run, plan)
     waiting = runs.count_waiting(run_id)
     _check_count(count, waiting)
-    reason = clean_reason(reason) or run.reason
+    reason = clean_reason(reason)
+    comment = reason or run.reason
+    if len(comment) <= MAX_REASON:  # Version 0.8.0 accepted longer comments than the audit log now does.
+        reason = comment
     if plan.skip_noted:
         waiting -= noted.skip_and_hold(run_id, actor, reason)
     if plan.skip_warned:
@@ -235,7 +238,7 @@ def start(
 
     if plan.by_name or plan.by_position:
         plan = replace(plan, refused_signatures=_get_chosen_signatures(run_id, plan))
-    store.update_run(run_id, plan=plan.as_json(), confirmed_at=Now(), starts_at=plan.starts_at or Now(), reason=reason)
+    store.update_run(run_id, plan=plan.as_json(), confirmed_at=Now(), starts_at=plan.starts_at or Now(), reason=comment)
     details = {"plan": plan.as_json(), "letters": waiting}
     if run.warned_count:
         details["letters_with_warnings"] = run.warned_count

@@ -14,12 +14,30 @@ from django.utils.translation import ngettext
 from deadletters.audit import log
 from deadletters.audit.log import Actor
 from deadletters.lifecycle.policy_updates import cancel_unwanted_recoveries
-from deadletters.lifecycle.rules import HELD, RECOVERING, Event
+from deadletters.lifecycle.rules import HELD, OPEN, RECOVERING, Event
 from deadletters.lifecycle.transitions import Cancellation, apply_event, cancel_recoveries
 from deadletters.models import DeadLetter, Disposition, HoldReason, RecoveryItem, RunKind
-from deadletters.models.letters import DeadLetterQuerySet
+from deadletters.models.letters import PERIODIC_SQL, DeadLetterQuerySet
+from queues.db import fetch_all, uuid_array
 
 AUDIT_ACTION = "note_hold"
+MAX_OLDER_CALLS = 10_000
+
+# Of the identical calls that beat has sent, automation sends the newest that is not held. So holding only the noted
+# letter would repeat the call through an older one. This query selects those older letters.
+_OLDER_CALLS_SQL = f"""
+SELECT older.dead_letter_id
+  FROM (SELECT source_table, message_type, deadletters_get_call_id(l, destination) AS call_id,
+               max(first_dead_lettered_at) AS failed_at
+          FROM wh_dead_letters l WHERE dead_letter_id = ANY (%s::uuid[]) AND {PERIODIC_SQL} GROUP BY 1, 2, 3) noted
+ CROSS JOIN LATERAL (
+       SELECT dead_letter_id FROM wh_dead_letters l
+        WHERE (source_table, message_type) = (noted.source_table, noted.message_type)
+          AND recovery_status IN ({OPEN}, {HELD}, {RECOVERING}) AND first_dead_lettered_at < noted.failed_at
+          AND {PERIODIC_SQL} AND deadletters_get_call_id(l, destination) = noted.call_id
+       OFFSET 0) older
+ LIMIT {MAX_OLDER_CALLS}
+"""  # noqa: S608 - built from constants
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -81,6 +99,8 @@ class NoteHold:
 
 def hold_after_note(letter_ids: Sequence[UUID], actor: Actor) -> NoteHold:
     """Hold and audit the unresolved letters that a new note is about. The caller has checked the permission."""
+    older_ids = [row.dead_letter_id for row in fetch_all(_OLDER_CALLS_SQL, [uuid_array(letter_ids)])]
+    letter_ids = sorted({*letter_ids, *older_ids})
     held_ids, cancellation = hold_for_inspection(letter_ids)
     recovering = _select_undecided(letter_ids).filter(recovery_status=RECOVERING)
     recovering_ids = list(recovering.values_list("pk", flat=True))

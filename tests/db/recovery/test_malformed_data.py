@@ -57,3 +57,13 @@ def test_unstorable_reason_is_escaped(shop, operator):
     assert RecoveryRun.objects.get().reason == "c\\x00d"
     entries = OperatorAction.objects.filter(run_id=run_id).order_by("id").values_list("action", "reason")
     assert list(entries) == [("run_prepare", "a\\x00b \\ud800"), ("run_start", "c\\x00d"), ("run_stop", "e\\x00f")]
+
+
+def test_run_that_was_prepared_with_a_longer_comment_starts(shop, operator):
+    dead_letter_messages(1)
+    run_id = services.prepare(user=operator, scope=ALL_LETTERS)
+    RecoveryRun.objects.update(reason="word " * 140)
+
+    services.start(user=operator, run_id=run_id, plan=SINGLE_BATCH)
+
+    assert RecoveryRun.objects.get().reason == "word " * 140

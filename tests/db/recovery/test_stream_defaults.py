@@ -9,6 +9,7 @@ from deadletters.lifecycle.decisions import decide
 from deadletters.live_queues.services import dead_letter
 from deadletters.models import DeadLetter, Decision
 from deadletters.models.letters import ALERT_MESSAGE_TYPE
+from deadletters.notes.services import add_note_and_hold
 from queues import Terminal, handles, publish, send, tasks
 from queues.core.sources import INBOX, OUTBOX
 from queues.db import fetch_all
@@ -175,6 +176,18 @@ def test_two_schedules_of_one_stream_are_each_repeated_once_and_in_order(open_sh
 
     assert shop.completed == [7, 8]
     assert DeadLetter.objects.exclude(duplicate_of=None).count() == 4
+
+
+@pytest.mark.parametrize(("noted", "completed"), [(0, [7, 8]), (2, [8])], ids=["oldest", "newest"])
+def test_note_on_a_scheduled_run_also_holds_its_older_runs(open_shop, operator, noted, completed):
+    shop = open_shop()
+    fail_runs(shop, [7, 7, 7, 8], None, BUG)
+    letter = DeadLetter.objects.order_by("first_dead_lettered_at")[noted]
+    add_note_and_hold(dead_letter_id=letter.pk, user=operator, text="Ran it by hand")
+
+    shop.deploy("3.0", minutes=4)
+
+    assert sorted(shop.completed) == completed
 
 
 def test_equal_messages_of_application_code_are_all_repeated(open_shop):

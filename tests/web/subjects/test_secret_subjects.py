@@ -10,6 +10,7 @@ from deadletters.groups import rollup
 from deadletters.letters import search_index
 from deadletters.letters.services import purge_letters
 from deadletters.models import DeadLetter, LegalHold
+from deadletters.notes.services import add_subject_note, add_subject_note_and_hold
 from deadletters.subjects.queries import get_subject_key, select_subject_letters
 from queues import Subject, attribute, handles, send
 from queues.db import fetch_all
@@ -116,3 +117,23 @@ def test_existing_subject_follows_the_masking_rules(settings):
         search_index.update_index(AMPLE_SECONDS)
 
         assert is_listed("customer", "ann@shop.example") == ("email" not in keys)
+
+
+def test_note_follows_a_subject_that_becomes_masked(page, lead, settings):
+    letter = create_letter(payload=json.dumps({"email": "ann-7"}), subjects=[("customer", "ann-7")])
+    add_subject_note(subject_type="customer", subject_id="ann-7", text="Refunded by hand", user=lead)
+
+    settings.QUEUES = settings.QUEUES | {"MASK_KEYS": ["email"]}
+    search_index.update_index()
+
+    assert not is_listed("customer", "ann-7")
+    assert "Refunded by hand" in page.get(letter.get_absolute_url()).text
+
+
+def test_note_on_a_subject_also_holds_the_letters_that_mask_it(lead):
+    report()
+    create_letter(subjects=[("person", SSN)])
+
+    _note, hold = add_subject_note_and_hold(subject_type="person", subject_id=SSN, text="Refunded", user=lead)
+
+    assert hold.held == 2
