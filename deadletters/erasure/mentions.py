@@ -72,7 +72,8 @@ class Mentions:
         next_to_type = f'({_WORD_START}{type_before}|id": "(?={id_forms}{type_after})){id_or_stream}'
         self._anywhere = re.compile(anywhere, re.IGNORECASE)
         # In a search, the ID starts a value or follows a space. "order:42" and the time "10:42" are something else.
-        self._searched = re.compile(rf"""(?<![^\s"'“#]){id_forms}{end}(?!:)""", re.IGNORECASE)
+        value_start = r"""(?:(?<![^\s"'“#=,])|(?<=payload:)|(?<=error:))"""
+        self._searched = re.compile(f"{value_start}{id_forms}{end}(?!:)", re.IGNORECASE)
         self._id_forms = id_forms
         self._others = _compile_other_ids(other_ids, end)
 

@@ -197,14 +197,14 @@ def test_number_goes_from_the_searches_in_the_audit_log(client, lead):
     create_letter(subjects=[("customer", "70011")])
     create_letter(subjects=[("order", "1")])
     client.force_login(lead)
-    for query in ({"q": "70011"}, {"payload": "70011"}):
+    for query in ({"q": "70011"}, {"payload": "70011"}, {"q": "payload:70011"}, {"q": "id=70011"}):
         assert b"".join(client.get("/letters/export.csv", query).streaming_content)
     runs.prepare(user=lead, scope=Matching(filters=LetterFilter.parse({"q": "70011"})))
 
     erase(lead, "customer", "70011")
 
     assert not find_in_database("70011")
-    assert OperatorAction.objects.filter(action="export").count() == 2
+    assert OperatorAction.objects.filter(action="export").count() == 4
 
 
 def test_searches_for_other_numbers_and_subjects_stay(lead):
