@@ -10,7 +10,7 @@ from deadletters.models import DeadLetter
 from queues import NewMessage, append_event, publish, send, send_many
 from queues.core.outcomes import Cause
 from queues.maintenance.stats import get_stats
-from queues.models import DeliveryLogEntry, InboxMessage, PerspectiveEvent, ServiceInstance, Stream
+from queues.models import DeliveryLogEntry, InboxMessage, PerspectiveEvent, ServiceInstance, Stream, StreamBlock
 from tests.support.workers import expire_leases
 from tests.system.worker.shop.kill_points import DRAINER_POINTS
 
@@ -33,7 +33,7 @@ def assert_queues_are_empty(shop):
     stats = get_stats()
     assert stats.adds_up
     assert [(source.counters.depth, source.counters.removed) for source in stats.sources] == [(0, 0)] * 3
-    assert not Stream.objects.exists()
+    assert set(Stream.objects.values_list("stream_id")) == set(StreamBlock.objects.values_list("stream_id"))
     assert list(shop.journal_dir.iterdir()) == []
 
 
