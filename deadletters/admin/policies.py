@@ -24,6 +24,7 @@ from deadletters.admin import lazy
 from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.columns import comment
 from deadletters.admin.forms import OptimisticLockForm
+from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange, add_service_error
 from deadletters.base.fields import clean_reason
@@ -350,6 +351,13 @@ class LegalHoldAdmin(AuditedAdmin):
         """
         letters = DeadLetter.objects.filter(pk__in=[obj.dead_letter_id])
         return list(letters.values_list("source_table", flat=True)) or None
+
+    def add_view(self, request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
+        # The form tells whether any source has such letters, so authorize before it is validated.
+        if request.POST.get("subject_id") or request.POST.get("group_id"):
+            for permission in self.get_permissions("add"):
+                log.authorize(request.user, permission, sources=None)
+        return super().add_view(request, *args, **kwargs)
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         if obj is None:

@@ -78,7 +78,8 @@ class MessyShop(Shop):
         self.deploy(build, BUILDS[build], minutes=1)
 
     def toggle_hold(self, index):
-        letters = {number: self.get_letter(number) for number in self.list_unfinished()}
+        # An order that waits behind its stream's letter has not been tried.
+        letters = {number: self.get_letter(number) for number in self.list_unfinished() if self.calls[number]}
         numbers = [number for number, letter in letters.items() if letter.recovery_status in (OPEN, HELD)]
         if numbers:
             number = numbers[index % len(numbers)]

@@ -165,7 +165,9 @@ def test_action_needs_exactly_its_permissions(admin_client, interface, name):
     user = create_user_with(needed)
     assert not request(user)
     assert get_state() != before
-    assert describe(OperatorAction.objects.get(actor=user.username, dead_letter_id=letter.pk))
+    entries = OperatorAction.objects.filter(actor=user.username, dead_letter_id=letter.pk)
+    is_held_by_note = name == "note" and DeadLetter.objects.get().recovery_status == RecoveryStatus.HELD
+    assert [bool(describe(entry)) for entry in entries] == [True] * (1 + is_held_by_note)
 
 
 @pytest.mark.parametrize("interface", [interface for interface, names in INTERFACES.items() if "note" in names])
