@@ -74,9 +74,14 @@ class Unfinished:
     retrying: int = 0
 
 
+def as_stored(subject_id: str) -> str:
+    """Return the ID to look up. A short one is not escaped, because an SQL client can store control characters."""
+    return subject_id if len(subject_id) <= DEFAULT_LIMITS.subject else shorten_id(subject_id)
+
+
 def get_subject_key(subject_type: str, subject_id: str) -> UUID:
     """Return the hash under which a subject is indexed and counted."""
-    return UUID(str(fetch_value("SELECT deadletters_subject_key(%s, %s)", [subject_type, shorten_id(subject_id)])))
+    return UUID(str(fetch_value("SELECT deadletters_subject_key(%s, %s)", [subject_type, as_stored(subject_id)])))
 
 
 def list_stored_ids(subject_id: str) -> list[str]:
@@ -109,7 +114,7 @@ def select_subject_letters(key: UUID) -> QuerySet[DeadLetter]:
 
 def names_subject(subject_type: str, subject_id: str) -> Q:
     """Return a condition for the queued messages that list this subject in their `failure_detail`."""
-    subjects = [{"type": subject_type, "id": shorten_id(subject_id)}]
+    subjects = [{"type": subject_type, "id": as_stored(subject_id)}]
     return Q(failure_detail__subjects__contains=subjects, failure_detail__isnull=False)
 
 
@@ -125,7 +130,7 @@ def list_queued_types(subject_id: str) -> list[str]:
 
 def _find_queued(subject: Mapping[str, str], *, limit: int) -> list[Row]:
     """Return the rows of `_QUEUED_SUBJECTS_SQL`, except for an ID that is masked in its message's payload."""
-    subject_id = shorten_id(subject["id"])
+    subject_id = as_stored(subject["id"])
     params = {"subjects": json.dumps([{**subject, "id": subject_id}]), "id": subject_id, "limit": limit}
     return [
         row

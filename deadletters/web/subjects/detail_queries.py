@@ -22,7 +22,6 @@ from django.utils.translation import gettext as _
 from deadletters.audit.descriptions import describe
 from deadletters.base.filters import Cursor, CursorPage
 from deadletters.base.labels import source_label
-from deadletters.common.failures.failure import shorten_id
 from deadletters.contents.errors.error_lines import mask_error_line
 from deadletters.contents.payloads.page_errors import ERROR_START, hide_in_letter_errors
 from deadletters.groups.queries.counts import count_by_group, count_similar_letters
@@ -49,7 +48,7 @@ from deadletters.models import (
     RecoveryStatus,
 )
 from deadletters.models.letters import EARLIEST_TIME
-from deadletters.subjects.queries import count_by_subject, get_subject_key
+from deadletters.subjects.queries import as_stored, count_by_subject, get_subject_key
 from queues.core.sources import Queue
 from queues.masking.text import mask_subject
 from queues.models import Source, Stream, StreamBlock
@@ -310,7 +309,7 @@ def get_letter_page(
     """
     params = {
         "type": subject_type,
-        "id": shorten_id(subject_id),
+        "id": as_stored(subject_id),
         "after_at": after.at if after else None,
         "after_id": after.id if after else None,
         "scan_limit": SCAN_LIMIT,
