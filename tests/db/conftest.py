@@ -76,7 +76,7 @@ def work(
     request: pytest.FixtureRequest, handlers: Registry, configure: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> SourceDriver:
     """Run the test once per source, with a `SourceDriver` for it. `make test` runs only the inbox."""
-    configure(ROUTES={DESTINATION: "inbox"})
+    configure(ROUTES={DESTINATION: "inbox"}, HOLD_OUTBOX_TYPES=[])  # As the driver's handlers let streams continue.
     return create_driver(request.param, monkeypatch)
 
 

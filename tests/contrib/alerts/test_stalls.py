@@ -371,7 +371,7 @@ def test_scheduled_stopped_and_blocked_work_is_not_stalled(timeline, orders):
 
 @pytest.mark.slow
 def test_letter_behind_a_held_one_names_it_when_it_escalates(timeline):
-    @handles("shop.Pay")
+    @handles("shop.Pay", coalesce=True)  # Its stream continues, but the letters are recovered in order.
     def pay(message):
         raise Terminal("Declined")
 

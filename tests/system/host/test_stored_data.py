@@ -16,7 +16,7 @@ Order 99 is erased. The archive has order 98, with a note. The spool has the tas
 """
 
 import gzip
-import tarfile
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -120,8 +120,8 @@ for _pass in range(2):  # The outbox sends to the inbox.
 
 @pytest.mark.parametrize("version", ["0.8.0"])
 def test_archive_and_unsent_spool_become_letters(stored_host, tmp_path):
-    with tarfile.open(DATA / "0.8.0-spool.tar.gz") as spool:
-        spool.extractall(tmp_path / "unsent", filter="data")
+    (tmp_path / "unsent").mkdir()
+    subprocess.run(["tar", "--no-same-owner", "-xf", DATA / "0.8.0-spool.tar.gz"], cwd=tmp_path / "unsent", check=True)
     stored_host.manage("migrate")
     old_ids = [letter_id for (letter_id,) in stored_host.query("SELECT dead_letter_id FROM wh_dead_letters")]
 

@@ -31,8 +31,14 @@ def root(signed_in):
     return signed_in(create_user("root", is_superuser=True))
 
 
-ENTRY_COUNTS = {"bulk_apply": 2, "message_bulk_apply": 2, "subject_erase": 3}
-"""A bulk action writes a summary entry in addition to one per letter."""
+ENTRY_COUNTS = {
+    "bulk_apply": 2,
+    "message_bulk_apply": 2,
+    "subject_erase": 3,
+    "letter_add_note": 2,
+    "subject_add_note": 2,
+}
+"""A bulk action writes a summary entry in addition to one per letter. A note writes another for its hold."""
 
 
 def get_allowed_methods(page, pattern):

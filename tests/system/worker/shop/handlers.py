@@ -129,13 +129,13 @@ def classify_for_ever(error):
     time.sleep(3600)
 
 
-@handles("test.EndlessError", max_attempts=1, time_limit=0.5)
-@handles("test.EndlessErrorNonAtomic", max_attempts=1, time_limit=0.5, atomic=False)
+@handles("test.EndlessError", max_attempts=1, time_limit=0.5, after_death="continue")
+@handles("test.EndlessErrorNonAtomic", max_attempts=1, time_limit=0.5, atomic=False, after_death="continue")
 def raise_endless_error(message):
     raise EndlessError
 
 
-@handles("test.Fail", max_attempts=1, time_limit=0.5)
+@handles("test.Fail", max_attempts=1, time_limit=0.5, after_death="continue")
 def fail(message):
     raise ValueError
 
@@ -159,13 +159,13 @@ def hang(message):
     time.sleep(3600)
 
 
-@handles("test.BlockEventLoop", max_attempts=1, time_limit=0.5)
+@handles("test.BlockEventLoop", max_attempts=1, time_limit=0.5, after_death="continue")
 async def block_event_loop(message):
     log_start(message)
     time.sleep(3600)
 
 
-@handles("test.HoldGil", max_attempts=1, time_limit=0.5)
+@handles("test.HoldGil", max_attempts=1, time_limit=0.5, after_death="continue")
 def hold_gil(message):
     log_start(message)
     re.match(r"(a+)+$", "a" * 60 + "b")
