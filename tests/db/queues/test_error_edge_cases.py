@@ -2,6 +2,7 @@
 
 import json
 import re
+from hashlib import sha256
 
 import pytest
 from django.core.exceptions import ValidationError
@@ -234,7 +235,8 @@ def test_long_error_and_subjects_are_truncated(text):
     assert len(letter.error_line) <= 300
     marker = f"… (truncated, {len(text):,} characters)"
     first, second = letter.subjects.order_by("position")
-    assert (first.id, second.type) == (text[: DEFAULT_LIMITS.subject] + marker,) * 2
+    assert first.id == f"{text[:400]}{marker} {sha256(text.encode()).hexdigest()[:32]}"
+    assert second.type == text[: DEFAULT_LIMITS.subject] + marker
     assert marker not in letter.error_text.partition("\n")[0] or len(text) > DEFAULT_LIMITS.message - 20
     rollup.roll_up()
     render_all_views(letter)

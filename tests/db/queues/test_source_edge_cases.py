@@ -4,6 +4,7 @@ import html
 import json
 import math
 import re
+from hashlib import sha256
 
 import pytest
 
@@ -127,7 +128,8 @@ def test_non_finite_numbers_in_detail_become_text(case, register_failing):
 
 
 @pytest.mark.parametrize("raw", [b'{"score": NaN}', b"\xff\xfe", b""])
-def test_invalid_json_is_never_delivered(case, register_failing, raw):
+def test_invalid_json_is_never_delivered(case, register_failing, configure, raw):
+    configure(HOLD_OUTBOX_TYPES=[])
     handler = register_failing()
     handler.is_fixed = True
     case.insert('{"stub": true}', raw=raw, stream="one")
@@ -165,7 +167,8 @@ def test_large_integers_keep_every_digit(case, register_failing, sender):
 
 
 @pytest.mark.parametrize("levels", [101, 1_500, 10_000])
-def test_too_deep_payload_does_not_affect_other_messages(case, register_failing, levels):
+def test_too_deep_payload_does_not_affect_other_messages(case, register_failing, configure, levels):
+    configure(HOLD_OUTBOX_TYPES=[])
     handler = register_failing()
     handler.is_fixed = True
     deep = "[" * levels + "]" * levels
@@ -280,7 +283,8 @@ def test_long_error_and_subjects_are_truncated(case, register_failing, text):
     assert (text[: DEFAULT_LIMITS.message - 100] if len(text) > DEFAULT_LIMITS.message else text) in letter.error_text
     marker = f"… (truncated, {len(text):,} characters)"
     first, second = letter.subjects.order_by("position")
-    assert (first.id, second.type) == (text[: DEFAULT_LIMITS.subject] + marker,) * 2
+    assert first.id == f"{text[:400]}{marker} {sha256(text.encode()).hexdigest()[:32]}"
+    assert second.type == text[: DEFAULT_LIMITS.subject] + marker
     assert fix_and_recover(letter, handler)
     assert handler.payloads == [{text: text}] * (MAX_ATTEMPTS + 1)
     assert stream_uuid("order-1") == letter.stream_id or case.source == OUTBOX
