@@ -2,6 +2,13 @@
 groups:
   - name: deadletters
     rules:
+      # A failed scrape removes the metrics, so none of the other rules can fire. The scrape needs the database too.
+      - alert: DeadlettersDown
+        expr: absent(deadletters_workers)
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: Prometheus cannot read the metrics of Deadletters. Check its web server, its database and the token.
       - alert: DeadlettersManyFailures
         expr: max by (source) (increase(deadletters_queue_messages_total{event="dead_lettered"}[15m])) > 100
         labels: {severity: page}

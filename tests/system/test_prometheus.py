@@ -25,6 +25,25 @@ def test_promtool_accepts_the_example_rules():
     assert result.returncode == 0, result.stderr
 
 
+@pytest.mark.parametrize(
+    ("scrapes", "fires"),
+    [("1x20", False), ("0x20", False), ("1x9 stale", True), ("_x20", True), ("1x9 stale _ 1x9", False)],
+    ids=["up", "no workers", "goes down", "never up", "restarts"],
+)
+def test_rule_fires_while_the_metrics_cannot_be_scraped(tmp_path, scrapes, fires):
+    check = {"expr": 'count(ALERTS{alertname="DeadlettersDown", alertstate="firing"})', "eval_time": "16m"}
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": 'deadletters_workers{job="any"}', "values": scrapes}],
+        "promql_expr_test": [check | {"exp_samples": [{"labels": "{}", "value": 1}] if fires else []}],
+    }
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": [str(RULES)], "tests": [test]}))
+
+    result = subprocess.run(["promtool", "test", "rules", tmp_path / "test.yml"], capture_output=True, text=True)
+
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
 @pytest.mark.slow
 def test_prometheus_scrapes_with_a_token(live_server, settings, tmp_path):
     settings.DEADLETTERS = {"METRICS_TOKEN": "a-token-for-prometheus"}
