@@ -3,7 +3,6 @@
 import json
 import re
 import ssl
-import time
 from base64 import b64encode
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -17,11 +16,12 @@ from urllib.request import getproxies, proxy_bypass
 from deadletters.client.logs import log
 from deadletters.client.sending.backoff import MAX_RETRY_AFTER_SECONDS
 from deadletters.client.sending.reporter import DashboardBusy, DashboardError
+from deadletters.common.http import send_request
 from deadletters.common.text import excerpt
 
 API_PATH = "/api/v1/"
 TIMEOUT_SECONDS = 20
-"""The timeout for connecting, for sending a small request, and for each read of the response."""
+"""The timeout for connecting, and then for a small request with its response."""
 MIN_BYTES_PER_SECOND = 100_000
 """The slowest transfer that is tolerated. The timeout of a large request or response is extended at this rate."""
 MAX_RESPONSE_BYTES = 512 * 2**20
@@ -139,13 +139,19 @@ class API:
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
         headers["User-Agent"] = "deadletters-client"  # Some proxies block requests without one.
         try:
-            if not is_reused:
-                connection.connect()
-            connection.sock.settimeout(TIMEOUT_SECONDS + len(body) / MIN_BYTES_PER_SECOND)
-            with suppress(ConnectionError, ssl.SSLEOFError):  # A server may answer without reading the whole body.
-                connection.request("POST", path, body, headers)
-            with connection.getresponse() as response:
-                return response, _read(response)
+            with send_request(
+                connection,
+                "POST",
+                path,
+                body=body,
+                headers=headers,
+                seconds=TIMEOUT_SECONDS,
+                min_bytes_per_second=MIN_BYTES_PER_SECOND,
+            ) as response:
+                content = response.read(MAX_RESPONSE_BYTES)
+                if response.read(1):
+                    raise TimeoutError("the response does not end")
+                return response, content
         except BaseException as error:
             connection.close()
             if is_reused and isinstance(error, ConnectionError | ssl.SSLError):  # It was closed while it was idle.
@@ -194,20 +200,6 @@ def _read_date(value: str) -> datetime | None:
         date = parsedate_to_datetime(value)
         return date.replace(tzinfo=date.tzinfo or UTC)
     return None
-
-
-def _read(response: HTTPResponse) -> bytes:
-    """Read a response's body. Raises TimeoutError if the body is too large or arrives too slowly.
-
-    The socket's timeout is not enough, because it applies to each read and not to the whole body.
-    """
-    started, content = time.monotonic(), bytearray()
-    while chunk := response.read1(2**16):
-        content += chunk
-        is_too_slow = time.monotonic() - started > TIMEOUT_SECONDS + len(content) / MIN_BYTES_PER_SECOND
-        if is_too_slow or len(content) > MAX_RESPONSE_BYTES:
-            raise TimeoutError("the response does not end")
-    return bytes(content)
 
 
 def read_seconds(value: Any, *, default: float, maximum: float = MAX_WAIT_SECONDS) -> float:

@@ -3,14 +3,14 @@
 If a URL is down, the missing heartbeats of its workers do not mean that they have crashed. See `reception.py`.
 """
 
-import socket
-import threading
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing
 from http import HTTPStatus
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from http.client import HTTPException
 from urllib.parse import urlsplit
+
+from deadletters.common.http import create_connection, send_request
 
 TIMEOUT_SECONDS = 5
 MAX_THREADS = 16
@@ -29,32 +29,12 @@ def find_problem(url: str) -> str:
     """
     headers = {"Authorization": f"Bearer dls_check_{'0' * 48}", "User-Agent": "deadletters-check"}
     try:
-        parts = urlsplit(url)
-        connection_class = HTTPSConnection if parts.scheme == "https" else HTTPConnection
-        with closing(connection_class(parts.netloc, timeout=TIMEOUT_SECONDS)) as connection:
-            connection.request("POST", parts.path, headers=headers)
-            with _limit_time(connection.sock), connection.getresponse() as response:
-                if response.status == HTTPStatus.UNAUTHORIZED and response.getheader("WWW-Authenticate") == "Bearer":
-                    return ""
-                return f"status {response.status}"
+        with (
+            closing(create_connection(url, timeout=TIMEOUT_SECONDS)) as connection,
+            send_request(connection, "POST", urlsplit(url).path, headers=headers, seconds=TIMEOUT_SECONDS) as response,
+        ):
+            if response.status == HTTPStatus.UNAUTHORIZED and response.getheader("WWW-Authenticate") == "Bearer":
+                return ""
+            return f"status {response.status}"
     except (OSError, HTTPException, ValueError) as error:
         return type(error).__name__
-
-
-@contextmanager
-def _limit_time(peer: socket.socket) -> Iterator[None]:
-    """Disconnect the socket if the block takes longer than `TIMEOUT_SECONDS`.
-
-    A socket's own timeout is not enough, because it starts again with each byte that arrives.
-    """
-
-    def disconnect() -> None:
-        with suppress(OSError):
-            peer.shutdown(socket.SHUT_RDWR)
-
-    timer = threading.Timer(TIMEOUT_SECONDS, disconnect)
-    timer.start()
-    try:
-        yield
-    finally:
-        timer.cancel()

@@ -6,17 +6,16 @@ decides whether a recovery counts as sent, is retried or has failed. See `docs/h
 
 import hmac
 import json
-import socket
 import time
 from base64 import b64decode, b64encode
 from contextlib import closing, suppress
 from http import HTTPStatus
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
-from threading import Timer
+from http.client import HTTPException
 from urllib.parse import urlsplit, urlunsplit
 
 from django.apps import apps
 
+from deadletters.common.http import create_connection, send_request
 from deadletters.connectors import TOKEN_HEADER, Connector, ConnectorError, Redelivery, SourceKind
 from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.core.outcomes import Terminal
@@ -47,7 +46,7 @@ class WebhookConnector(Connector):
         self.url = urlsplit(str(url))
         if self.url.scheme not in ("http", "https") or not self.url.hostname or "@" in self.url.netloc:
             raise ValueError("url must be an http or https URL without a user name or password.")
-        self.port = self.url.port or (443 if self.url.scheme == "https" else 80)
+        _ = self.url.port  # Raises ValueError if the port is invalid.
         try:
             self.key = b64decode(str(secret).removeprefix("whsec_"), validate=True)
         except ValueError:
@@ -111,18 +110,16 @@ class WebhookConnector(Connector):
         For a status of 400 or more, the reason is the masked start of the response's body. Otherwise it is "".
         Exception messages never include the URL, because it may contain a secret.
         """
-        connection_class = HTTPSConnection if self.url.scheme == "https" else HTTPConnection
-        with closing(connection_class(self.url.hostname or "", self.port, timeout=self.timeout)) as connection:
+        with closing(create_connection(self.url.geturl(), timeout=self.timeout)) as connection:
             try:
                 connection.connect()
             except OSError as error:
                 raise NotReady(f"Cannot connect to the webhook: {error}") from error
-            # A socket's timeout applies to each read, so it would not limit a response that arrives byte by byte.
-            deadline = Timer(self.timeout, _disconnect, [connection.sock])
-            deadline.start()
+            path = urlunsplit(("", "", self.url.path, self.url.query, ""))
             try:
-                connection.request("POST", urlunsplit(("", "", self.url.path, self.url.query, "")), content, headers)
-                with connection.getresponse() as response:
+                with send_request(
+                    connection, "POST", path, body=content, headers=headers, seconds=self.timeout
+                ) as response:
                     reason = b""
                     if response.status >= HTTPStatus.BAD_REQUEST:
                         with suppress(OSError, HTTPException):  # The status alone decides the outcome.
@@ -130,10 +127,3 @@ class WebhookConnector(Connector):
                     return response.status, mask_and_truncate(reason.decode(errors="replace"), MAX_REASON_LENGTH)
             except (OSError, HTTPException) as error:
                 raise PublishUnconfirmed(f"The webhook did not answer ({type(error).__name__}).") from None
-            finally:
-                deadline.cancel()
-
-
-def _disconnect(connection: socket.socket) -> None:
-    with suppress(OSError):
-        connection.shutdown(socket.SHUT_RDWR)
