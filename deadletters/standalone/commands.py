@@ -12,11 +12,11 @@ from django.core.management import execute_from_command_line
 from deadletters.standalone import prepare, server
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.environment import (
-    DEFAULT_PORT,
     DEMO_QUEUE,
     check_port,
     env,
     get_bind_address,
+    get_port,
     is_demo_enabled,
 )
 from queues.workers.targets import list_celery_queues
@@ -26,7 +26,7 @@ def web(*, bind: str | None, port: int | None, workers: int) -> None:
     """Serve the dashboard until SIGINT or SIGTERM. The server starts even if the database is down."""
     _require("DATABASE_URL", "CELERY_BROKER_URL", "DEADLETTERS_SECRET_KEY")
     address = get_bind_address(bind)
-    port = port or env.number("DEADLETTERS_PORT", default=DEFAULT_PORT, minimum=1, maximum=65535)
+    port = port or get_port()
     check_port(address, port)
     if workers > 1:  # Halve the default number of threads per process, because each can hold a database connection.
         os.environ.setdefault("DEADLETTERS_WEB_THREADS", "12")

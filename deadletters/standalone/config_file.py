@@ -37,11 +37,11 @@ def read_config_file() -> dict[str, Any]:
     if not path:
         return {}
     try:
-        config = _expand(tomllib.loads(Path(path).read_text(encoding="utf-8")))
+        config = _expand(tomllib.loads(Path(path).read_text(encoding="utf-8-sig")))
+    except UnicodeError:
+        raise SystemExit(f"{VARIABLE}: {path} is not UTF-8. Save it in that encoding.") from None
     except (OSError, ValueError) as error:
         raise SystemExit(f"{VARIABLE}: cannot read {path}: {error}") from None
-    if "episode_quiet_seconds" in config:
-        raise SystemExit(f"{VARIABLE}: rename episode_quiet_seconds to incident_quiet_seconds in {path}.")
     if unknown := config.keys() - KEYS:
         raise SystemExit(f"{VARIABLE}: unknown key {min(unknown)!r} in {path}.")
     connectors = config.get("connectors", {})

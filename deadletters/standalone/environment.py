@@ -158,6 +158,16 @@ def get_bind_address(option: str | None = None) -> str:
         raise StartupError(f"{name}: {address!r} is not an IP address, such as 0.0.0.0 or ::1.") from None
 
 
+def get_port() -> int:
+    """Return the port to listen on."""
+    # For a Service named "deadletters", Kubernetes sets this variable in every pod to an address such as
+    # "tcp://10.0.0.11:80". That is the Service's port, not ours.
+    # https://kubernetes.io/docs/concepts/services-networking/service/#environment-variables
+    if env.text("DEADLETTERS_PORT").startswith("tcp://"):
+        return DEFAULT_PORT
+    return env.number("DEADLETTERS_PORT", default=DEFAULT_PORT, minimum=1, maximum=65535)
+
+
 def check_port(address: str, port: int) -> None:
     """Raise StartupError if the port is unavailable.
 
@@ -225,7 +235,7 @@ def get_base_url(allowed_hosts: list[str], *, is_https: bool) -> str:
     local_hosts = ("*", "localhost", "127.0.0.1", "[::1]", "web")  # "web" is the service in deploy/compose.yaml.
     public_hosts = [host for host in allowed_hosts if host not in local_hosts]
     host = public_hosts[0].lstrip(".") if public_hosts else "127.0.0.1"
-    port = env.number("DEADLETTERS_PORT", default=DEFAULT_PORT, minimum=1, maximum=65535)
+    port = get_port()
     return f"https://{host}" if is_https else f"http://{host}:{port}"
 
 

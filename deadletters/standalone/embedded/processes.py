@@ -16,6 +16,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
 
+import psutil
+
 from deadletters.standalone.embedded import watchdog
 from deadletters.standalone.embedded.account import ServerUser
 
@@ -97,40 +99,31 @@ def stop_pid(pid: int, signals: StopSignals) -> None:
 
 def is_running(pid: int) -> bool:
     """Return True if the process is running. A zombie counts as stopped once all its threads have exited."""
-    if Path("/proc/self/stat").exists():
-        with suppress(OSError):
-            # The fields after the program's name, which is in parentheses. See `man 5 proc`.
-            fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
-            is_zombie_or_dead = fields[0] in "ZX"
-            # Index 17 is the number of threads. A zombie keeps its sockets open until its last thread has exited.
-            return not is_zombie_or_dead or int(fields[17]) > 1
+    try:
+        process = psutil.Process(pid)
+        # A zombie keeps its sockets open until its last thread has exited.
+        return process.status() not in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD) or process.num_threads() > 1
+    except psutil.Error:
         return False
-    # Without /proc, ask `ps`. It reports "" for a missing process, and "Z" or "Z+" for a zombie.
-    return bool(_ps(pid, "stat").lstrip("Z+"))
 
 
 def runs_in_directory(pid: int, directory: Path) -> bool:
     """Return True if the process is running and has `directory` as its working directory.
 
-    This tells a server apart from an unrelated process that has reused its pid. On systems without /proc, the
-    process's command line must mention the directory instead.
+    This tells a server apart from an unrelated process that has reused its pid.
     """
-    if not is_running(pid):
+    try:
+        return is_running(pid) and Path(psutil.Process(pid).cwd()) == directory.resolve()
+    except psutil.Error:
         return False
-    if Path("/proc/self/cwd").exists():
-        with suppress(OSError):
-            return Path(os.readlink(f"/proc/{pid}/cwd")) == directory.resolve()  # noqa: PTH115
-        return False
-    return str(directory) in _ps(pid, "command")
 
 
 def find_orphans(data: Path) -> Iterator[int]:
-    """Yield the pids of processes that an earlier launcher started for the data directory `data` (Linux only)."""
-    marker = f"{CHILD_MARKER_ENV}={data}".encode()
-    for entry in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):
-            if marker in (entry / "environ").read_bytes().split(b"\0") and is_running(int(entry.name)):
-                yield int(entry.name)
+    """Yield the pids of processes that an earlier launcher started for the data directory `data`."""
+    for pid in psutil.pids():
+        with suppress(psutil.Error, OSError):
+            if psutil.Process(pid).environ().get(CHILD_MARKER_ENV) == str(data) and is_running(pid):
+                yield pid
 
 
 def signal_on_parent_exit(signum: signal.Signals) -> Callable[[], None] | None:
@@ -164,9 +157,3 @@ def watch(pid: int, signum: signal.Signals | None) -> None:
     assert _watchdog_stdin is not None
     _watchdog_stdin.write(b"%d %d\n" % (pid, signum or 0))
     _watchdog_stdin.flush()
-
-
-def _ps(pid: int, column: str) -> str:
-    """Return one column of the output of `ps` for a process, or "" if the process does not exist."""
-    command = ["/bin/ps", "-o", f"{column}=", "-p", str(pid)]
-    return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()

@@ -82,6 +82,13 @@ def test_the_variable_adds_the_default_channel_but_replaces_none(monkeypatch):
         get_alert_channels()
 
 
+def test_address_of_a_kubernetes_service_is_not_taken_for_the_port(monkeypatch):
+    monkeypatch.setenv("DEADLETTERS_PORT", "tcp://10.0.0.11:80")
+    monkeypatch.setenv("DEADLETTERS_ALERT_URL", URL)
+
+    assert get_base_url(["*"], is_https=False) == "http://127.0.0.1:8300"
+
+
 def test_the_variable_gives_links_a_default_host(monkeypatch):
     monkeypatch.setenv("DEADLETTERS_PORT", "8400")
     assert get_base_url(["localhost"], is_https=False) == ""

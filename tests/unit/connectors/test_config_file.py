@@ -51,3 +51,16 @@ def test_unusable_file_stops_the_start_with_the_reason(config_file, content, pro
 
     with pytest.raises(SystemExit, match=problem):
         read_config_file()
+
+
+def test_file_from_windows_is_read(config_file):
+    config_file.write_bytes("observation_seconds = 60\r\n".encode("utf-8-sig"))
+
+    assert read_config_file()["OBSERVATION_SECONDS"] == 60
+
+
+def test_file_in_another_encoding_is_refused(config_file):
+    config_file.write_text("observation_seconds = 60", encoding="utf-16")
+
+    with pytest.raises(SystemExit, match="not UTF-8"):
+        read_config_file()
