@@ -32,7 +32,7 @@ from deadletters.exports import shapes
 
 READ_ERRORS = (400, 401, 403, 404, 503)
 WRITE_ERRORS = (*READ_ERRORS, 409, 411, 413, 415, 422)
-WORKER_ERRORS = (400, 401, 411, 413, 415, 422, 426, 429, 503)
+WORKER_ERRORS = (400, 401, 411, 413, 415, 422, 429, 503)
 
 # The serializer field for each shape field. The first match wins, so a subclass must come before its base class.
 _FIELD_CLASSES = {

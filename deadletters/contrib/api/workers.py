@@ -57,10 +57,10 @@ from deadletters.connectors.celery.heartbeats import TooManyWorkers, save_heartb
 from deadletters.connectors.celery.task_counts import COUNT_FIELDS
 from deadletters.connectors.celery.task_queues import describe_check
 from deadletters.connectors.importing.records import ENDED_STATES, read_fields, read_uuid
-from deadletters.connectors.remote import claims, pace, tokens, versions
+from deadletters.connectors.remote import claims, pace, tokens
 from deadletters.contrib.api import bodies, throttle
 from deadletters.contrib.api.base import Endpoint, Operation
-from deadletters.contrib.api.responses import RETRY_AFTER_SECONDS, error_response, retry_response
+from deadletters.contrib.api.responses import RETRY_AFTER_SECONDS, retry_response
 from deadletters.contrib.api.uploads import admission, batches, upload_pace
 from queues.conf import conf as queues_conf
 from queues.logs import get_logger
@@ -152,11 +152,6 @@ class WorkerEndpoint(Endpoint):
         if request.META.get(WAS_REFUSED):
             reception.record_overload(self.source)
 
-    @property
-    def is_python_client(self) -> bool:
-        """True if the request comes from `deadletters.client`, and not from another implementation of the protocol."""
-        return bool(self.request.headers.get("User-Agent") == versions.USER_AGENT)
-
     def handle_exception(self, exc: Exception) -> HttpResponse:
         if self.source and (isinstance(exc, admission.SourceBusy) or is_timeout(exc)):
             reception.record_overload(self.source)
@@ -173,8 +168,6 @@ class WorkerEndpoint(Endpoint):
         if isinstance(exc, TooManyWorkers):
             message = _("This source has too many workers, or they have too many queues. Divide it into several.")
             return retry_response(HTTPStatus.TOO_MANY_REQUESTS, "too_many_workers", message, seconds=20)
-        if isinstance(exc, versions.ClientTooOld):
-            return error_response(HTTPStatus.UPGRADE_REQUIRED, "client_too_old", versions.ADVICE)
         return super().handle_exception(exc)
 
 
@@ -359,9 +352,6 @@ class Claims(WorkerEndpoint):
         """
         types = {"destinations": list, "brokers": list, "limit": int, "has_broker": bool}
         data = _parse(body, ("worker_id", "claim_id"), types, required=("destinations",))
-        # Every supported version of the Python client sends `has_broker`. Other clients may omit it.
-        if self.is_python_client and "has_broker" not in data:
-            raise versions.ClientTooOld
         data = {"brokers": [], "limit": DEFAULT_CLAIM_SIZE, **data}
         if data["limit"] < 1:
             raise ValidationError(_('"limit" must be at least 1'))
@@ -390,12 +380,6 @@ class Heartbeats(WorkerEndpoint):
         """Report that a worker is running. An omitted field keeps its value from the previous heartbeat."""
         status = _parse(body, ("worker_id",), _STATUS_FIELDS)
         throttle.charge(source, status["worker_id"], "heartbeats")
-        # Every supported version of the Python client sends `logged_errors`, or the ID of a description that has it.
-        # Other clients may omit both.
-        if self.is_python_client and status.keys().isdisjoint({"logged_errors", "description_id"}):
-            with statement_timeout(conf().page_timeout_seconds):
-                versions.report_refusal(source, status.get("name", ""))
-            raise versions.ClientTooOld
         with statement_timeout(conf().page_timeout_seconds):
             description_id = save_heartbeat(source, max_gap=pace.get_max_gap(), **status)
             should_claim, interval = pace.set_pace(
