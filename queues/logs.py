@@ -16,6 +16,7 @@ from django.utils.functional import SimpleLazyObject
 from psycopg.pq import TransactionStatus
 
 from deadletters.common.log_records import is_own_logging
+from deadletters.common.text import escape_controls, escape_line
 from queues.masking.text import mask_and_truncate, mask_text
 
 MAX_VALUE_LENGTH = 2_000
@@ -99,13 +100,16 @@ class _Output:
 
 
 def mask_event(_logger: Any, _method: str, event: Any) -> Any:
-    """Mask secrets in the string values of a log event. Put this structlog processor after `format_exc_info`."""
+    """Mask secrets and escape control characters in the string values of a log event.
+
+    Put this structlog processor after `format_exc_info`.
+    """
     for key, value in event.items():
         if isinstance(value, str):
             if key in ("event", "exception"):
-                event[key] = mask_text(value)
+                event[key] = escape_controls(mask_text(value))
             else:
-                event[key] = mask_and_truncate(value, MAX_VALUE_LENGTH)
+                event[key] = escape_line(mask_and_truncate(value, MAX_VALUE_LENGTH))
     return event
 
 

@@ -11,6 +11,8 @@ MASK = "••••••"
 # make one name look like another. The final lookahead skips the \r of \r\n. It comes last, because a search is several
 # times faster if its pattern starts with one set of characters.
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069](?!(?<=\r)\n)")
+_RAW_IN_JSON = re.compile(r"[\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
+_LINE_BREAKS = str.maketrans({"\n": r"\n", "\r": r"\r", "\u2028": r"\u2028", "\u2029": r"\u2029"})
 _PLAIN_BYTES = b"\t\n" + bytes(range(0x20, 0x7F))
 
 
@@ -39,6 +41,16 @@ def escape_controls(text: str) -> str:
 
     is_plain = text.isascii() and not text.encode().translate(None, delete=_PLAIN_BYTES)  # Faster than a search.
     return make_storable(text if is_plain else _CONTROL_CHARACTER.sub(escape, text))
+
+
+def escape_line(text: str) -> str:
+    """Escape like `escape_controls`, and escape the line breaks too, so that the text cannot start a forged line."""
+    return escape_controls(text).translate(_LINE_BREAKS)
+
+
+def escape_json_controls(text: str) -> str:
+    """Escape the control characters that JSON allows in a string, but that a terminal or a line reader acts on."""
+    return _RAW_IN_JSON.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 def truncation_marker(total: int, unit: str = "characters") -> str:

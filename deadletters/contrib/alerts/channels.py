@@ -12,13 +12,14 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from datetime import timedelta
 from functools import cache
-from typing import Any, ClassVar
+from typing import TYPE_CHECKING, ClassVar
 from urllib.parse import urlencode
 
 from django.db import Error, transaction
 from django.db.models.functions import Now
 
 from deadletters.audit import log
+from deadletters.common.text import escape_controls
 from deadletters.conf import conf
 from deadletters.contrib.alerts.conf import alerts_conf
 from deadletters.contrib.alerts.models import ALERT_PREFIX, AlertRule
@@ -27,6 +28,9 @@ from queues import publish
 from queues.core.exceptions import Unpublishable
 from queues.transports.base import OutgoingMessage
 from queues.workers.connections import connect_for_short_queries
+
+if TYPE_CHECKING:
+    from apprise import NotifyBase
 
 TIMEOUT_SECONDS = 30
 MAX_ATTEMPTS = 400
@@ -76,14 +80,38 @@ _MARKUP = re.compile(
 _BLOCK_START = re.compile(r"^(?=[ \t+=-]|\d+[.)]|\[.*\]:)", re.MULTILINE)
 # Matches a dot, or a Unicode variant of it, in a host name: the dot of "example.com", or the first dot of "10.0.0.1".
 _DOT_IN_HOST = re.compile(r"(?<=\w)[.\u3002\uff0e\uff61](?=[^\W\d]{2}|\d{1,3}\.\d{1,3}\.\d)")
-# A pager identifies an incident by a key. The URL option for that key is `dedup`, except for these services.
-_KEY_OPTIONS = {"jira": "alias", "opsgenie": "alias", "splunk": "entity_id", "victorops": "entity_id"}
+# A pager identifies an incident by a key. Apprise's URL option for that key is `dedup`, except in these plugins. See
+# `template_args` and `send` in each module of `apprise.plugins`.
+_KEY_OPTIONS = {
+    "NotifyAmonit": "alias",
+    "NotifyBetterStack": None,
+    "NotifyJira": "alias",
+    "NotifyOpsgenie": "alias",
+    "NotifySpike": None,
+    "NotifySplunk": "entity_id",
+}
+# Without a key, a resolution would open another incident. Jira and Opsgenie have a key, but Apprise closes their alerts
+# only by a request ID from its own storage, which we do not keep.
+_CANNOT_RESOLVE = ("NotifyBetterStack", "NotifyJira", "NotifyOpsgenie", "NotifySpike")
 # Matches the schemes of Apprise's generic webhooks, such as "json://" or "forms://".
 _WEBHOOK_URL = re.compile(r"(?:json|xml|form)s?://", re.IGNORECASE)
 
 
 class AlertNotSent(Exception):
     """A channel is not configured, or did not accept a notification. The message never contains the channel's URL."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Pager:
+    """A service that opens an incident for a notification.
+
+    Attributes:
+        key_option: The option of its Apprise URL that identifies the incident, if it has one.
+        can_resolve: A notification with `is_success` closes the incident.
+    """
+
+    key_option: str | None
+    can_resolve: bool
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -114,7 +142,7 @@ def neutralize(text: str, *, keep_dots: bool = False) -> str:
     Most chat and e-mail clients turn a bare host name into a link, so the dots in host names are replaced too. Pass
     `keep_dots=True` to leave the dots unchanged.
     """
-    text = _MARKUP.sub(lambda match: _LOOKALIKES[match[0]], "\n".join(text.splitlines()))
+    text = _MARKUP.sub(lambda match: _LOOKALIKES[match[0]], "\n".join(escape_controls(text).splitlines()))
     text = _BLOCK_START.sub("\N{ZERO WIDTH SPACE}", text)
     return text if keep_dots else _DOT_IN_HOST.sub("\N{ONE DOT LEADER}", text)
 
@@ -126,20 +154,27 @@ def is_valid_url(url: str) -> bool:
 
 def is_pager(channel: str) -> bool:
     """Return True if a channel is a pager."""
+    return get_pager(channel) is not None
+
+
+def get_pager(channel: str) -> Pager | None:
+    """Return what a channel's pager can do, or None if the channel is not a pager."""
     url = alerts_conf().alert_channels.get(channel)
-    return url is not None and bool(_get_key_option(url))
+    return _identify_pager(url) if url else None
 
 
 @cache
-def _get_key_option(url: str) -> str:
-    """Return the name of the URL option that passes an incident's key to a pager, or "" if `url` is not a pager."""
-    service = _load_service(url)
-    if service is not None and "dedup" in service.template_args:
-        return "dedup"
-    return _KEY_OPTIONS.get(url.partition("://")[0].lower(), "")
+def _identify_pager(url: str) -> Pager | None:
+    service = _load_service(url)  # The scheme would not do, because Apprise also accepts a service's own HTTPS URL.
+    plugin = type(service).__name__
+    if service is None or getattr(service, "mode", None) == "logs":  # Better Stack also collects logs.
+        return None
+    if plugin in _KEY_OPTIONS or "dedup" in service.template_args:
+        return Pager(key_option=_KEY_OPTIONS.get(plugin, "dedup"), can_resolve=plugin not in _CANNOT_RESOLVE)
+    return None
 
 
-def _load_service(url: str) -> Any:
+def _load_service(url: str) -> "NotifyBase | None":
     """Return Apprise's plugin object for `url`, or None if Apprise rejects the URL."""
     from apprise import Apprise  # An optional dependency, and slow to import.
 
@@ -184,19 +219,23 @@ def _notify(channel: str, notification: Notification) -> None:
     keep_dots = bool(_WEBHOOK_URL.match(url))
     parts = [neutralize(notification.body, keep_dots=keep_dots), notification.link]
     level = NotifyType.FAILURE if notification.needs_person else NotifyType.INFO
-    if key_option := _get_key_option(url):  # The channel is a pager.
-        # With action=map, Apprise opens the pager's incident for a FAILURE, and resolves it for a SUCCESS.
-        options = {key_option: notification.key or "deadletters", "action": "map", "overflow": "truncate"}
-        url += ("&" if "?" in url else "?") + urlencode(options)
+    if pager := _identify_pager(url):
+        if pager.key_option:
+            # With action=map, Apprise opens the pager's incident for a FAILURE, and resolves it for a SUCCESS.
+            options = {pager.key_option: notification.key or "deadletters", "action": "map", "overflow": "truncate"}
+            url += ("&" if "?" in url else "?") + urlencode(options)
         level = NotifyType.FAILURE
         parts.reverse()  # The link goes first, because some pagers truncate the text.
     client = Apprise()
     if not client.add(url):
         raise AlertNotSent(f"The URL of the channel {channel!r} is not a valid Apprise URL.")
+    # Apprise converts text to Markdown by escaping all punctuation, which breaks the link (`text_to_markdown` in
+    # `apprise.conversion`). Neutralized text is inert as Markdown already.
+    takes_markdown = client[0].resolve_format(NotifyFormat.TEXT) == NotifyFormat.MARKDOWN
     result = client.notify(
         title=neutralize(conf().title_prefix + notification.title, keep_dots=keep_dots),
         body="\n".join(parts).strip(),
-        body_format=NotifyFormat.TEXT,
+        body_format=NotifyFormat.MARKDOWN if takes_markdown else NotifyFormat.TEXT,
         notify_type=NotifyType.SUCCESS if notification.is_success else level,
         timeout=TIMEOUT_SECONDS,
     )

@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
-from urllib.parse import urlencode
 
 from django.db.models import (
     Case,
@@ -33,21 +32,19 @@ from django.db.models import (
     When,
 )
 from django.db.models.functions import Coalesce
-from django.urls import reverse
 
 from deadletters.conf import conf
 from deadletters.connectors.celery.reception import get_heard_until
 from deadletters.connectors.celery.workers import WorkerSummary, has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.contents.errors.fingerprints import VERSION
-from deadletters.contrib.alerts.findings import Finding, format_letters
+from deadletters.contrib.alerts.findings import Finding, build_path, format_letters, mask_name
 from deadletters.contrib.alerts.models import AlertKind, AlertRule
 from deadletters.groups.queries import group_types, sources
 from deadletters.groups.queries.group_types import GroupType
 from deadletters.groups.queries.mutes import IsFullyMuted
 from deadletters.groups.queries.waits import count_waits
 from deadletters.letters.descriptions import refresh
-from deadletters.letters.queries.sources import get_filter_value
 from deadletters.lifecycle.rules import HOLD_DECISIONS
 from deadletters.models import (
     ConnectorState,
@@ -192,7 +189,7 @@ def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterato
             is_held_for_operator = wait.needs_attention and wait.decision in HOLD_DECISIONS.values()
             if is_held_for_operator and _is_covered(rule, wait.source, wait.message_type):
                 finding = _describe_group(rule, group, label, names=[wait.message_type], source_tables=[wait.source])
-                yield replace(finding, waits={mask_text(wait.message_type): wait.sentence})
+                yield replace(finding, waits={mask_name(wait.message_type): wait.sentence})
                 break
 
 
@@ -257,7 +254,7 @@ def _describe_run(run: RecoveryRun, error: str | None) -> Finding:
         key=f"{run.pk}:paused" if run.pause_reason else str(run.pk),
         summary=f"{summary}: {error}" if error else summary,
         detail=detail,
-        path=run.get_absolute_url(),
+        path=build_path("run_detail", run.pk),
         sources=run.sources or (),
     )
 
@@ -294,7 +291,7 @@ def find_silent_workers(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         yield Finding(
             key=service["service_name"],
             summary=f"No worker of {service['service_name']} has reported for {rule.minutes:,} min",
-            path=reverse("deadletters:worker_list"),
+            path=build_path("worker_list"),
         )
 
 
@@ -313,7 +310,7 @@ def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     count as silence of a source.
     """
     silence = timedelta(minutes=rule.minutes)
-    path = reverse("deadletters:source_list")
+    path = build_path("source_list")
     receptions = Reception.objects.in_bulk()
     errors = _get_import_errors(cutoff=get_heard_until(DATABASE, receptions, now) - silence)
     added_at = dict(RemoteSource.objects.values_list("name", "created_at"))
@@ -397,7 +394,7 @@ def _find_delayed_sources(rule: AlertRule) -> Iterator[Finding]:
             key=f"{reception.source}:behind",
             summary=f"The dashboard has had a backlog of reports from {reception.source} for {rule.minutes:,} min",
             detail="A web server is overloaded or does not answer. Failures wait in the workers' spools.",
-            path=reverse("deadletters:source_list"),
+            path=build_path("source_list"),
         )
 
 
@@ -413,11 +410,6 @@ CONDITIONS: Mapping[str, Callable[[AlertRule, datetime], Iterator[Finding]]] = {
 def is_queue(source: str) -> bool:
     """Return True if `source` is a built-in queue or the broker that feeds the inbox. Return False for a connector."""
     return source in (*SOURCES, BROKER)
-
-
-def add_source(path: str, rule: AlertRule) -> str:
-    """Return the path of a page, filtered by the rule's source if it has one."""
-    return f"{path}?{urlencode({'source': get_filter_value(rule.source)})}" if rule.source else path
 
 
 def _get_letters(rule: AlertRule) -> QuerySet[DeadLetter]:
@@ -512,7 +504,7 @@ def _describe_group(
         key=str(group.pk),
         summary=f"{label}: {name_error(group, names)}",
         sample=group.sample_message,
-        path=add_source(group.get_absolute_url(), rule),
+        path=build_path("group_detail", group.pk, rule=rule),
         sources=sorted(set(source_tables)),
     )
 
@@ -532,4 +524,4 @@ def name_tasks(tasks: Sequence[str]) -> str:
     """Return the first `MAX_NAMES` distinct task names, masked and separated by commas."""
     tasks = list(dict.fromkeys(tasks))
     suffix = " and other tasks" if len(tasks) > MAX_NAMES else ""
-    return ", ".join(map(mask_text, tasks[:MAX_NAMES])) + suffix
+    return ", ".join(map(mask_name, tasks[:MAX_NAMES])) + suffix

@@ -10,11 +10,15 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from hashlib import sha256
 
+from django.conf import settings
+from django.urls import NoReverseMatch, reverse
+
 from deadletters.base.urls import build_public_url
-from deadletters.common.text import excerpt
+from deadletters.common.text import escape_line, excerpt
 from deadletters.conf import conf
 from deadletters.contrib.alerts.channels import Notification
 from deadletters.contrib.alerts.models import AlertRule
+from deadletters.letters.queries.sources import get_filter_value
 from queues.core.sources import SHORT_NAMES
 from queues.masking.text import mask_text
 
@@ -82,6 +86,20 @@ class Finding:
     is_success: bool = False
 
 
+def build_path(page: str, *args: object, rule: AlertRule | None = None) -> str:
+    """Return the path of the dashboard's URL named `page`, filtered by the source of `rule` if it has one.
+
+    Return "" if this process lacks the dashboard's URLs, because an alert without a link is better than none.
+    """
+    if not getattr(settings, "ROOT_URLCONF", None):
+        return ""
+    query = {"source": get_filter_value(rule.source)} if rule and rule.source else None
+    try:
+        return reverse(f"deadletters:{page}", args=args, query=query)
+    except NoReverseMatch:
+        return ""
+
+
 def summarize(findings: Sequence[Finding], *, path: str) -> Iterator[Finding]:
     """Yield the findings in order, but merge those of any topic that has more than `MAX_SEPARATE` findings.
 
@@ -130,11 +148,11 @@ def build_notification(rule: AlertRule, finding: Finding) -> Notification:
     elif finding.action in (RETRYING, PAUSED):
         lines.insert(0, _describe_retry(finding))
     text = excerpt(mask_text("\n".join(filter(None, lines))), MAX_TEXT_LENGTH)
-    footer = f"Rule: {mask_text(rule.name)}"
+    footer = f"Rule: {mask_name(rule.name)}"
     source_tables = [rule.source] if rule.source else finding.sources
     sources = [SHORT_NAMES.get(table, table) for table in source_tables]
     if sources:
-        footer += f"\nSource: {excerpt(mask_text(', '.join(sources)), 100)}"
+        footer += f"\nSource: {excerpt(mask_name(', '.join(sources)), 100)}"
     # Several installations and rules can share a pager, so the key includes the base URL and the rule.
     key = sha256(f"{conf().base_url} {finding.owner_id or rule.pk} {finding.key}".encode()).hexdigest()[:32]
     return Notification(
@@ -174,6 +192,11 @@ def _describe_waits(waits: Mapping[str, str]) -> tuple[str, list[str]]:
     task_summary = f"{first_task} and {len(other_tasks):,} more" if other_tasks else first_task
     reasons = [f"For {', '.join(tasks)}. {sentence}" for sentence, tasks in by_sentence.items()]
     return f"Action needed for {task_summary}", reasons
+
+
+def mask_name(name: str) -> str:
+    """Return a name, such as a message type, masked and on one line."""
+    return escape_line(mask_text(name))
 
 
 def format_time(value: datetime) -> str:

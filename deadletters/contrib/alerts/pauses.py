@@ -3,16 +3,14 @@
 from datetime import datetime, timedelta
 
 from django.db.models import Count
-from django.urls import reverse
 
 from deadletters.contrib.alerts.conditions import MAX_FINDINGS, matches_type
-from deadletters.contrib.alerts.findings import ACTION_NEEDED, Finding, format_time
+from deadletters.contrib.alerts.findings import ACTION_NEEDED, Finding, build_path, format_time, mask_name
 from deadletters.contrib.alerts.incidents.check import PAUSE_PREFIX
 from deadletters.contrib.alerts.models import ALERT_PREFIX, AlertRule
 from deadletters.live_queues.queries.messages import get_queued
 from deadletters.live_queues.queries.pauses import LANE_FIELDS
 from queues.core.sources import SHORT_NAMES
-from queues.masking.text import mask_text
 from queues.models import Source, SourcePause
 
 LONG_PAUSE = timedelta(hours=1)
@@ -33,15 +31,15 @@ def check_pauses(rule: AlertRule, now: datetime) -> list[Finding]:
     for key, pause in by_key.items():
         if key not in reported and (count := _count_waiting(rule, pause, cutoff)):
             rule.alerts.create(key=key, last_seen_at=now)
-            name = mask_text(pause.value) or f"The whole {SHORT_NAMES[pause.source]} queue"
+            name = mask_name(pause.value) or f"The whole {SHORT_NAMES[pause.source]} queue"
             findings.append(
                 Finding(
                     key=key,
                     action=ACTION_NEEDED,
                     summary=f"{name} is still paused",
                     detail=f"Messages that have been due for over an hour: {count:,}.\n"
-                    f"{mask_text(pause.paused_by)} paused it at {format_time(pause.paused_at)}, without an end.",
-                    path=reverse("deadletters:queue_overview"),
+                    f"{mask_name(pause.paused_by)} paused it at {format_time(pause.paused_at)}, without an end.",
+                    path=build_path("queue_overview"),
                     sources=[pause.source],
                     topic="pauses keep messages waiting",
                 )

@@ -3,7 +3,11 @@
 from collections.abc import Collection
 from functools import partial
 
+from django.core.exceptions import ImproperlyConfigured
+
 from deadletters.contrib.alerts import channels
+from deadletters.contrib.alerts.conf import alerts_conf
+from deadletters.contrib.alerts.findings import build_path
 from deadletters.contrib.alerts.models import ALERT_PREFIX, AlertKind
 from deadletters.contrib.alerts.services import check_rules, get_check_interval
 from deadletters.live_queues.queries import pauses
@@ -37,11 +41,17 @@ def check_alerts(kinds: Collection[str] = URGENT_ALERTS) -> None:
 
     Raises:
         AlertRulesFailed: At least one rule could not be checked.
+        ImproperlyConfigured: The rules were checked, but their notifications have no links. The dashboard shows this.
     """
     send = _send_unless_paused if _has_no_outbox_consumer() else channels.enqueue
     _notified, failed_count = check_rules(send, kinds=kinds)
     if failed_count:
         raise AlertRulesFailed(f"{failed_count} alert rule(s) could not be checked. See the worker's log.")
+    if alerts_conf().alert_channels and not build_path("overview"):
+        raise ImproperlyConfigured(
+            "Alerts are sent without links. Give the workers the web server's ROOT_URLCONF, which includes "
+            "deadletters.urls."
+        )
 
 
 def _has_no_outbox_consumer() -> bool:

@@ -10,7 +10,6 @@ from datetime import datetime, timedelta
 
 from django.db import transaction
 from django.db.models import Q
-from django.urls import reverse
 from django.utils import translation
 
 from deadletters.base.source_permissions import AllowedSources, describe_sources
@@ -19,10 +18,18 @@ from deadletters.conf import conf
 from deadletters.connectors.celery import reception
 from deadletters.contrib.alerts import channels, summaries
 from deadletters.contrib.alerts.channels import Notification
-from deadletters.contrib.alerts.conditions import CONDITIONS, EVENT_WINDOW, add_source, is_queue
+from deadletters.contrib.alerts.conditions import CONDITIONS, EVENT_WINDOW, is_queue
 from deadletters.contrib.alerts.conf import alerts_conf
 from deadletters.contrib.alerts.defaults import create_default_alert_rules
-from deadletters.contrib.alerts.findings import EMERGENCY, NO_ACTION, RESOLVED, Finding, build_notification, summarize
+from deadletters.contrib.alerts.findings import (
+    EMERGENCY,
+    NO_ACTION,
+    RESOLVED,
+    Finding,
+    build_notification,
+    build_path,
+    summarize,
+)
 from deadletters.contrib.alerts.incidents.check import BEAT, check_incidents, lock_channel
 from deadletters.contrib.alerts.models import Alert, AlertKind, AlertRule, IncidentScope
 from deadletters.contrib.alerts.pauses import check_pauses
@@ -88,9 +95,10 @@ def check_rules(send: Sender = channels.enqueue, *, kinds: Collection[str] = Ale
 def _check_rule(rule: AlertRule, send: Sender) -> int:
     """Check one locked rule, send its notifications, and return their number."""
     now = database_now()
-    is_pager = channels.is_pager(rule.channel)
+    pager = channels.get_pager(rule.channel)
+    is_pager = pager is not None
     if rule.kind == AlertKind.INCIDENT:
-        findings = [*_check_beat(rule, now), *check_incidents(rule, now, is_pager=is_pager)]
+        findings = [*_check_beat(rule, now), *check_incidents(rule, now, pager=pager)]
         if not is_pager and rule.scope == IncidentScope.ALL:
             findings += check_pauses(rule, now)
     elif rule.kind == AlertKind.SUMMARY:
@@ -99,8 +107,10 @@ def _check_rule(rule: AlertRule, send: Sender) -> int:
     else:
         findings = _check_condition(rule, now, is_pager=is_pager)
     # A pager gets every finding separately, because a merged finding has no key by which it could be resolved.
-    if not is_pager:
-        findings = list(summarize(findings, path=add_source(reverse("deadletters:overview"), rule)))
+    if pager is None:
+        findings = list(summarize(findings, path=build_path("overview", rule=rule)))
+    elif not pager.can_resolve:
+        findings = [finding for finding in findings if not finding.is_success]
     if not findings:
         return 0
     paused = get_paused_sources()
@@ -133,7 +143,7 @@ def _check_beat(rule: AlertRule, now: datetime) -> list[Finding]:
     Rules that are limited to a connector's source do not report beat.
     """
     alerts = Alert.objects.filter(rule__channel=rule.channel, key=BEAT)
-    path = reverse("deadletters:worker_list")
+    path = build_path("worker_list")
     if rule.source and not is_queue(rule.source):
         return []
     is_stopped = beat_watch.is_beat_stopped()
@@ -187,6 +197,6 @@ def send_test(rule: AlertRule) -> None:
     Raises:
         AlertNotSent: The channel is not configured, or did not accept the notification.
     """
-    path = add_source(reverse("deadletters:overview"), rule)
+    path = build_path("overview", rule=rule)
     finding = Finding(key="test", action=NO_ACTION, summary="This is a test from Deadletters", path=path)
     channels.send(rule.channel, build_notification(rule, finding))

@@ -113,6 +113,7 @@ def test_notifications_outlast_a_night_and_keep_their_order(settings):
         f"pagertree://int_{'a' * 12}",
         f"signl4://{'a' * 8}",
         f"splunk://team@{'a' * 32}",
+        f"https://alert.victorops.com/integrations/generic/20131114/alert/{'a' * 32}/team",
     ],
     ids=lambda url: url.partition(":")[0],
 )

@@ -70,3 +70,12 @@ def test_stand_alone_beat_logs_every_task_except_the_tick(task, is_logged):
     record = logging.makeLogRecord({"msg": "Scheduler: Sending due task %s (%s)", "args": ("entry", task)})
 
     assert bool(logging.getLogger("celery.beat").filter(record)) is is_logged
+
+
+def test_values_cannot_control_a_terminal_or_start_a_line():
+    with capture_logs() as events:
+        get_logger("test").error("failed", message_type="a\x1b[2J\x9b\nb", exc_info=ValueError("\x1b[2J"))
+
+    (event,) = events
+    assert event["message_type"] == r"a\x1b[2J\x9b\nb"
+    assert event["exception"] == r"ValueError: \x1b[2J"

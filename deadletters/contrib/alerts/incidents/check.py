@@ -18,6 +18,7 @@ from django.db import OperationalError, transaction
 from django.db.models import Exists, Max, OuterRef, Q, QuerySet
 
 from deadletters.base.timeouts import is_timeout
+from deadletters.contrib.alerts.channels import Pager
 from deadletters.contrib.alerts.conditions import MAX_FINDINGS
 from deadletters.contrib.alerts.conf import alerts_conf
 from deadletters.contrib.alerts.findings import Finding
@@ -77,13 +78,13 @@ SELECT incident_id FROM deadletters_incident_messages
 """
 
 
-def check_incidents(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[Finding]:
+def check_incidents(rule: AlertRule, now: datetime, *, pager: Pager | None) -> list[Finding]:
     """Update a rule's incidents, and return the findings to send to its channel.
 
     The caller must lock the rule, and send the findings in the same transaction, so that a crash loses none of them.
 
     Args:
-        is_pager: The channel is a pager, and so is notified only about emergencies.
+        pager: The channel's pager, if it is one. A pager is notified only about emergencies.
     """
     context = Context(rule=rule, now=now, quiet_period=timedelta(seconds=alerts_conf().incident_quiet_seconds))
     all_facts = _read_facts(context)
@@ -104,18 +105,18 @@ def check_incidents(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[F
             former_emergencies[incident.page_id].append(incident)
         _save(facts, verdict, event, context)
 
-    sharing_rules = _select_sharing_rules(rule, is_pager=is_pager)
+    sharing_rules = _select_sharing_rules(rule, is_pager=pager is not None)
     triggered_pages = _assign_pages(new_emergencies, sharing_rules, context)
     resolved_pages = _delete_resolved_pages(sharing_rules, context)
 
     # An ordinary chat rule reports every change. A pager, or a chat rule for emergencies, reports only pages.
-    if not is_pager and rule.scope != IncidentScope.EMERGENCIES:
+    if pager is None and rule.scope != IncidentScope.EMERGENCIES:
         return texts.describe_changes(changes, context)
     findings = [texts.describe_resolution(page, former_emergencies[page.pk], rule) for page in resolved_pages]
     for page, emergencies in triggered_pages.items():
-        # A pager adds a further notification to the open page without alerting anyone again. Chat cannot do that, so
-        # chat is notified only if this check has opened the page.
-        if is_pager or page.opened_at == now:
+        # With a key, a pager adds a further notification to the open page without alerting anyone again. Other channels
+        # cannot do that, so they are notified only if this check has opened the page.
+        if (pager and pager.key_option) or page.opened_at == now:
             findings.append(texts.describe_page(page, emergencies, context))
     return findings
 
