@@ -16,7 +16,7 @@ from deadletters.audit.descriptions import describe, mask_values
 from deadletters.base import permissions
 from deadletters.base.filters import AuditFilter
 from deadletters.common.json_text import RawJSON
-from deadletters.exports.formats import ExportFormat, stream_export
+from deadletters.exports.formats import ExportFormat, check_complete, stream_csv, stream_json_lines
 from deadletters.exports.shapes import Field, Id, Integer, Masked, Shape, Text, Time
 from deadletters.models import OperatorAction
 from queues.masking.text import mask_text
@@ -45,12 +45,15 @@ AUDIT_ENTRY = Shape(
 )
 
 
-def export_actions(*, filters: AuditFilter, file_format: ExportFormat, user: Any, now: datetime) -> Iterator[str]:
+def export_actions(
+    *, filters: AuditFilter, file_format: ExportFormat, user: Any, now: datetime, allow_incomplete: bool = False
+) -> Iterator[str]:
     """Return a lazy export of up to `MAX_ACTIONS` matching entries from before `now`, newest first.
 
     Raises:
         PermissionDenied: The user lacks the view permission.
         ValidationError: The filter has a pagination cursor (`after`).
+        IncompleteExport: See `check_complete`.
     """
     actor = log.authorize(user, permissions.VIEW)
     if filters.after is not None:
@@ -59,24 +62,21 @@ def export_actions(*, filters: AuditFilter, file_format: ExportFormat, user: Any
         description = mask_text(filters.describe())
     filters = filters.frozen_at(now)
     total = queries.count_entries(filters, MAX_ACTIONS, user=user, now=now)
+    caveats = []
+    if queries.is_truncated(filters, user=user, now=now):
+        caveats.append(_("Only the newest %(limit)s entries were searched.") % {"limit": f"{queries.SCAN_LIMIT:,}"})
+    caveats = check_complete(total=total, limit=MAX_ACTIONS, caveats=caveats, allow_incomplete=allow_incomplete)
     # Audit entries about user accounts are visible only with `AUDIT_ACCOUNTS`. If the user has that permission, the
     # export's filter and total could reveal something about those entries. So the export's own audit entry gets an
     # action that is restricted in the same way.
     action = "account_audit_export" if user.has_perm(permissions.AUDIT_ACCOUNTS) else "export"
     log.record(actor=actor, action=action, after={"format": str(file_format), "filter": description, "actions": total})
-    chunks = queries.iter_chunks(filters, MAX_ACTIONS, user=user, now=now)
-    # Filters that have no index search only the newest `SCAN_LIMIT` entries. `is_truncated` tells whether older entries
-    # were skipped.
-    caveat = f"Only the newest {queries.SCAN_LIMIT:,} were searched."
-    return stream_export(
-        ([AUDIT_ENTRY.serialize(entry) for entry in chunk] for chunk in chunks),
-        file_format,
-        noun="actions",
-        description=description,
-        started_at=now,
-        total=total,
-        limit=MAX_ACTIONS,
-        caveats=[caveat] if queries.is_truncated(filters, user=user, now=now) else [],
+    entries = queries.iter_chunks(filters, MAX_ACTIONS, user=user, now=now)
+    chunks = ([AUDIT_ENTRY.serialize(entry) for entry in chunk] for chunk in entries)
+    if file_format is ExportFormat.CSV:
+        return stream_csv(chunks, AUDIT_ENTRY.fields)
+    return stream_json_lines(
+        chunks, noun="actions", description=description, started_at=now, total=total, caveats=caveats
     )
 
 

@@ -3,10 +3,12 @@
 import csv
 import io
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any
+
+from django.utils.translation import gettext as _
 
 from deadletters.common.json_text import RawJSON, dump_json
 from deadletters.common.text import escape_controls
@@ -27,55 +29,68 @@ class ExportFormat(StrEnum):
     CSV = "csv"
 
 
-def stream_export(
+class IncompleteExport(Exception):
+    """An export would lack records that match its filter. `reasons` are sentences for the user."""
+
+    def __init__(self, reasons: Iterable[str]) -> None:
+        self.reasons = list(reasons)
+        super().__init__(" ".join(self.reasons))
+
+
+def check_complete(*, total: int, limit: int, caveats: Iterable[str], allow_incomplete: bool) -> list[str]:
+    """Return the reasons why an export will lack records. Call this before the export is audited and sent.
+
+    Args:
+        total: The number of records that match the filter. The caller may stop counting at `limit` + 1.
+        caveats: Sentences that say why else records may be missing.
+
+    Raises:
+        IncompleteExport: There is a reason, and the user has not accepted an incomplete file.
+    """
+    reasons = list(caveats)
+    if total > limit:
+        message = _("Only the first %(limit)s rows fit into a file. Narrow the filter to export the rest.")
+        reasons.insert(0, message % {"limit": f"{limit:,}"})
+    if reasons and not allow_incomplete:
+        raise IncompleteExport(reasons)
+    return reasons
+
+
+def stream_csv(chunks: Iterable[Sequence[Mapping[str, Any]]], columns: Collection[str]) -> Iterator[str]:
+    """Yield the text of a CSV file: a header, and the masked records of each chunk.
+
+    Every row has the same columns, as PostgreSQL's COPY and RFC 4180 require, so nothing marks the end of the file. An
+    exception makes the web server break off the response, and the browser then reports a failed download.
+    """
+    yield "\N{BYTE ORDER MARK}" + format_csv([columns])  # Without the mark, Excel does not read the file as UTF-8.
+    for records in chunks:
+        yield format_csv([record[column] for column in columns] for record in records)
+
+
+def stream_json_lines(
     chunks: Iterable[Sequence[Mapping[str, Any]]],
-    file_format: ExportFormat,
     *,
     noun: str,
     description: str,
     started_at: datetime,
     total: int,
-    limit: int,
-    caveats: Iterable[str],
+    caveats: Sequence[str],
 ) -> Iterator[str]:
-    """Yield the text of a CSV or JSON Lines file of records, piece by piece.
-
-    The file has a header line, the records, and a summary line. A download without the summary line was cut off.
+    """Yield the text of a JSON Lines file: a header line, the masked records of each chunk, and a summary line.
 
     Args:
-        chunks: The masked records, in batches. For CSV, all records must have the same keys.
-        file_format: The format. The header of a CSV file names the columns, and that of JSON Lines describes the
-            export.
         noun: The plural name of the records, such as "letters".
         description: The masked description of the filter that selected the records.
         started_at: When the export was requested.
-        total: The number of records that match the filter. The caller may stop counting at `limit` + 1.
-        limit: The number of records after which the caller cuts `chunks` off. The summary says if that has happened.
-        caveats: Sentences for the summary that say why records may be missing. They are read only after the last
-            chunk, so the caller can collect them while it produces `chunks`.
+        total, caveats: An argument and the result of `check_complete`.
     """
-    is_csv = file_format is ExportFormat.CSV
-    if not is_csv:
-        yield dump_json({"export": {"filter": description, "started_at": format_time(started_at), noun: total}}) + "\n"
+    yield dump_json({"export": {"filter": description, "started_at": format_time(started_at), noun: total}}) + "\n"
     count = 0
     for records in chunks:
-        if is_csv:
-            header = [records[0].keys()] if records and count == 0 else []
-            yield format_csv([*header, *(record.values() for record in records)])
-        else:
-            yield "".join(dump_json(record) + "\n" for record in records)
+        yield "".join(dump_json(record) + "\n" for record in records)
         count += len(records)
-
     summary = f"{description}: {count:,} {noun} as of {started_at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC."
-    # Counting can time out, which leaves `total` too low. If the export then reaches `limit`, assume that more match.
-    is_undercounted = count == limit and total < count
-    if total > limit or is_undercounted:
-        summary += f" Truncated to the first {limit:,}. Narrow the filter to export the rest."
-    summary = " ".join([summary, *caveats])
-    if is_csv:
-        yield format_csv([[f"# {summary}"]])
-    else:
-        yield dump_json({"end": {noun: count, "summary": summary}}) + "\n"
+    yield dump_json({"end": {noun: count, "summary": " ".join([summary, *caveats])}}) + "\n"
 
 
 def format_csv(rows: Iterable[Iterable[Any]]) -> str:

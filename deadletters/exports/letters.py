@@ -11,6 +11,7 @@ letter ID raises `DeadLetter.DoesNotExist`. Each `export_*` function writes an a
 """
 
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from datetime import datetime
 from typing import Any
 from uuid import UUID
@@ -28,7 +29,7 @@ from deadletters.common.json_text import dump_json
 from deadletters.contents.payloads.letters import mask_field, mask_letter
 from deadletters.contents.payloads.secrets import get_masked_warnings, hide_in_warnings
 from deadletters.exports import queries
-from deadletters.exports.formats import ExportFormat, stream_export
+from deadletters.exports.formats import ExportFormat, IncompleteExport, check_complete, stream_csv, stream_json_lines
 from deadletters.exports.shapes import (
     Boolean,
     Choice,
@@ -190,7 +191,9 @@ LETTER = Shape(
 )
 
 
-def export_letters(*, filters: LetterFilter, file_format: ExportFormat, user: Any, now: datetime) -> Iterator[str]:
+def export_letters(
+    *, filters: LetterFilter, file_format: ExportFormat, user: Any, now: datetime, allow_incomplete: bool = False
+) -> Iterator[str]:
     """Return a lazy export of up to `MAX_LETTERS` matching letters that failed before `now`, newest first.
 
     Only the JSON Lines format includes payloads. A letter that fails again during the export may be missing, because
@@ -198,6 +201,7 @@ def export_letters(*, filters: LetterFilter, file_format: ExportFormat, user: An
 
     Raises:
         ValidationError: The filter has a pagination cursor (`after`).
+        IncompleteExport: See `check_complete`. The iterator raises it too, if it finds a new reason.
     """
     actor = log.authorize(user, permissions.VIEW)
     if filters.after is not None:
@@ -205,29 +209,32 @@ def export_letters(*, filters: LetterFilter, file_format: ExportFormat, user: An
     with translation.override(None):
         description = mask_text(filters.describe())
     filters = filters.frozen_at(now)
-    total = listing.count(filters, MAX_LETTERS, now=now)
+    total, is_counted = listing.count(filters, MAX_LETTERS, now=now)
+    # Some omissions apply to every page. If counting has timed out, the search for any page may do so too.
+    omissions = listing.get_page(replace(filters, size=1), now=now).skipped_messages
+    if not is_counted:
+        omissions[listing.Omission.DEADLINE.value] = str(listing.Omission.DEADLINE.label)
+    caveats = check_complete(
+        total=total, limit=MAX_LETTERS, caveats=omissions.values(), allow_incomplete=allow_incomplete
+    )
     log.record(
         actor=actor, action="export", after={"format": str(file_format), "filter": description, "letters": total}
     )
     with_payload = file_format is ExportFormat.JSON_LINES
-    caveats: dict[str, str] = {}  # Filled as the pages are read. Keyed by cause, so that each appears once.
 
     def iter_records() -> Iterator[list[dict[str, Any]]]:
         for page in listing.iter_pages(filters, MAX_LETTERS, size=queries.PAGE_SIZE, now=now):
-            with translation.override(None):
-                caveats.update(page.skipped_messages)
+            if page.skipped_messages.keys() - omissions.keys():
+                raise IncompleteExport(page.skipped_messages.values())
             for chunk in queries.iter_chunks(page.rows, with_payload=with_payload):
                 yield [serialize_row(letter, with_payload=with_payload) for letter in chunk]
+        if page.next and not caveats:
+            raise IncompleteExport(["More letters match than were counted."])
 
-    return stream_export(
-        iter_records(),
-        file_format,
-        noun="letters",
-        description=description,
-        started_at=now,
-        total=total,
-        limit=MAX_LETTERS,
-        caveats=caveats.values(),  # A live view, which includes the entries that are added later.
+    if file_format is ExportFormat.CSV:
+        return stream_csv(iter_records(), LETTER_ROW.fields)
+    return stream_json_lines(
+        iter_records(), noun="letters", description=description, started_at=now, total=total, caveats=caveats
     )
 
 

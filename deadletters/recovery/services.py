@@ -75,7 +75,8 @@ def prepare(*, user: Any, scope: Scope, reason: str = "", group_id: UUID | None 
     is_small = isinstance(scope, Letters)
     if isinstance(scope, Matching):
         group_id = group_id or scope.filters.group_id
-        is_small = listing.count(scope.filters, MAX_INLINE_SNAPSHOT, now=timezone.now()) <= MAX_INLINE_SNAPSHOT
+        count, _is_exact = listing.count(scope.filters, MAX_INLINE_SNAPSHOT, now=timezone.now())
+        is_small = count <= MAX_INLINE_SNAPSHOT
     run = _create_run(scope, Plan(), actor, reason, kind=RunKind.MANUAL, group_id=group_id, sources=sources.as_list())
     log.record(
         actor=actor, action="run_prepare", run_id=run.pk, group_id=group_id, after=scope.as_json(), reason=reason

@@ -1,22 +1,24 @@
 """File downloads. The export services check permissions and record each download in the audit log."""
 
-from itertools import chain
+from collections.abc import Callable, Iterator
+from functools import partial
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
-from django.http import HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
+from django.http import HttpRequest, HttpResponse, HttpResponseBase, QueryDict, StreamingHttpResponse
 from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.base import permissions
 from deadletters.base.exceptions import error_message
-from deadletters.base.filters import AffectedFilter, AuditFilter
+from deadletters.base.filters import AffectedFilter, AuditFilter, ListFilter
 from deadletters.exports import audit, letters
-from deadletters.exports.formats import ExportFormat
+from deadletters.exports.formats import ExportFormat, IncompleteExport
 from deadletters.letters.queries.sources import check_source
 from deadletters.models import DeadLetter
 from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.errors import ERROR_TEMPLATE, error_response
 from deadletters.web.common.http import stream_with_timeout
 from deadletters.web.common.params import allow_params
 from deadletters.web.letters.action_forms import DownloadForm
@@ -31,48 +33,58 @@ CONTENT_TYPES = {"jsonl": "application/x-ndjson; charset=utf-8", "csv": "text/cs
 @require_permission(permissions.VIEW)
 @require_safe
 def letter_list(request: HttpRequest, extension: str) -> HttpResponseBase:
-    """Stream the matching letters as CSV or JSON Lines. An invalid filter gives status 400."""
-    now = timezone.now()
-    try:
-        export = letters.export_letters(
-            filters=parse_filters(request.GET), file_format=ExportFormat(extension), user=request.user, now=now
-        )
-    except ValidationError as exc:
-        return HttpResponse(error_message(exc), status=400, content_type=PLAIN_TEXT)
-    response = StreamingHttpResponse(stream_with_timeout(export), content_type=CONTENT_TYPES[extension])
-    return _as_attachment(response, f"dead-letters-{now:%Y%m%d-%H%M%S}.{extension}")
+    """Stream the matching letters as CSV or JSON Lines."""
+    export = partial(letters.export_letters, file_format=ExportFormat(extension))
+    return _download_list(request, export, parse_filters, "dead-letters", extension)
 
 
 @require_permission(permissions.VIEW)
 @require_safe
 def audit_log(request: HttpRequest, extension: str) -> HttpResponseBase:
-    """Stream the matching audit entries as CSV or JSON Lines. An invalid filter gives status 400."""
-    now = timezone.now()
-    try:
-        export = audit.export_actions(
-            filters=AuditFilter.parse(request.GET), file_format=ExportFormat(extension), user=request.user, now=now
-        )
-    except ValidationError as exc:
-        return HttpResponse(error_message(exc), status=400, content_type=PLAIN_TEXT)
-    response = StreamingHttpResponse(stream_with_timeout(export), content_type=CONTENT_TYPES[extension])
-    return _as_attachment(response, f"audit-{now:%Y%m%d-%H%M%S}.{extension}")
+    """Stream the matching audit entries as CSV or JSON Lines."""
+    export = partial(audit.export_actions, file_format=ExportFormat(extension))
+    return _download_list(request, export, AuditFilter.parse, "audit", extension)
 
 
 @require_permission(permissions.VIEW)
 @require_safe
 def affected_subjects(request: HttpRequest) -> HttpResponseBase:
-    """Stream the subjects of the matching letters as CSV. An invalid filter gives status 400."""
-    now = timezone.now()
-    try:
-        filters = AffectedFilter.parse(request.GET)
+    """Stream the subjects of the matching letters as CSV."""
+
+    def parse(params: QueryDict) -> AffectedFilter:
+        filters = AffectedFilter.parse(params)
         check_source(filters.source)
-        export, is_complete = affected_queries.export_subjects(filters=filters, user=request.user, now=now)
+        return filters
+
+    return _download_list(request, affected_queries.export_subjects, parse, "subjects", "csv")
+
+
+def _download_list(
+    request: HttpRequest,
+    export: Callable[..., Iterator[str]],
+    parse: Callable[[QueryDict], ListFilter],
+    name: str,
+    extension: str,
+) -> HttpResponseBase:
+    """Stream an export. An invalid filter gives status 400.
+
+    If the file would be incomplete, respond with status 409 and a page that says why. That page links to the same URL
+    with `incomplete=yes`, which downloads the file.
+    """
+    now = timezone.now()
+    params = request.GET.copy()
+    allow_incomplete = params.pop("incomplete", None) == ["yes"]
+    try:
+        chunks = export(filters=parse(params), user=request.user, now=now, allow_incomplete=allow_incomplete)
     except ValidationError as exc:
         return HttpResponse(error_message(exc), status=400, content_type=PLAIN_TEXT)
-    chunks = chain(["\ufeff"], export)  # Without a byte order mark, Excel does not read the file as UTF-8.
-    response = StreamingHttpResponse(stream_with_timeout(chunks), content_type=CONTENT_TYPES["csv"])
-    suffix = "" if is_complete else "-incomplete"
-    return _as_attachment(response, f"subjects-{now:%Y%m%d-%H%M%S}{suffix}.csv")
+    except IncompleteExport as exc:
+        params["incomplete"] = "yes"
+        context = {"title": _("This export would be incomplete"), "download_url": f"?{params.urlencode()}"}
+        return error_response(request, ERROR_TEMPLATE, str(exc), status=409, **context)
+    response = StreamingHttpResponse(stream_with_timeout(chunks), content_type=CONTENT_TYPES[extension])
+    suffix = "-incomplete" if allow_incomplete else ""
+    return _as_attachment(response, f"{name}-{now:%Y%m%d-%H%M%S}{suffix}.{extension}")
 
 
 @require_permission(permissions.VIEW)

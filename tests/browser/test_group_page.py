@@ -67,9 +67,9 @@ def test_first_screen_has_the_error_the_figures_the_notes_and_the_next_steps(ope
 
     assert {name: box for name, box in boxes.items() if box["y"] + box["height"] > DESKTOP["height"]} == {}
     expect(page.locator("[data-successes]").first).to_be_hidden()
-    expect(page.locator("a[download]:visible")).to_have_count(0)
+    expect(page.locator("a[href*='.csv']:visible, a[href*='.jsonl']:visible")).to_have_count(0)
     page.locator(".action-menu > summary").press("Enter")
-    expect(page.locator("a[download]:visible")).to_have_count(3)
+    expect(page.locator("a[href*='.csv']:visible, a[href*='.jsonl']:visible")).to_have_count(3)
 
 
 def test_crowded_page_is_accessible_on_a_dark_phone(open_page, lead):

@@ -323,12 +323,12 @@ def get_adjacent_querysets(filters: LetterFilter, cursor: Cursor, *, now: dateti
     return querysets
 
 
-def count(filters: LetterFilter, cap: int, *, now: datetime) -> int:
-    """Count the matching letters, stopping at `cap` + 1 or at the deadline of a payload search."""
+def count(filters: LetterFilter, cap: int, *, now: datetime) -> tuple[int, bool]:
+    """Count the matching letters up to `cap` + 1. The second result is False if a payload search has timed out."""
     if filters.reads_payloads:
-        found_ids, _stopped_at, _timed_out = _search_payloads(_apply_indexed_filters(filters, now), filters, cap + 1)
-        return len(found_ids)
-    return count_capped(get_querysets(filters, now), cap, is_search=bool(filters.q))
+        found_ids, _stopped_at, timed_out = _search_payloads(_apply_indexed_filters(filters, now), filters, cap + 1)
+        return len(found_ids), not timed_out
+    return count_capped(get_querysets(filters, now), cap, is_search=bool(filters.q)), True
 
 
 def count_newer(filters: LetterFilter, cursor: Cursor | None, *, now: datetime) -> int:

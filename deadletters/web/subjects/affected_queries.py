@@ -23,7 +23,7 @@ from deadletters.base.digests import get_sort_salt
 from deadletters.base.filters import STATUSES, AffectedFilter, CountCursor, CursorPage
 from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.conf import conf
-from deadletters.exports.formats import ExportFormat, format_time, stream_export
+from deadletters.exports.formats import check_complete, format_time, stream_csv
 from deadletters.exports.queries import PAGE_SIZE
 from deadletters.letters.queries import listing
 from deadletters.models import DeadLetter, DeadLetterSubject, ItemState, LetterSearchEntry, RecoveryItem, RecoveryStatus
@@ -34,6 +34,7 @@ from queues.db import Row, fetch_all
 from queues.masking.text import mask_subject, mask_text
 
 MAX_EXPORTED = 100_000
+EXPORT_COLUMNS = ("type", "id", *STATUSES, "latest_error", "latest_error_at", "latest_letter")
 SAMPLE_SIZE = listing.COUNT_CAP
 """How many of the newest letters are read if reading all matching letters takes too long."""
 RECENT_LETTERS = 50
@@ -117,37 +118,25 @@ def get_page(filters: AffectedFilter, *, now: datetime) -> tuple[CursorPage[Subj
     return CursorPage(rows=_build_rows(matches[: filters.size]), next=cursor, total=total), caveats
 
 
-def export_subjects(*, filters: AffectedFilter, user: Any, now: datetime) -> tuple[Iterator[str], bool]:
+def export_subjects(*, filters: AffectedFilter, user: Any, now: datetime, allow_incomplete: bool) -> Iterator[str]:
     """Export up to `MAX_EXPORTED` subjects of the matching letters as masked CSV, and write an audit entry.
-
-    Returns:
-        A lazy iterator over the text of the file, and whether the file contains every matching subject.
 
     Raises:
         PermissionDenied: The user lacks the view permission.
         ValidationError: The filter has a pagination cursor (`after`).
+        IncompleteExport: See `check_complete`.
     """
     actor = log.authorize(user, permissions.VIEW)
     if filters.after is not None:
         raise ValidationError(_("An export starts with the first subject. Remove “after”."), code="unexpected_cursor")
     with translation.override(None):
         description = mask_text(filters.describe())
-        matches, caveats = _list_subjects(filters, MAX_EXPORTED, now)
+    matches, caveats = _list_subjects(filters, MAX_EXPORTED, now)
     total = matches[0].total if matches else 0
+    check_complete(total=total, limit=MAX_EXPORTED, caveats=caveats, allow_incomplete=allow_incomplete)
     log.record(actor=actor, action="export", after={"format": "csv", "filter": description, "subjects": len(matches)})
     chunks = (_serialize(matches[start : start + PAGE_SIZE]) for start in range(0, len(matches), PAGE_SIZE))
-    export = stream_export(
-        chunks,
-        ExportFormat.CSV,
-        noun="subjects",
-        description=description,
-        started_at=now,
-        total=total,
-        limit=MAX_EXPORTED,
-        caveats=caveats,
-    )
-    is_complete = total == len(matches) and not caveats
-    return export, is_complete
+    return stream_csv(chunks, EXPORT_COLUMNS)
 
 
 def add_latest_letters(rows: Sequence[SubjectRow]) -> list[SubjectRow]:

@@ -136,7 +136,7 @@ def test_dates_are_read_in_the_viewer_time_zone(page):
     response = page.get(URL, {"since": "2026-01-15 12:30"})
 
     assert get_entry_ids(response) == [action.pk]
-    assert get_links(response, "a[download]")[0].endswith("%2B01%3A00")
+    assert get_links(response, ".export-menu a")[0].endswith("%2B01%3A00")
 
 
 @pytest.mark.parametrize(
@@ -340,9 +340,8 @@ def test_csv_export_neutralizes_formulas(page):
 
     content = page.get("/audit/export.csv", {"actor": "vera"}).getvalue().decode()
 
-    header, row, footer = csv.reader(io.StringIO(content))
+    header, row = csv.reader(io.StringIO(content))
     assert row[header.index("comment")] == "'=cmd"
-    assert AuditFilter(actor="vera").describe() in footer[0]
 
 
 @pytest.mark.parametrize("extension", ["csv", "jsonl"])

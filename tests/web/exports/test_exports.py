@@ -1,5 +1,6 @@
 """Exports of letter lists, single letters and payloads."""
 
+import codecs
 import csv
 import io
 import json
@@ -13,13 +14,16 @@ from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 from django.utils import timezone
 
+from deadletters.audit import log
 from deadletters.base.exceptions import StaleChange
+from deadletters.exports import audit as export_audit
 from deadletters.exports import letters as export_letters
 from deadletters.exports import queries as export_queries
+from deadletters.exports.formats import IncompleteExport
 from deadletters.letters import search_index
 from deadletters.models import DeadLetter, Note, OperatorAction
 from tests.support.factories import NOON, create_letter, create_user
-from tests.support.html import get_invalid_fields
+from tests.support.html import get_invalid_fields, get_text, select_one
 
 pytestmark = pytest.mark.django_db
 
@@ -39,11 +43,11 @@ def export_json_lines(page, **filters):
 
 
 def export_csv(page, **filters):
-    """Return the rows of a CSV export as dictionaries, and its last line."""
-    rows = list(csv.reader(io.StringIO(read_body(page.get(LIST_URLS[1], filters)).decode(), newline="")))
-    *rows, last = rows
-    names, *letters = rows or [[]]
-    return [dict(zip(names, letter, strict=True)) for letter in letters], last
+    """Return the rows of a CSV export as dictionaries."""
+    names, *letters = csv.reader(
+        io.StringIO(read_body(page.get(LIST_URLS[1], filters)).decode("utf-8-sig"), newline="")
+    )
+    return [dict(zip(names, letter, strict=True)) for letter in letters]
 
 
 def export_letter(page, letter):
@@ -69,26 +73,42 @@ def test_list_export_contains_the_matching_letters_newest_first(page):
     assert (header["filter"], header["letters"]) == ("Dead letters (Task: shop.Pay)", 3)
     assert end["letters"] == 3
     assert end["summary"].startswith("Dead letters (Task: shop.Pay): 3 letters as of ")
-    rows, last = export_csv(page, type="shop.Pay")
+    rows = export_csv(page, type="shop.Pay")
     assert [row["dead_letter_id"] for row in rows] == [str(letter.pk) for letter in reversed(matching)]
-    assert last[0].startswith("# Dead letters (Task: shop.Pay): 3 letters as of ")
 
 
 def test_both_formats_have_the_same_columns(page):
     create_letter(subjects=[("order", "42"), ("customer", "7")], destination="bank", owner="vera")
 
-    (as_json,), (as_row,) = export_json_lines(page)[1], export_csv(page)[0]
+    (as_json,), (as_row,) = export_json_lines(page)[1], export_csv(page)
     assert [name for name in as_json if name not in ("payload", "payload_hidden", "payload_is_decoded")] == list(as_row)
     assert as_json["subjects"] == ["order:42", "customer:7"]
     assert as_row["subjects"] == "order:42\ncustomer:7"
     assert (as_row["owner"], as_row["status"], as_row["disposition"]) == ("vera", "open", "none")
 
 
-def test_empty_export_has_only_a_summary(page):
+def test_empty_export_has_no_records(page):
     assert export_json_lines(page, type="none")[1] == []
-    rows, last = export_csv(page, type="none")
-    assert rows == []
-    assert last[0].startswith("# Dead letters (Task: none): 0 letters as of ")
+    assert export_csv(page, type="none") == []
+
+
+@pytest.mark.parametrize("count", [0, 230])
+@pytest.mark.parametrize("url", [LIST_URLS[1], "/audit/export.csv", "/subjects/affected.csv"])
+def test_postgresql_loads_each_kind_of_csv(page, url, count):
+    text = 'björk, "a"\r\n\\.\n;b'
+    for number in range(count):
+        create_letter(message_type=text, subjects=[("order", f"{number}{text}")])
+        log.record(actor=log.Actor(name="vera"), action="hold", reason=text)
+
+    content = read_body(page.get(url))
+
+    assert content.startswith(codecs.BOM_UTF8)
+    columns = content.decode("utf-8-sig").partition("\r\n")[0].split(",")
+    with connection.cursor() as cursor:
+        cursor.execute(f"CREATE TEMPORARY TABLE loaded ({', '.join(f'c_{name} text' for name in columns)})")
+        with cursor.copy("COPY loaded FROM STDIN (FORMAT csv, HEADER)") as copy:
+            copy.write(content)
+        assert cursor.rowcount == count
 
 
 @pytest.mark.parametrize("url", LIST_URLS)
@@ -233,21 +253,57 @@ def test_secrets_are_masked_in_every_format(page):
 def test_csv_cells_cannot_be_formulas(page, text):
     create_letter(message_type=text, error=text, destination=text, owner=text, generation=text, subjects=[(text, text)])
 
-    (row,), last = export_csv(page)
-    assert not [cell for cell in [*row.values(), *last] if cell.startswith(("=", "+", "-", "@", "\t", "\r"))]
+    (row,) = export_csv(page)
+    assert not [cell for cell in row.values() if cell.startswith(("=", "+", "-", "@", "\t", "\r"))]
     assert row["type"].replace("'", "") == text
 
 
-def test_truncated_export_reports_it_in_the_summary(page, monkeypatch):
+def test_export_beyond_the_limit_must_be_confirmed(page, monkeypatch):
     monkeypatch.setattr(export_letters, "MAX_LETTERS", 3)
-    newest = [create_letter() for _ in range(5)][2:]
+    for _ in range(3):
+        create_letter()
+    assert len(export_csv(page)) == 3
+    create_letter()
 
-    _, letters, end = export_json_lines(page)
-    assert [letter["dead_letter_id"] for letter in letters] == [str(letter.pk) for letter in reversed(newest)]
-    assert "Truncated" in end["summary"]
-    rows, last = export_csv(page)
-    assert len(rows) == 3
-    assert "Truncated" in last[0]
+    for url in LIST_URLS:
+        response = page.get(url, {"status": "open"})
+        assert (response.status_code, "first 3" in get_text(response, "[role=alert]")) == (409, True)
+    assert OperatorAction.objects.count() == 1
+
+    download = page.get(LIST_URLS[1] + select_one(response, ".empty-state a")["href"])
+    assert "incomplete" in download["Content-Disposition"]
+    assert len(export_csv(page, incomplete="yes")) == 3
+    _, letters, end = export_json_lines(page, incomplete="yes")
+    assert (len(letters), "first 3" in end["summary"]) == (3, True)
+
+
+def test_audit_export_beyond_the_limit_must_be_confirmed(page, monkeypatch):
+    monkeypatch.setattr(export_audit, "MAX_ACTIONS", 1)
+    OperatorAction.objects.bulk_create(OperatorAction(actor="vera", action="hold") for _ in range(2))
+
+    assert page.get("/audit/export.csv").status_code == 409
+    assert len(read_body(page.get("/audit/export.csv?incomplete=yes")).splitlines()) == 2
+
+
+@pytest.mark.parametrize("url", LIST_URLS)
+def test_download_fails_if_more_letters_match_than_were_counted(page, monkeypatch, url):
+    monkeypatch.setattr(export_letters, "MAX_LETTERS", 1)
+    create_letter()
+    response = page.get(url)
+    create_letter(dead_lettered_at=NOON)
+
+    with pytest.raises(IncompleteExport):
+        read_body(response)
+
+
+def test_download_fails_if_a_search_starts_to_miss_letters(page):
+    create_letter(error="needle")
+    search_index.update_index()
+    response = page.get(LIST_URLS[1], {"q": "needle"})
+    create_letter(error="needle", dead_lettered_at=NOON)
+
+    with pytest.raises(IncompleteExport, match="indexed"):
+        read_body(response)
 
 
 def test_chunks_contain_each_letter_once_despite_equal_times(page, monkeypatch):

@@ -16,7 +16,6 @@ from deadletters import periodic_work
 from deadletters.base.filters import LetterFilter
 from deadletters.common.json_view import WORKER_LIMITS, build_view
 from deadletters.contents.payloads import letters as masked
-from deadletters.exports import letters as export_letters
 from deadletters.groups import refingerprint, rollup
 from deadletters.letters import search_index
 from deadletters.letters.queries import listing, text_search
@@ -420,7 +419,7 @@ def test_payload_search_stops_at_its_deadline_and_can_be_continued(page, monkeyp
     response = page.get("/letters/", {"payload": "quoted"})
     assert (get_row_ids(response), get_limits(response)) == ([newest.pk], {"deadline"})
     assert get_row_ids(page.get(select_one(response, "[data-limit] a")["href"])) == [oldest.pk]
-    export = b"".join(page.get("/letters/export.csv", {"payload": "quoted"}).streaming_content).decode()
+    export = page.get("/letters/export.csv", {"payload": "quoted"}).text
     call_command("dead_letters", "list", "--payload", "quoted", "--as", create_user("lea", "Leads").username)
     messages = capsys.readouterr().err
     assert str(listing.Omission.DEADLINE.label) in export
@@ -466,17 +465,6 @@ def test_search_reports_a_view_from_which_a_limit_has_removed_a_part(page, argum
     response = page.get("/letters/", {"payload": "needle"})
 
     assert (get_row_ids(response), get_limits(response)) == ([], limits)
-
-
-def test_export_reports_its_limit_although_the_count_reached_the_deadline(page, monkeypatch):
-    create_letter(payload=PAYLOAD), create_letter(payload=PAYLOAD)
-    search_index.update_index()
-    monkeypatch.setattr(export_letters, "MAX_LETTERS", 1)
-    monkeypatch.setattr(listing, "count", lambda *args, **kwargs: 0)
-
-    export = b"".join(page.get("/letters/export.csv", {"payload": "quoted"}).streaming_content).decode()
-
-    assert "Truncated" in export
 
 
 @pytest.mark.parametrize("terms", [{"q": "needle"}, {"payload": "needle"}])

@@ -53,11 +53,13 @@ def get_rows(response):
 
 
 def download(page, url=f"{URL}.csv"):
-    """Return the rows of an export, its last line, and whether its name presents it as complete."""
-    response = page.get(url)
-    *rows, last = csv.reader(io.StringIO(response.getvalue().decode("utf-8-sig"), newline=""))
-    records = [dict(zip(rows[0], row, strict=True)) for row in rows[1:]]
-    return records, last[0], "incomplete" not in response["Content-Disposition"]
+    """Return the rows of an export, and the warning that had to be confirmed, if any."""
+    response, warning = page.get(url), ""
+    if response.status_code == 409:
+        warning = get_text(response, "[role=alert]")
+        response = page.get(f"{URL}.csv" + select(response, ".empty-state a")[0]["href"])
+    assert ("incomplete" in response["Content-Disposition"]) == bool(warning)
+    return list(csv.DictReader(io.StringIO(response.getvalue().decode("utf-8-sig"), newline=""))), warning
 
 
 def create_orders(count):
@@ -83,14 +85,14 @@ def test_figures_of_a_merged_group_lead_to_its_subjects(page):
 
     figure = load_figure(page, group)
     _orders, customers = get_links(figure, "a")
-    (customers_csv,) = get_links(page.get(customers), "a[download]")
+    (customers_csv,) = get_links(page.get(customers), "a[href*='.csv']")
 
     assert [get_text(link) for link in select(figure, "a")] == ["3 orders", "2 customers"]
     assert get_rows(page.get(customers)) == [["customer ann", "1 open, 1 recovered"], ["customer bob", "1 held"]]
     assert get_links(page.get(customers), ".latest-error a")[0] == latest.get_absolute_url()
-    (ann, bob), _last, is_complete = download(page, customers_csv)
+    (ann, bob), warning = download(page, customers_csv)
     assert (ann["id"], ann["open"], ann["recovered"], ann["latest_error"]) == ("ann", "1", "1", "KeyError: sku")
-    assert (bob["held"], is_complete) == ("1", True)
+    assert (bob["held"], warning) == ("1", "")
     assert OperatorAction.objects.get(action="export").after["subjects"] == 2
     assert customers in get_links(page.get(URL, {"group": group.pk}), "#affected-types a")  # Without JavaScript.
 
@@ -157,7 +159,7 @@ def test_export_menus_cover_the_subjects_of_their_page(page):
     create_letter(subjects=[("order", "7")], error="OSError: disk", status=RecoveryStatus.HELD)
 
     for url, sizes in {group.get_absolute_url(): [3], run.get_absolute_url(): [2, 1], "/letters/": [2]}.items():
-        links = get_links(page.get(url), f".menu a[download][href^='{URL}']")
+        links = get_links(page.get(url), f".menu a[href^='{URL}.csv']")
         assert [len(download(page, link)[0]) for link in links] == sizes
 
 
@@ -175,7 +177,7 @@ def test_subject_that_is_still_affected_shows_its_latest_unrecovered_error(page)
     recovered = create_letter(subjects=[("customer", "ann")], error="KeyError: sku", status=RecoveryStatus.RECOVERED)
     query = f"run={create_run([failed, recovered], state=RunState.FINISHED).pk}&unrecovered=yes"
 
-    (record,), _last, _is_complete = download(page, f"{URL}.csv?{query}")
+    (record,), _warning = download(page, f"{URL}.csv?{query}")
 
     assert record["latest_error"] == "OSError: disk"
     assert get_links(page.get(f"{URL}?{query}"), ".latest-error a") == [failed.get_absolute_url()]
@@ -192,7 +194,7 @@ def test_run_with_a_deleted_letter_has_a_lower_bound(page, state, unrecovered):
     sentences = [get_sentence(counts) for counts in load_counts(page, run.get_absolute_url())]
 
     assert sentences == ["Affected: at least 1 order", f"Still affected: {unrecovered}"]
-    assert not download(page, f"{URL}.csv?run={run.pk}")[2]
+    assert download(page, f"{URL}.csv?run={run.pk}")[1]
 
 
 def test_subject_whose_latest_letter_has_no_error_is_listed(page):
@@ -227,28 +229,28 @@ def test_result_that_reaches_its_deadline_is_a_lower_bound(page, monkeypatch):
     monkeypatch.setattr(affected_queries, "SAMPLE_SIZE", 2)
 
     figure = load_figure(page, FailureGroup.objects.get())
-    records, last, is_complete = download(page)
+    records, warning = download(page)
 
     assert get_text(figure, "a:has(b)") == "2+ orders"
     assert select(figure, "[data-limit]")
     assert get_text(page.get(URL), "#total") == "At least 2 subjects"
-    assert ({record["id"] for record in records}, is_complete) == ({"1", "2"}, False)
-    assert "newest 2 letters" in last
+    assert {record["id"] for record in records} == {"1", "2"}
+    assert "newest 2 letters" in warning
 
 
 def test_export_beyond_the_limit_is_marked(page, monkeypatch):
     create_orders(3)
     monkeypatch.setattr(affected_queries, "MAX_EXPORTED", 2)
 
-    records, last, is_complete = download(page)
+    records, warning = download(page)
 
-    assert (len(records), "Truncated" in last, is_complete) == (2, True, False)
+    assert (len(records), "first 2" in warning) == (2, True)
 
 
 def test_letters_that_wait_for_the_index_or_a_rule_make_the_result_incomplete(page):
     create_orders(1)
-    assert not download(page, f"{URL}.csv?payload=anything")[2]
-    assert download(page)[2]
+    assert download(page, f"{URL}.csv?payload=anything")[1]
+    assert not download(page)[1]
 
     SubjectRule.objects.create(subject_type="customer", expression="payload.customer")
     assert get_sentence(page.get(URL, headers=HTMX)) == "Affected: at least 1 order"
@@ -268,7 +270,7 @@ def test_secrets_are_masked_and_cannot_be_guessed(page):
     subjects = [("api_key", "hunter2"), ("token=hunter2", "1"), ("order", "=1+1")]
     create_letter(subjects=subjects, error="KeyError: password=hunter2")
 
-    records, _last, _is_complete = download(page)
+    records, _warning = download(page)
 
     assert sorted(record["id"] for record in records) == sorted([MASK, MASK, "'=1+1"])
     assert "hunter2" not in str(records) + page.get(URL).text + page.get(URL, headers=HTMX).text
