@@ -26,7 +26,6 @@ from uuid_utils.compat import uuid7
 from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.base.filters import STATUSES
-from deadletters.base.lines import MAX_COST, UnreadableFile, estimate_cost, get_cost_limit, read_lines
 from deadletters.conf import conf
 from deadletters.contents.errors.fingerprints import VERSIONS_IN_USE
 from deadletters.models import (
@@ -45,6 +44,7 @@ from deadletters.subjects import erased, scan, secret_ids
 from deadletters.subjects.finding import find_subjects
 from deadletters.subjects.holds import IS_LEGALLY_HELD, purge_unless_held
 from deadletters.subjects.rules import load_rules
+from queues.core.lines import MAX_COST, UnreadableFile, check_layout, estimate_cost, get_cost_limit, read_lines
 from queues.db import fetch_all
 from queues.store.controls import database_now
 
@@ -195,7 +195,8 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
     erased.lock_erasures(is_shared=True)
     rules, rules_version = load_rules()
     try:
-        for _number, content in read_lines(file):
+        check_layout(file)
+        for number, content in read_lines(file):  # noqa: B007 - the errors below name it
             line = content.decode()
             _check_version(line)
             outcome, letter_id = _restore_letter(line)
@@ -207,13 +208,16 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
             counts[outcome] += 1
     except UnreadableFile as error:
         raise ValidationError(f"Nothing was restored. {error}", code="invalid_archive") from error
-    except (UnicodeError, DataError, IntegrityError, OperationalError) as error:
+    except UnicodeError as error:
+        message = f"Nothing was restored. Line {number:,} is not UTF-8. Use the archive as it was written."
+        raise ValidationError(message, code="invalid_archive") from error
+    except (DataError, IntegrityError, OperationalError) as error:
         # SQLSTATE class 54 means that the file exceeds a limit of PostgreSQL, such as the depth of JSON.
         # Any other `OperationalError` is not the file's fault.
         sqlstate = str(getattr(error.__cause__, "sqlstate", ""))
         if isinstance(error, OperationalError) and not sqlstate.startswith("54"):
             raise
-        message = f"The file is not a valid archive at letter {counts.total() + 1} ({type(error).__name__})."
+        message = f"Nothing was restored. Line {number:,} is not a valid archived letter ({type(error).__name__})."
         raise ValidationError(message, code="invalid_archive") from error
     return counts
 

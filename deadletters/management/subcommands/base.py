@@ -2,7 +2,7 @@
 
 import sys
 from argparse import ArgumentParser, ArgumentTypeError, Namespace
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -12,7 +12,7 @@ from django.utils.functional import cached_property
 
 from deadletters.base.command_line import get_operator_name
 from deadletters.common.json_text import dump_json
-from deadletters.common.text import escape_controls
+from deadletters.common.text import escape_controls, escape_json_controls, escape_line
 from deadletters.conf import conf
 from deadletters.exports.released import RELEASED
 from deadletters.letters.queries.released import ReleasedMessages
@@ -58,16 +58,24 @@ class Context:
         """The user named by `--as`, or a `SystemUser`. Raises UsageError if the user is unknown or inactive."""
         return get_active_user(self.options.as_user) if self.options.as_user else SystemUser()
 
-    def write_result(self, data: Mapping[str, Any], text: str, released: ReleasedMessages | None = None) -> None:
+    def write_result(
+        self, data: Mapping[str, Any], text: str | Sequence[str], released: ReleasedMessages | None = None
+    ) -> None:
         """Write one result to stdout: `data` as a line of JSON if `--json` was given, and otherwise `text`.
+
+        `text` is one line or a list of lines. Line breaks within a line are escaped, because they come from users.
 
         `released` describes the queued messages that can run because the action has unblocked their streams. If it is
         given, it is added to the output in either format.
         """
+        lines = [text] if isinstance(text, str) else list(text)
         if released:
             data = {**data, "released": RELEASED.serialize(released)}
-            text = f"{text}\n{released.describe_with_urls()}"
-        self.stdout.write(dump_json(data) if self.options.json else escape_controls(text))
+            lines += [released.describe(), *(stream.url for stream in released.streams)]
+        if self.options.json:
+            self.stdout.write(escape_json_controls(dump_json(data)))
+        else:
+            self.stdout.write("\n".join(map(escape_line, lines)))
 
     def write_message(self, text: str) -> None:
         """Write progress or a warning to stderr, which keeps stdout machine-readable."""
@@ -112,9 +120,10 @@ def parse_non_empty(text: str) -> str:
 
 
 def add_subcommand(subparsers: Any, name: str, handler: Callable[[Context], int], description: str) -> ArgumentParser:
-    """Add a subcommand with the common `--json` and `--as` options, and return its parser."""
+    """Add a subcommand with the common options `--json`, `--yes` and `--as`, and return its parser."""
     parser: ArgumentParser = subparsers.add_parser(name, help=description, description=description)
     parser.add_argument("--json", action="store_true", help="print JSON, one object per line")
+    parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     parser.add_argument(
         "--as",
         dest="as_user",

@@ -9,13 +9,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any
 
-from django.core.exceptions import SuspiciousOperation
+from django.core.exceptions import SuspiciousOperation, ValidationError
 from django.core.files.storage import storages
 from django.core.management.base import CommandError
 from tqdm import tqdm
 
 from deadletters.audit.log import authorize
 from deadletters.base import permissions
+from deadletters.base.exceptions import error_message
 from deadletters.conf import conf
 from deadletters.letters.services import retention
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError, add_subcommand
@@ -61,6 +62,8 @@ def handle_unarchive(context: Context) -> int:
                 counts = retention.restore_archive(file, user=context.user, reason=context.options.comment)
         except OSError as error:
             raise CommandError(f"{path}: {error.strerror or error}") from error
+        except ValidationError as error:
+            raise UsageError(f"{path}: {error_message(error)}") from error
         context.write_result({"file": path, **counts}, f"{path}: {_format_counts(counts)}.")
     return SUCCESS
 

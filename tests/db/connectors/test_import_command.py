@@ -2,6 +2,8 @@
 
 import gzip
 import json
+import shlex
+import subprocess
 from io import BytesIO
 
 import pytest
@@ -133,6 +135,45 @@ def test_file_with_invalid_lines_imports_nothing_and_lists_them(write_file):
 
     assert (result.code, result.err.count("Line ")) == (1, len(invalid_lines))
     assert not DeadLetter.objects.exists()
+
+
+LINES = [{"id": str(number), "type": "a", "payload": {"n": number}} for number in range(30)]
+
+
+@pytest.mark.needs("jq", package="jq")
+@pytest.mark.parametrize(
+    ("content", "remedy"),
+    [
+        (json.dumps(LINES), "jq -c '.[]'"),
+        (json.dumps(LINES, indent=2), "jq -c '.[]'"),
+        ("[\n" + ",\n".join(map(json.dumps, LINES)) + "\n]", "jq -c '.[]'"),
+        ("\r\n".join(json.dumps(line, indent="\t") for line in LINES), "jq -c ."),
+    ],
+    ids=["array", "indented array", "array of lines", "indented objects"],
+)
+def test_other_layout_is_refused_with_the_command_that_converts_it(write_file, content, remedy):
+    path = write_file(content)
+
+    result = shell.run("import", "--file", path)
+
+    assert (result.code, f"{remedy} FILE" in result.err, "Line " in result.err) == (1, True, False)
+    assert not DeadLetter.objects.exists()
+    path.write_bytes(subprocess.run([*shlex.split(remedy), path], capture_output=True, check=True).stdout)
+    assert "30 created" in shell.run("import", "--file", path).out
+
+
+@pytest.mark.parametrize(
+    ("line", "encoding", "cause"),
+    [({"MessageId": "1", "Body": "{}"}, "utf-8", 'unknown key "MessageId"'), (LINES[0], "utf-16", "not UTF-8")],
+)
+def test_file_without_a_valid_line_gets_one_error_and_an_example(tmp_path, write_file, line, encoding, cause):
+    (tmp_path / "dump").write_text(f"{json.dumps(line)}\n" * 30, encoding=encoding)
+
+    error = shell.run("import", "--file", tmp_path / "dump").err
+
+    assert (error.count("Line "), cause in error, "docs/how-to/files.md" in error) == (1, True, True)
+    example = error[error.index("{") : error.rindex("}") + 1]
+    assert "1 created" in shell.run("import", "--file", write_file(example)).out
 
 
 def test_missing_file_is_an_error(tmp_path):

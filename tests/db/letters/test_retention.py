@@ -13,7 +13,6 @@ from django.db import models
 from django.utils import timezone
 
 from deadletters import periodic_work
-from deadletters.base import lines
 from deadletters.conf import conf
 from deadletters.groups import refingerprint, rollup
 from deadletters.letters.services import retention
@@ -27,6 +26,7 @@ from deadletters.models import (
     OperatorAction,
     RecoveryStatus,
 )
+from queues.core import lines
 from queues.core.exceptions import InvalidSetting
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter
@@ -313,6 +313,25 @@ def test_archive_in_an_unsupported_format_is_refused(lead, make_old):
         retention.restore_archive(BytesIO(content.encode()), user=lead)
 
     assert not DeadLetter.objects.exists()
+
+
+def test_archive_that_an_editor_has_saved_is_restored(lead):
+    content = f"{json.dumps(read_sample_line())}\r\n".encode("utf-8-sig")
+
+    assert retention.restore_archive(BytesIO(content), user=lead)["restored"] == 1
+
+
+@pytest.mark.parametrize(
+    ("encode", "cause"),
+    [
+        (lambda line: json.dumps(line).encode("utf-16"), "not UTF-8"),
+        (lambda line: json.dumps(line, indent=2).encode(), "indented"),
+        (lambda line: json.dumps([line]).encode(), "array"),
+    ],
+)
+def test_converted_archive_is_refused_with_the_cause(lead, encode, cause):
+    with pytest.raises(ValidationError, match=cause):
+        retention.restore_archive(BytesIO(encode(read_sample_line())), user=lead)
 
 
 def test_restored_letter_with_a_retired_fingerprint_joins_the_group_of_its_error(lead):

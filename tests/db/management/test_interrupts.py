@@ -51,7 +51,7 @@ def test_interrupted_import_can_be_repeated_at_once(settings):
 
 @pytest.mark.parametrize(
     ("arguments", "step", "advice"),
-    [(["send", "-"], "send.send_many", "repeat"), (["stats"], "stats.Command.handle", "committed")],
+    [(["send", "-"], "send.send_many", "or none"), (["stats"], "stats.Command.handle", "committed")],
 )
 def test_interrupted_queues_subcommand_says_what_is_left_to_do(monkeypatch, arguments, step, advice):
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b'{"type": "test.N", "payload": 1}')))

@@ -2,12 +2,11 @@
 
 import json
 from contextlib import suppress
-from io import StringIO
 from uuid import uuid4
 
 import pytest
 from django.contrib.auth.models import Group
-from django.core.management import call_command
+from django.core.management import CommandError, call_command
 from django.db import OperationalError, connection, transaction
 
 from deadletters.models import DeadLetter
@@ -108,18 +107,16 @@ def test_refused_batch_stores_and_remembers_nothing():
     assert send("test.Ship", 1, message_id=fresh).is_new
 
 
-def test_send_command_rejects_only_the_refused_line(tmp_path):
+def test_send_command_sends_nothing_if_an_id_is_refused(tmp_path):
     key = str(uuid4())
     lines = [{"type": "test.Charge", "id": key}, {"type": "test.Ship", "id": key}, {"type": "test.Mail"}]
     path = tmp_path / "messages.jsonl"
     path.write_text("\n".join(json.dumps({**line, "payload": 1}) for line in lines))
-    errors = StringIO()
 
-    with pytest.raises(SystemExit):
-        call_command("queues", "send", str(path), stderr=errors)
+    with pytest.raises(CommandError, match=str(key)):
+        call_command("queues", "send", str(path))
 
-    assert list_types() == ["test.Charge", "test.Mail"]
-    assert errors.getvalue().startswith("line 2: ")
+    assert list_types() == []
 
 
 def test_outbox_message_that_the_inbox_refuses_becomes_a_letter(configure):

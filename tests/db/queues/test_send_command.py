@@ -1,4 +1,4 @@
-"""`manage.py queues send` stores valid lines and reports invalid ones."""
+"""`manage.py queues send` stores every line, or none."""
 
 import io
 import json
@@ -22,20 +22,23 @@ def send_lines(monkeypatch):
         stderr = io.StringIO()
         try:
             call_command("queues", "send", "-", stderr=stderr)
-        except SystemExit as exc:
-            return exc.code, stderr.getvalue()
+        except CommandError as exc:
+            return exc.returncode, str(exc)
         return 0, stderr.getvalue()
 
     return run
 
 
-def test_invalid_line_does_not_prevent_valid_ones(send_lines):
+def test_file_with_an_invalid_line_sends_nothing(send_lines):
     code, stderr = send_lines(b'{"type":"shop.PlaceOrder","payload":{"order_id":"42"}}\nnot json\n')
 
     assert code == 1
-    assert InboxMessage.objects.get().message_type == "shop.PlaceOrder"
-    assert "line 2: " in stderr
-    assert "1 stored" in stderr
+    assert not InboxMessage.objects.exists()
+    assert "Line 2: " in stderr
+
+
+def test_file_from_windows_is_sent(send_lines):
+    assert send_lines('{"type":"a","payload":"é"}\r\n'.encode("utf-8-sig") * 2) == (0, "2 stored, 0 duplicate\n")
 
 
 @pytest.mark.parametrize(
@@ -43,7 +46,9 @@ def test_invalid_line_does_not_prevent_valid_ones(send_lines):
     [
         (b'{"type": "a"}', '"payload"'),
         (b"\xff\xfe", "UTF-8"),
-        (b"[" * 5000 + b"]" * 5000, "deep"),
+        (b'{"a":' + b"[" * 5000 + b"]" * 5000 + b"}", "deep"),
+        (b'[\n{"type": "a", "payload": 1},\n{"type": "a", "payload": 2}\n]', "jq -c '.[]'"),
+        (b'{\n  "type": "a",\n  "payload": 1\n}', "jq -c . "),
     ],
 )
 def test_invalid_line_is_reported_with_its_reason(send_lines, line, reason):
@@ -65,7 +70,7 @@ def test_cloud_event_is_stored_once_with_its_attributes(send_lines):
     }
     line = json.dumps(event).encode() + b"\n"
 
-    assert send_lines(line + line) == (0, "1 stored, 1 duplicate, 0 rejected\n")
+    assert send_lines(line + line) == (0, "1 stored, 1 duplicate\n")
 
     row = InboxMessage.objects.get()
     assert json.loads(row.event_data) == {"n": 1}
@@ -73,16 +78,16 @@ def test_cloud_event_is_stored_once_with_its_attributes(send_lines):
 
 
 def test_blank_lines_are_ignored(send_lines):
-    assert send_lines(b"\n  \n") == (0, "0 stored, 0 duplicate, 0 rejected\n")
+    assert send_lines(b"\n  \n") == (0, "0 stored, 0 duplicate\n")
 
 
-def test_reading_continues_after_oversized_line(send_lines, settings):
+def test_oversized_line_is_refused(send_lines, settings):
     settings.QUEUES = {**settings.QUEUES, "MAX_PAYLOAD_BYTES": 2000}
     code, stderr = send_lines(b'{"type":"a","payload":"' + b"x" * 9000 + b'"}\n{"type":"b","payload":1}\n')
 
     assert code == 1
-    assert stderr.startswith("line 1: ")
-    assert InboxMessage.objects.get().message_type == "b"
+    assert "Line 1: longer than 2,000 bytes" in stderr
+    assert not InboxMessage.objects.exists()
 
 
 def test_missing_file_is_a_command_error(tmp_path):

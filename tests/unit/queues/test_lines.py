@@ -6,8 +6,8 @@ from io import BytesIO
 
 import pytest
 
-from deadletters.base import lines
-from deadletters.base.lines import UnreadableFile, read_lines
+from queues.core import lines
+from queues.core.lines import UnreadableFile, read_lines
 
 
 @pytest.mark.parametrize("encode", [bytes, gzip.compress])

@@ -1,4 +1,4 @@
-"""Read the lines of an archive or an import file without running out of memory.
+"""Read and validate the lines of a JSON Lines file without running out of memory.
 
 Each line is a JSON document, and the file may be compressed with gzip. A small compressed file can expand to a huge
 line (a decompression bomb), so each line's *cost* is limited. The cost is an estimate, in bytes, of the memory that the
@@ -7,9 +7,18 @@ parsed line needs. The limit grows with the size of the file, from `MIN_COST` to
 
 import gzip
 import os
+import shutil
+import sys
 import zlib
-from collections.abc import Iterator
+from codecs import BOM_UTF8
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from itertools import islice
+from pathlib import Path
+from tempfile import TemporaryFile
 from typing import IO
+
+from queues.core.exceptions import InvalidMessage, PayloadUnreadable
 
 MAX_COST = 300 * 1024 * 1024
 """No line may cost more than this. PostgreSQL stores at most 256 MiB as one jsonb value."""
@@ -27,10 +36,65 @@ _MAX_BLANK_LINES = 10_000
 """The most blank lines in a row. The cost limit applies to each line, so it would not stop a bomb of empty lines."""
 _CHUNK_BYTES = 1024 * 1024
 _GZIP_MAGIC = b"\x1f\x8b"
+MAX_REPORTED_ERRORS = 20
 
 
 class UnreadableFile(Exception):
-    """The file is damaged or has a line that is too large. The message is a sentence for the user."""
+    """The file is damaged, is not JSON Lines, or has an invalid line. The message is for the user."""
+
+
+@contextmanager
+def open_seekable(path: str) -> Iterator[IO[bytes]]:
+    """Open a file, or standard input for "-", so that it can be read twice. A pipe is copied to a temporary file."""
+    with ExitStack() as stack:
+        file: IO[bytes] = sys.stdin.buffer if path == "-" else stack.enter_context(Path(path).open("rb"))
+        if not file.seekable():
+            pipe, file = file, stack.enter_context(TemporaryFile())
+            shutil.copyfileobj(pipe, file)
+        yield file
+
+
+def validate_lines(file: IO[bytes], parse: Callable[[bytes], object], *, max_bytes: int, advice: str) -> int:
+    """Call `parse` on each line of a seekable file, and return the number of lines.
+
+    Args:
+        advice: Describes a valid line. It replaces the list of errors if the whole file seems to have another format.
+
+    Raises:
+        UnreadableFile: The file cannot be read, or a line is longer than `max_bytes` or is refused by `parse`.
+    """
+    check_layout(file, advice=advice)
+    count = 0
+    errors: list[str] = []
+    for number, line in read_lines(file):
+        try:
+            if len(line.strip()) > max_bytes:
+                raise ValueError(f"longer than {max_bytes:,} bytes")
+            parse(line)
+            count += 1
+        except (ValueError, InvalidMessage, PayloadUnreadable) as error:
+            errors.append(f"Line {number}: {error}")
+            if len(errors) == MAX_REPORTED_ERRORS:
+                break
+    if errors and not count:
+        raise UnreadableFile(f"No valid line was found.\n{errors[0]}\n{advice}")
+    if errors:
+        raise UnreadableFile("\n".join(["The file has invalid lines.", *errors]))
+    return count
+
+
+def check_layout(file: IO[bytes], *, advice: str = "") -> None:
+    """Raise `UnreadableFile`, ending with `advice`, if a seekable file is a JSON array or indented JSON."""
+    first, second, *_ = [*(line for _number, line in islice(read_lines(file), 2)), b"", b""]
+    if first.lstrip().startswith(b"["):
+        layout, program = "a JSON array", "'.[]'"
+    elif first.lstrip().startswith(b"{") and second.lstrip().startswith(b'"'):
+        layout, program = "indented JSON", "."
+    else:
+        return
+    # Before version 1.7, jq rounds large numbers. See the release notes of jq 1.7.
+    message = f"The file is {layout}. Put each object on one line, with jq 1.7 or later: jq -c {program} FILE"
+    raise UnreadableFile(f"{message}\n{advice}".strip())
 
 
 def estimate_cost(line: bytes) -> int:
@@ -76,7 +140,7 @@ def read_lines(file: IO[bytes]) -> Iterator[tuple[int, bytes]]:
         if chunk and not chunk.endswith(b"\n"):
             continue  # The line goes on in the next chunk.
 
-        line = b"".join(chunks)
+        line = b"".join(chunks).removeprefix(BOM_UTF8)  # Any line can have the mark, if files have been concatenated.
         chunks = []
         if line and not line.isspace():
             last_yielded_number = number
