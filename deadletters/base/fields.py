@@ -1,5 +1,6 @@
 """Form fields for times, names, comments and notes, shared by the services, the pages, the admin and the API."""
 
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
@@ -15,6 +16,8 @@ MAX_REASON = 500
 """Maximum length of a comment, in characters."""
 MAX_NOTE = 4_000
 """Maximum length of a note, in characters."""
+SAFE_YEARS = range(1970, 9001)
+"""Times near the years 1 and 9999 overflow in other time zones, and the tables reject them."""
 
 
 class LocalDateTimeField(forms.DateTimeField):
@@ -26,12 +29,31 @@ class LocalDateTimeField(forms.DateTimeField):
 
     widget = forms.DateTimeInput(attrs={"type": "datetime-local"}, format="%Y-%m-%dT%H:%M")
 
+    def __init__(self, *, years: range = SAFE_YEARS, **kwargs: Any) -> None:
+        super().__init__(**kwargs)
+        self.years = years
+
     def to_python(self, value: Any) -> datetime | None:
-        parsed: datetime | None = super().to_python(value)
-        # Times near the years 1 and 9999 overflow in other time zones, and the tables reject them.
-        if parsed and not 1970 <= parsed.year <= 9000:
-            raise ValidationError(_("Enter a time between the years 1970 and 9000."), code="invalid")
-        return parsed.astimezone(UTC) if parsed else None
+        with suppress(OverflowError):
+            parsed: datetime | None = super().to_python(value)
+            if parsed is None:
+                return None
+            if parsed.year in self.years:
+                return parsed.astimezone(UTC)  # PostgreSQL refuses offsets of 16 hours or more, which Python accepts.
+        message = _("Enter a time between the years %(first)s and %(last)s.")
+        raise ValidationError(message % {"first": self.years[0], "last": self.years[-1]}, code="invalid")
+
+
+def parse_iso_time(text: str, *, years: range = SAFE_YEARS) -> datetime | None:
+    """Return an ISO 8601 time in UTC, or None for "". A time without an offset is read in the active time zone.
+
+    Raises:
+        ValidationError: The text is not such a time, or is out of range.
+    """
+    messages = {"invalid": _("Enter a time such as 2026-01-31T12:00+00:00.")}
+    field = LocalDateTimeField(required=False, years=years, input_formats=[], error_messages=messages)
+    timestamp: datetime | None = field.clean(text)
+    return timestamp
 
 
 class ReasonField(forms.CharField):

@@ -6,11 +6,13 @@ from dataclasses import asdict, dataclass, fields
 from datetime import datetime
 from typing import Any, Self
 
+from django.core.exceptions import ValidationError
 from django.db import models
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from deadletters.base.exceptions import field_error
+from deadletters.base.fields import parse_iso_time
 from deadletters.lifecycle.rules import MAX_BUILD_CANARIES
 from deadletters.models import RecoveryRun
 from deadletters.recovery.progress import format_exact_duration
@@ -106,11 +108,10 @@ class Plan:
         """Parse the output of `as_json`. Missing keys get their defaults; unknown keys raise `ValidationError`."""
         if unknown := set(values) - {field.name for field in fields(cls)}:
             raise field_error(min(unknown), _("is not a plan option"))
-        raw_start = values.get("starts_at")
         try:
-            starts_at = None if raw_start in (None, "") else datetime.fromisoformat(str(raw_start))
-        except ValueError:
-            raise field_error("starts_at", _("must be a time such as 2026-01-31T12:00+00:00")) from None
+            starts_at = parse_iso_time(str(values.get("starts_at") or ""))
+        except ValidationError as error:
+            raise ValidationError({"starts_at": error}) from None
         return cls(**{**values, "starts_at": starts_at})
 
     def as_json(self) -> dict[str, Any]:

@@ -7,7 +7,6 @@ results page with up to `MAX_ROWS` results of each kind.
 import re
 from collections.abc import Sequence
 from dataclasses import replace
-from datetime import UTC, datetime
 from functools import partial
 
 from django.core.exceptions import ValidationError
@@ -20,6 +19,7 @@ from django.views.decorators.http import require_safe
 from deadletters.base import permissions
 from deadletters.base.display.sections import load_section
 from deadletters.base.exceptions import error_message
+from deadletters.base.fields import parse_iso_time
 from deadletters.base.filters import CursorPage, LetterFilter, SubjectFilter
 from deadletters.base.filters.fields import MAX_TEXT
 from deadletters.connectors.importing.matching import get_source_id
@@ -70,9 +70,7 @@ def search(request: HttpRequest) -> HttpResponse:
 
 
 def _render_notes(request: HttpRequest, text: str) -> HttpResponse:
-    before = None
-    if request.GET.get("before"):  # PostgreSQL rejects some offsets that Python accepts.
-        before = datetime.fromisoformat(request.GET["before"]).astimezone(UTC)
+    before = parse_iso_time(request.GET.get("before", ""))
     page = search_notes(text, limit=NOTES_PER_PAGE, before=before)
     return render(request, "deadletters/search/notes.html", {"site_query": text, "notes": page, "now": timezone.now()})
 

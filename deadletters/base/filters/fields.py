@@ -6,7 +6,7 @@ Every field cleans to a string, so that a filter can be written back to a URL, a
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from datetime import UTC, date, datetime, timedelta
+from datetime import MAXYEAR, MINYEAR, date, datetime, timedelta
 from typing import Any
 from uuid import UUID
 
@@ -14,9 +14,11 @@ from django import forms
 from django.core.exceptions import ValidationError
 from django.core.validators import RegexValidator
 from django.utils import timezone
+from django.utils.dateparse import parse_datetime
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext
 
+from deadletters.base.fields import parse_iso_time
 from queues.core.sources import ALL_STREAMS
 
 MAX_TEXT = 200
@@ -50,13 +52,10 @@ def parse_time(text: str, now: datetime) -> datetime:
     """
     if age := _RELATIVE_TIME.fullmatch(text):
         return now - int(age["count"]) * _TIME_UNITS[age["unit"]]
-    try:
-        timestamp = datetime.fromisoformat(text)
-        if timezone.is_naive(timestamp):
-            timestamp = timezone.make_aware(timestamp)
-        return timestamp.astimezone(UTC)
-    except (ValueError, OverflowError) as exc:
-        raise ValidationError(_("Enter a time such as 24h, 7d or 2026-01-31T12:00."), code="invalid") from exc
+    with suppress(ValidationError):
+        if timestamp := parse_iso_time(text, years=range(MINYEAR, MAXYEAR + 1)):  # A filter only compares its times.
+            return timestamp
+    raise ValidationError(_("Enter a time such as 24h, 7d or 2026-01-31T12:00."), code="invalid")
 
 
 class TextField(forms.CharField):
@@ -160,11 +159,10 @@ class TimeField(TextField):
 
     def to_python(self, value: Any) -> str:
         text = super().to_python(value) or ""
-        try:
-            timestamp = datetime.fromisoformat(text)
-        except ValueError:  # Empty, an age, or a value that validate() rejects.
-            return text
-        return timezone.make_aware(timestamp).isoformat() if timezone.is_naive(timestamp) else text
+        with suppress(ValueError):  # `validate()` rejects the value.
+            if (timestamp := parse_datetime(text)) and timezone.is_naive(timestamp):
+                return timezone.make_aware(timestamp).isoformat()
+        return text
 
     def validate(self, value: str) -> None:
         if value:

@@ -16,7 +16,7 @@ from django.core.exceptions import ValidationError
 from django.utils.translation import gettext as _
 from rest_framework import ISO_8601, serializers
 
-from deadletters.base.fields import MAX_NOTE, MAX_REASON
+from deadletters.base.fields import MAX_NOTE, MAX_REASON, parse_iso_time
 from deadletters.base.filters import DISPOSITIONS, LetterFilter
 from deadletters.base.filters.fields import MAX_NAME
 from deadletters.base.filters.selection import MAX_SELECTED, Letters, Matching
@@ -37,12 +37,8 @@ class TimeField(serializers.DateTimeField):
     def __init__(self, **kwargs: Any) -> None:
         super().__init__(input_formats=[ISO_8601], **kwargs)
 
-    def to_internal_value(self, value: Any) -> datetime:
-        timestamp: datetime = super().to_internal_value(value)
-        # Times near the years 1 and 9999 overflow in other time zones, and the tables reject them.
-        if not 1970 <= timestamp.year <= 9000:
-            raise serializers.ValidationError(_("Enter a time between the years 1970 and 9000."))
-        return timestamp
+    def to_internal_value(self, value: Any) -> datetime | None:
+        return parse_iso_time(super().to_internal_value(value).isoformat())
 
 
 class DispositionField(serializers.ChoiceField):

@@ -7,6 +7,7 @@ handler, and turns the expected exceptions into error messages and exit codes.
 import os
 import sys
 from argparse import ArgumentParser, Namespace
+from collections.abc import Mapping
 from importlib import import_module
 from typing import Any
 
@@ -19,6 +20,7 @@ from django.utils.module_loading import module_has_submodule
 from deadletters.base.exceptions import DeadLettersError, StaleChange, error_message
 from deadletters.base.fields import clean_reason
 from deadletters.base.source_permissions import SourceDenied
+from deadletters.common.text import escape_controls, is_storable_text
 from deadletters.management.subcommands import (
     edit,
     erase,
@@ -74,6 +76,7 @@ class Command(BaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         context = Context(options=Namespace(**options), stdout=self.stdout, stderr=self.stderr)
         try:
+            _check_encoding(options)
             clean_reason(options.get("comment") or "")  # Refuse a long comment before any question or slow work.
             with explain_interrupt():
                 exit_code = options["handler"](context)
@@ -82,11 +85,11 @@ class Command(BaseCommand):
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             exit_code = FAILURE
         except ValidationError as exc:
-            raise UsageError(error_message(exc)) from exc
+            raise UsageError(escape_controls(error_message(exc))) from exc
         except StaleChange as exc:
             raise CommandError("The record has changed since it was read. Nothing was saved.") from exc
         except SourceDenied as exc:
-            raise CommandError(str(exc)) from exc
+            raise CommandError(escape_controls(str(exc))) from exc
         except PermissionDenied as exc:
             raise CommandError(f"{context.user.get_username()} does not have the permission “{exc}”.") from exc
         except ObjectDoesNotExist as exc:
@@ -94,6 +97,14 @@ class Command(BaseCommand):
         except OperationalError as exc:
             raise CommandError(f"Database error: {exc}") from exc
         except DeadLettersError as exc:
-            raise CommandError(str(exc)) from exc
+            raise CommandError(escape_controls(str(exc))) from exc
         if exit_code != SUCCESS:
             raise SystemExit(exit_code)
+
+
+def _check_encoding(options: Mapping[str, object]) -> None:
+    """Refuse an argument with bytes that are not UTF-8, which Python passes on as surrogates. A path may have them."""
+    for name, value in options.items():
+        for text in value if isinstance(value, list) else [value]:
+            if isinstance(text, str) and not name.endswith(("file", "files")) and not is_storable_text(text):
+                raise UsageError(f"The argument “{escape_controls(text)}” is not valid UTF-8.")

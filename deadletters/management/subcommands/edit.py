@@ -4,6 +4,7 @@ Two kinds of version appear here. The *payload version* numbers the edits of a p
 optimistic locking: a save fails if someone else has changed the letter since it was read.
 """
 
+import re
 import sys
 from pathlib import Path
 from typing import Any
@@ -38,7 +39,7 @@ def handle_edit(context: Context) -> int:
     draft = get_draft(dead_letter_id=options.id, user=context.user, needs_text=bool(options.show or options.set))
     if options.show:
         result = {"row_version": draft.row_version, "is_json": draft.is_json, "payload": draft.text}
-        context.write_result(result, draft.text)
+        context.write_result(result, re.split(r"\r?\n", draft.text))
         return SUCCESS
 
     row_version = draft.row_version if options.row_version is None else options.row_version

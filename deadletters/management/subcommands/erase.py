@@ -12,7 +12,6 @@ from django.template.defaultfilters import pluralize
 from tqdm import tqdm
 
 from deadletters.base.exceptions import error_message
-from deadletters.common.text import escape_controls
 from deadletters.erasure.reports import ErasureReport
 from deadletters.erasure.services import CONFLICTS, erase_subject, preview_erasure
 from deadletters.letters.services.changes import require_reason
@@ -27,7 +26,6 @@ def register(subparsers: Any) -> None:
     parser.add_argument("--subject", metavar="TYPE:ID", required=True, help="the subject, such as customer:42")
     parser.add_argument("--unblock-streams", action="store_true", help="unblock streams that the letters are blocking")
     parser.add_argument("--dry-run", action="store_true", help="only show the preview")
-    parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     add_comment_option(parser)
 
 
@@ -68,7 +66,7 @@ def handle_erase(context: Context) -> int:
         if any(errors[0].code in CONFLICTS for errors in errors_by_field.values()):
             raise CommandError(error_message(error)) from error
         raise
-    context.write_result(report.as_json(), "\n".join(_describe(report)))
+    context.write_result(report.as_json(), list(_describe(report)))
     return FAILURE if report.remaining_letters and not options.dry_run else SUCCESS
 
 
@@ -80,11 +78,12 @@ def _describe(report: ErasureReport) -> Iterator[str]:
         yield f"{count:>9,}  {label}"
     # `released` describes the queued messages that can run once the letters no longer block their streams.
     if report.released:
-        yield from f"With --unblock-streams, {report.released.describe_with_urls()}".splitlines()
+        yield f"With --unblock-streams, {report.released.describe()}"
+        yield from (stream.url for stream in report.released.streams)
     if report.other_subjects:
         yield "Other subjects also lose these letters, including:"
     for subject in report.other_subjects:
-        yield escape_controls(f"{subject['letters']:>9,}  {subject['type']}:{subject['id']}")
+        yield f"{subject['letters']:>9,}  {subject['type']}:{subject['id']}"
     yield "Will keep:" if report.state == "preview" else "Kept:"
     for kept in report.kept:
         count_text = "-" if kept.count is None else f"{kept.count:,}"

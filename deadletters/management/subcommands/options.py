@@ -81,7 +81,6 @@ def add_selection_options(parser: ArgumentParser) -> None:
     parser.add_argument("ids", metavar="ID", nargs="*", type=UUID, help="dead letter IDs")
     parser.add_argument("--all", action="store_true", help="select all letters that match the filters")
     parser.add_argument("--everything", action="store_true", help="select every letter, without filters")
-    parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     add_filter_options(parser, LetterFilter)
 
 

@@ -6,12 +6,12 @@ succeeds and changes nothing, so that a deploy script can safely be run again.
 
 from argparse import ArgumentParser
 from collections.abc import Callable
-from datetime import datetime
 from typing import Any
 
 from django.core.exceptions import ValidationError
 
 from deadletters.base.exceptions import AlreadyPaused, error_message
+from deadletters.base.fields import parse_iso_time
 from deadletters.exports.pauses import MAX_PAUSES, PAUSE, PAUSE_CHANGE, QUEUES, RECOVERY_PAUSE_CHANGE, list_pauses
 from deadletters.live_queues import pauses
 from deadletters.live_queues.queries.pauses import get_kind
@@ -31,9 +31,7 @@ def register(subparsers: Any) -> None:
         parser.add_argument("--force", action="store_true", help="also end a pause that another user made")
     _recovery, *queues = _add_targets(subparsers, "pause", handle_pause_recovery, handle_pause_queue)
     for parser in queues:
-        parser.add_argument(
-            "--until", metavar="TIME", type=datetime.fromisoformat, help="end time, such as 2026-01-31T12:00+00:00"
-        )
+        parser.add_argument("--until", metavar="TIME", type=parse_non_empty, help="end time, such as 2026-01-31T12:00Z")
         parser.add_argument("--allow-unknown", action="store_true", help="pause even if the name is unknown")
 
 
@@ -90,6 +88,7 @@ def handle_resume_recovery(context: Context) -> int:
 def handle_pause_queue(context: Context) -> int:
     options = context.options
     name = options.name or ""
+    until = parse_iso_time(options.until or "")
     try:
         pauses.pause(
             user=context.user,
@@ -98,7 +97,7 @@ def handle_pause_queue(context: Context) -> int:
             kind=get_kind(options.queue, name),
             value=name,
             reason=options.comment,
-            until=options.until,
+            until=until,
             allow_unknown=options.allow_unknown,
         )
     except AlreadyPaused:

@@ -54,7 +54,7 @@ def _run(context: Context, replay: Replay) -> int:
                 "The database connection was closed, and a replay cannot reopen it. If the code calls "
                 "close_old_connections() or connection.close(), skip that call while you replay."
             )
-    context.write_result(data, text)
+    context.write_result(data, text.splitlines())
     return command.EXIT_CODES[data["verdict"]]
 
 

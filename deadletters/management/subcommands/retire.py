@@ -22,7 +22,6 @@ def register(subparsers: Any) -> None:
     target.add_argument("--perspective", metavar="NAME", type=parse_non_empty, help="any name of the perspective")
     target.add_argument("--hook", metavar="TYPE", type=parse_non_empty, help="the message type that the hook watched")
     parser.add_argument("--type", type=parse_non_empty, help="retire only this event type of the perspective")
-    parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     add_comment_option(parser)
 
 

@@ -92,7 +92,7 @@ def handle_show(context: Context) -> int:
     run = runs.get_run(context.options.run_id)
     totals = runs.count_items(run.run_id)
     wait = get_wait(run)
-    lines = [_format_run(run, totals, wait)]
+    lines = _format_run(run, totals, wait)
     reasons: list[dict[str, Any]] = []
     for state, reason, count in runs.count_reasons(run.run_id):
         reasons.append({"state": state, "reason": reason, "count": count})
@@ -105,7 +105,7 @@ def handle_show(context: Context) -> int:
         "reasons": reasons,
         "new_matches": new_matches,
     }
-    context.write_result(result, "\n".join(lines))
+    context.write_result(result, lines)
     return SUCCESS
 
 
@@ -149,11 +149,11 @@ def write_run(context: Context, run_id: UUID, cancellation: Cancellation | None 
     totals = runs.count_items(run_id)
     wait = get_wait(run)
     result = RUN_STATUS.serialize(run, totals=totals, waiting_for=wait)
-    text = _format_run(run, totals, wait)
+    lines = _format_run(run, totals, wait)
     if cancellation:
         result |= cancellation.as_json()
-        text += f"\n  {cancellation.describe()}"
-    context.write_result(result, text)
+        lines.append(f"  {cancellation.describe()}")
+    context.write_result(result, lines)
 
 
 def describe_progress(run: RecoveryRun, totals: Mapping[str, int]) -> str:
@@ -173,7 +173,7 @@ def _iter_rows(get_page: Callable[[FilterT], CursorPage[RowT]], filters: FilterT
         yield from page.rows
 
 
-def _format_run(run: RecoveryRun, totals: Mapping[str, int], wait: Wait | None) -> str:
+def _format_run(run: RecoveryRun, totals: Mapping[str, int], wait: Wait | None) -> list[str]:
     counts = ", ".join(f"{totals[state]:,} {get_label(state)}" for state in DISPLAY_ORDER if totals.get(state))
     lines = [
         f"Run {run.run_id}: {describe_progress(run, totals)}",
@@ -193,4 +193,4 @@ def _format_run(run: RecoveryRun, totals: Mapping[str, int], wait: Wait | None) 
             lines.append(f"  Next attempt: {wait.due_at:%Y-%m-%d %H:%M:%S} UTC")
         # These are the oldest letters that have been sent and have no result yet.
         lines += [f"    {letter_id}" for letter_id in wait.letter_ids]
-    return "\n".join(lines)
+    return lines

@@ -62,7 +62,7 @@ def handle_list(context: Context) -> int:
 
 def handle_show(context: Context) -> int:
     letter = letters.show_letter(dead_letter_id=context.options.id, user=context.user)
-    context.write_result(letter, "\n".join(format_tree(letter)))
+    context.write_result(letter, list(format_tree(letter)))
     return SUCCESS
 
 
@@ -77,4 +77,6 @@ def format_tree(data: Any, indent: str = "") -> Iterator[str]:
             yield f"{indent}{name}: -"
         else:
             text = value.text if isinstance(value, RawJSON) else str(value)
-            yield f"{indent}{name}: " + text.replace("\n", f"\n{indent}  ")
+            first_line, *other_lines = text.replace("\r\n", "\n").split("\n")
+            yield f"{indent}{name}: {first_line}"
+            yield from (f"{indent}  {line}" for line in other_lines)

@@ -123,9 +123,9 @@ def handle_triage(context: Context) -> int:
         raise UsageError(_describe_error(exc)) from exc
     before, after = changed.as_json()
     summary = ", ".join(_describe_change(name, before[name], after[name]) for name in after)
-    text = f"{summary}\n{changed.cancellation.describe()}".strip()
+    lines = [line for line in (summary, changed.cancellation.describe()) if line]
     result = {"before": before, "after": after, **changed.cancellation.as_json()}
-    context.write_result(result, text or "No changes.", changed.released)
+    context.write_result(result, lines or "No changes.", changed.released)
     return SUCCESS
 
 

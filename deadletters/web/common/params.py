@@ -1,13 +1,14 @@
 """Validation of query parameters. Unknown and repeated parameters are errors, so a typo is never silently ignored."""
 
 from collections.abc import Callable, Iterable
-from datetime import UTC, datetime
 from functools import wraps
 from typing import ParamSpec
 
+from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponseBase
 from django.utils.translation import gettext as _
 
+from deadletters.base.fields import parse_iso_time
 from deadletters.web.common.decorators import View
 from deadletters.web.common.errors import invalid_request
 
@@ -61,13 +62,9 @@ def one_of(choices: Iterable[str]) -> Check:
 
 
 def check_timestamp(value: str) -> str:
-    """Return "" if `value` is empty or an ISO 8601 timestamp with a UTC offset. Otherwise return the problem."""
-    if not value:
-        return ""
-    problem = _("must be a timestamp with a time zone, such as 2026-01-31T12:00:00+00:00")
+    """Return "" if `parse_iso_time` accepts `value`. Otherwise return the problem."""
     try:
-        timestamp = datetime.fromisoformat(value)
-        timestamp.astimezone(UTC)  # Raises OverflowError near the years 1 and 9999.
-    except (ValueError, OverflowError):
-        return problem
-    return "" if timestamp.tzinfo else problem
+        parse_iso_time(value)
+    except ValidationError:
+        return _("must be a time between the years 1970 and 9000, such as 2026-01-31T12:00:00+00:00")
+    return ""

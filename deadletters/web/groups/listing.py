@@ -9,7 +9,6 @@ selection is stale, and the whole action is rejected with 409.
 
 import re
 from dataclasses import replace
-from datetime import datetime
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import urlencode
@@ -30,6 +29,7 @@ from django_htmx.http import push_url
 from deadletters.base import permissions
 from deadletters.base.display import visits
 from deadletters.base.exceptions import StaleChange, error_message
+from deadletters.base.fields import parse_iso_time
 from deadletters.base.filters import SIZES, GroupFilter
 from deadletters.base.filters.groups import GROUP_SORTS, GROUP_STATES, GROUPED_BY, TYPE_SORTS
 from deadletters.groups import merging, regrouping, services
@@ -107,9 +107,9 @@ def _get_requested_ids(request: HttpRequest) -> list[UUID]:
 
 def _count_new_groups(request: HttpRequest) -> int:
     """Count the groups that have appeared or regressed after the time in the `since` parameter, if it is given."""
-    since = request.GET.get("since")
+    since = parse_iso_time(request.GET.get("since", ""))
     source = get_source_filter(request).source_table
-    return lookup.count_new(datetime.fromisoformat(since), NEW_GROUPS_CAP, source) if since else 0
+    return lookup.count_new(since, NEW_GROUPS_CAP, source) if since else 0
 
 
 @require_permission(permissions.VIEW)

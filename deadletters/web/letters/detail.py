@@ -31,7 +31,7 @@ from deadletters.audit.log import authorize
 from deadletters.base import permissions
 from deadletters.base.digests import get_digest
 from deadletters.base.exceptions import error_message
-from deadletters.base.fields import MAX_NOTE
+from deadletters.base.fields import MAX_NOTE, parse_iso_time
 from deadletters.base.filters import LetterFilter
 from deadletters.base.labels import display_name
 from deadletters.common.calls import read_arguments
@@ -82,9 +82,7 @@ def _check_list_param(query: str) -> str:
 def detail(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Show a letter. `before` selects an older page of its timeline, which htmx can request on its own."""
     letter = get_letter_or_404(dead_letter_id)
-    before = None
-    if request.GET.get("before"):
-        before = datetime.fromisoformat(request.GET["before"])
+    before = parse_iso_time(request.GET.get("before", ""))
     context = _get_context(request, letter, before)
     if wants_fragment(request) and "before" in request.GET:
         return render(request, "deadletters/letters/_timeline.html", context)

@@ -220,7 +220,7 @@ class RunActionForm(forms.Form):
     """
 
     action = forms.ChoiceField(choices=[(name, name) for name in ("pause", "resume", "end_wait", "stop", "discard")])
-    seen_at = forms.DateTimeField(required=False)
+    seen_at = LocalDateTimeField(required=False)
     reason = ReasonField()
 
 
@@ -270,4 +270,4 @@ class JointPauseForm(ActionForm):
 class JointResumeForm(forms.Form):
     """End the joint pause that began at `paused_at`. An outdated page therefore cannot end a later pause."""
 
-    paused_at = forms.DateTimeField()
+    paused_at = LocalDateTimeField()
