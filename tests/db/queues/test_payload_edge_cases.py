@@ -4,6 +4,7 @@ import json
 import math
 
 import pytest
+from django.core.management import CommandError
 from django.db import DataError, connection, transaction
 
 from deadletters.models import DeadLetter, RecoveryStatus
@@ -121,7 +122,7 @@ def test_non_finite_numbers_in_payload_are_rejected(number):
         send(roundtrip.TYPE, {"score": number})
     with pytest.raises(InvalidMessage, match="not JSON"):
         publish(roundtrip.TYPE, {"score": number}, destination="orders")
-    with pytest.raises(SystemExit):
+    with pytest.raises(CommandError):
         send_with_command(f'{{"score": {json.dumps(number)}}}')
     assert not InboxMessage.objects.exists()
     assert not OutboxMessage.objects.exists()
@@ -241,7 +242,7 @@ def test_senders_reject_too_deep_payload(levels):
 
     with pytest.raises(InvalidMessage, match="deeper than 100 levels"):
         send(roundtrip.TYPE, deep)
-    with pytest.raises(SystemExit):
+    with pytest.raises(CommandError):
         send_with_command("[" * levels + "]" * levels)
     assert not InboxMessage.objects.exists()
 
