@@ -370,13 +370,13 @@ def test_message_over_the_size_limit_gives_a_letter_at_once_and_can_be_repaired(
         for payload in ("x" * 17_000_000, "next"):
             publish("test.Good", payload, destination=queue, stream="order-1")
 
-        assert drain(OUTBOX).counts == {OutcomeKind.TERMINAL: 1, OutcomeKind.SUCCESS: 1}
+        assert drain(OUTBOX).counts == {OutcomeKind.TERMINAL: 1}
         letter = DeadLetter.objects.get()
         assert (letter.failure_reason, letter.next_recovery_at) == (FailureReason.MESSAGE_BODY_TOO_LARGE, None)
 
         edit(letter, '"small"', admin_user)
         recover(dead_letter_id=letter.pk, user=admin_user, acknowledge_warnings=True)
-        assert drain(OUTBOX).counts == {OutcomeKind.SUCCESS: 1}
+        assert drain(OUTBOX).counts == {OutcomeKind.SUCCESS: 2}
     finally:
         rabbit.control("eval", f"application:set_env(rabbit, max_message_size, {128 * 2**20}).")
         close_all()
