@@ -59,7 +59,7 @@ def test_repeated_parameter_is_400(admin_client):
         ("overview_section", "trend=x"),
         ("group_detail", "trend="),
         ("letter_detail", "before=yesterday"),
-        ("letter_detail", "before=2026-01-31T12:00"),
+        ("letter_detail", "before=9999-01-31T12:00Z"),
         ("letter_detail", "before=0001-01-01T00:00:00%2B23:00"),
         ("letter_detail", "in=stauts%3Dopen"),
         ("payload_version", "with=first"),
