@@ -142,6 +142,10 @@ class _Delivery:
         return sha256(self.queue.encode() + self.body).hexdigest()[:16]
 
 
+class _LookupRefused(AMQPError):  # type: ignore[misc]  # py-amqp is untyped.
+    """The user may not look up a queue's name, so it is unknown whether that queue exists."""
+
+
 class _Session:
     """A broker connection, used by one thread at a time."""
 
@@ -164,8 +168,18 @@ class _Session:
         self.channel.basic_qos(0, 0, False)  # AMQP has no ping. This request changes nothing.
 
     def inspect(self, queue: str) -> Any:
-        """Return the `message_count` and `consumer_count` of a queue."""
-        return self._declarations.queue_declare(queue, passive=True)
+        """Return the `message_count` and `consumer_count` of a queue.
+
+        Since RabbitMQ 4.2.6, a passive declaration needs a permission for the name, even if no queue has it. See the
+        release notes of 4.2.6 and 4.2.7, and `queue.declare` in `rabbit_channel.erl`.
+        """
+        try:
+            return self._declarations.queue_declare(queue, passive=True)
+        except AccessRefused as error:
+            raise _LookupRefused(
+                f'RabbitMQ refused to look up the name "{queue}". Give the user the write permission for ".*", or on '
+                f"RabbitMQ 4.2.6 and 4.3.0 the configure permission. ({error})"
+            ) from error
 
     def wait_for_consumers(self, queue: str, count: int, seconds: float) -> Any:
         """Wait up to `seconds` for a queue to have at most `count` consumers. Return the last result of `inspect`.
@@ -181,7 +195,11 @@ class _Session:
     def count_consumers(self, queue: str) -> int | None:
         """Return a queue's number of consumers, or None if the queue certainly does not exist.
 
-        Return 0 if the queue cannot be inspected. Results are cached for up to `QUEUE_CACHE_SECONDS`.
+        Return 0 if the queue is unavailable or exclusive, or its name is unsafe to look up. Results are cached for up
+        to `QUEUE_CACHE_SECONDS`.
+
+        Raises:
+            _LookupRefused: The user lacks a permission.
         """
         if not queue or len(queue.encode()) > MAX_NAME_BYTES:
             return None
@@ -197,9 +215,10 @@ class _Session:
         if queue not in self._consumers:
             try:
                 self._consumers[queue] = self.inspect(queue).consumer_count
-            except NotFound:
-                self._consumers[queue] = None
-            except (AccessRefused, ResourceLocked):
+            except NotFound as error:
+                # RabbitMQ also replies 404 for a queue whose node is down (`absent` in `rabbit_amqqueue.erl`).
+                self._consumers[queue] = None if "no queue" in str(error) else 0
+            except ResourceLocked:
                 self._consumers[queue] = 0
         return self._consumers[queue]
 
@@ -717,6 +736,7 @@ class RabbitMQConnector(BrokerConnector):
 
         Raises:
             NotReady: RabbitMQ cannot be reached. No message has been sent at this point.
+            Terminal: The user may not look up one of the keys.
         """
         with suppress(IndexError):  # There is no idle session.
             session = self._idle_sessions[os.getpid()].pop()
@@ -730,7 +750,9 @@ class RabbitMQConnector(BrokerConnector):
             return session, session.find_usable_keys(keys, queue)
         except (OSError, AMQPError) as error:
             disconnect(session.connection)
-            raise NotReady(self._describe_error(error)) from error
+            # `NotReady` would also suspend the recoveries that need no lookup.
+            error_class = Terminal if isinstance(error, _LookupRefused) else NotReady
+            raise error_class(self._describe_error(error)) from error
 
     def _connect(self, error_class: type[Exception] = ConnectorError) -> _Session:
         try:
@@ -739,6 +761,8 @@ class RabbitMQConnector(BrokerConnector):
             raise error_class(self._describe_error(error)) from error
 
     def _describe_error(self, error: Exception) -> str:
+        if isinstance(error, _LookupRefused):
+            return str(error)
         address = urlsplit(self.url).netloc.rpartition("@")[2]
         if isinstance(error, AccessRefused | NotAllowed):
             return f"RabbitMQ at {address} denied access. Check the user, password and virtual host. ({error})"

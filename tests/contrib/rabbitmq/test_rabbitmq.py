@@ -5,6 +5,7 @@
 
 import json
 import os
+import re
 from contextlib import closing, contextmanager
 from functools import reduce
 from hashlib import md5
@@ -12,7 +13,7 @@ from uuid import uuid4
 
 import pytest
 import trustme
-from amqp import Message
+from amqp import Channel, Message, NotFound
 from django.db import OperationalError, connection
 from kombu import Connection, Producer
 
@@ -683,6 +684,81 @@ def test_documented_permissions_are_enough_and_missing_ones_are_reported(broker,
     get_connector("source").close()
     letter = recover_and_drain(DeadLetter.objects.get(), lea)
     assert (letter.recovery_status, "ACCESS_REFUSED" in letter.refusal) == (RecoveryStatus.HELD, True)
+
+
+@pytest.fixture
+def permit(broker, connect, monkeypatch):
+    """Connect as a user whose lookups are checked as on RabbitMQ 4.2.7. Return a function that sets what it may write.
+
+    An older broker checks only a real declaration, and refuses it with the same error. So a forbidden lookup is sent
+    as a real declaration.
+    """
+    user, password = broker.prefix, uuid4().hex
+    broker.node.control("add_user", user, password)
+    patterns = {"read": f"^{broker.dlq}$"}
+    declare = Channel.queue_declare
+
+    def declare_with_check(channel, queue, *, passive=False, **options):
+        is_user = channel.connection.authentication[0].username == user
+        is_refused = is_user and not any(re.search(pattern, queue) for pattern in patterns.values())
+        return declare(channel, queue, passive=passive and not is_refused, **options)
+
+    def permit(write):
+        patterns["write"] = write
+        broker.node.control("set_permissions", user, "^$", write, patterns["read"])
+        connect(broker, url=broker.url.replace("guest:guest", f"{user}:{password}"))
+
+    monkeypatch.setattr(Channel, "queue_declare", declare_with_check)
+    return permit
+
+
+def fail_with_routing_key(broker):
+    shop = declare_shop(broker, dead_letter_exchange="", dead_letter_routing_key=broker.queue("dlq"))
+    broker.publish(shop, KEY)
+    broker.reject(broker.work)
+    broker.wait_for(1)
+
+
+def test_import_names_the_permission_for_a_refused_lookup_and_keeps_the_message(broker, permit, lea):
+    fail_with_routing_key(broker)
+    permit("^amq.default$")
+
+    with pytest.raises(ConnectorError, match=f"{KEY}.*write permission.*ACCESS_REFUSED"):
+        import_from_source()
+
+    permit(".*")
+    recover_and_drain(import_letter(broker), lea)
+    assert broker.take(broker.work).delivery_info["routing_key"] == KEY
+
+
+def test_refused_lookup_is_not_reported_as_a_queue_or_as_no_consumers(broker, permit, lea):
+    fail_with_routing_key(broker)
+    letter = import_letter(broker)
+    permit("^amq.default$")
+
+    letter = recover_and_drain(letter, lea)
+
+    assert letter.recovery_status == RecoveryStatus.HELD
+    assert "write permission" in letter.refusal
+    assert broker.count(broker.work) == 0
+    with pytest.raises(ConnectorError, match="write permission"):
+        get_connector("source").find_unconsumed([broker.work])
+
+
+def test_routing_key_that_names_an_unavailable_queue_is_not_used(broker, lea, monkeypatch):
+    fail_with_routing_key(broker)
+    declare = Channel.queue_declare
+
+    def declare_on_stopped_node(channel, queue, **options):
+        if queue == KEY:
+            raise NotFound(f"NOT_FOUND - queue '{KEY}' in vhost '/' process is stopped by supervisor")
+        return declare(channel, queue, **options)
+
+    monkeypatch.setattr(Channel, "queue_declare", declare_on_stopped_node)
+
+    recover_and_drain(import_letter(broker), lea)
+
+    assert broker.take(broker.work).delivery_info["routing_key"] == broker.work
 
 
 @on_both_versions
