@@ -74,10 +74,14 @@ NO_ROOM_WARNINGS = (
 )
 
 WAIT_SECONDS = 1
-"""Enables long polling, which queries all of SQS's servers, so that an empty reply means that the queue is empty."""
+"""Enables long polling, which queries all of SQS's servers.
+
+A reply can still be empty while the queue has messages. See "Short and long polling" in the SQS Developer Guide.
+"""
 
 # AWS error codes.
 _MISSING_QUEUE = ("AWS.SimpleQueueService.NonExistentQueue", "QueueDoesNotExist")
+"""`GetQueueUrl` also returns these to a caller without the permission (spring-cloud-aws, pull request 417)."""
 _TEMPORARY = ("RequestThrottled", "ThrottlingException", "KmsThrottled", "KMS.ThrottlingException", "ExpiredToken")
 
 
@@ -172,7 +176,9 @@ class SQSConnector(BrokerConnector):
                     self._read(message, queue, self._list_sources, self._get_size_limit)
                     for message in received.values()
                 ]
-            yield Batch(messages=messages)
+            is_missed = not messages and int(state["Attributes"].get("ApproximateNumberOfMessages", 0)) > 0
+            warning = f'SQS counts messages in "{queue}", but returned none. Try again.'
+            yield Batch(messages=messages, warnings=[warning] if is_missed else [])
 
     def _take(self, queue: str, count: int, visibility_timeout: int) -> list[dict[str, Any]]:
         """Receive up to `count` messages, which SQS then hides for `visibility_timeout` seconds."""
@@ -187,7 +193,7 @@ class SQSConnector(BrokerConnector):
         return list(reply.get("Messages", ()))
 
     def _receive(self, queue: str) -> Iterator[Batch]:
-        """Yield batches from one dead-letter queue until it is empty. Acknowledging a batch deletes its messages."""
+        """Yield batches from a dead-letter queue until a poll is empty. Acknowledging a batch deletes its messages."""
         client, url = self._get_client(), self._get_url(queue)
         state = client.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])["Attributes"]
         warnings = []
@@ -197,14 +203,16 @@ class SQSConnector(BrokerConnector):
                 "its maxReceiveCount, after which SQS moves the message away. Remove the policy."
             )
         list_sources, get_size_limit = cache(self._list_sources), cache(self._get_size_limit)
-        is_empty = True
+        received_count = 0
         while messages := self._take(queue, MAX_RECEIVE, self.visibility_timeout):
             converted = [self._read(message, queue, list_sources, get_size_limit) for message in messages]
             yield Batch(messages=converted, warnings=warnings, acknowledge=partial(self._delete, queue, messages))
-            is_empty = False
+            received_count += len(messages)
         # Invisible messages were received by an interrupted import or another consumer, so this import misses them.
         # SQS's count lags behind our own deletions, so trust it only if this import has received nothing.
-        is_incomplete = is_empty and int(state.get("ApproximateNumberOfMessagesNotVisible", 0)) > 0
+        has_hidden = not received_count and int(state.get("ApproximateNumberOfMessagesNotVisible", 0)) > 0
+        # The last poll may have been empty although messages remain. The next import fetches those.
+        is_incomplete = has_hidden or received_count < int(state.get("ApproximateNumberOfMessages", 0))
         if warnings or is_incomplete:
             yield Batch(warnings=warnings, is_incomplete=is_incomplete)
 
@@ -419,7 +427,7 @@ def _translate_send_error(error: exceptions.ClientError, queue: str, *, is_sendi
     if _get_code(error) in _TEMPORARY:
         return NotReady(f"SQS is not accepting requests: {error}")
     if _get_code(error) in _MISSING_QUEUE:
-        return Terminal(f'There is no SQS queue "{queue}". Choose another destination.')
+        return Terminal(f'SQS did not find "{queue}". Allow sqs:GetQueueUrl for it, or choose another destination.')
     if error.response["ResponseMetadata"]["HTTPStatusCode"] < HTTPStatus.INTERNAL_SERVER_ERROR:
         return Terminal(f"SQS refused the message: {error}")
     if is_sending:  # SQS may have stored the message before it failed.
@@ -638,7 +646,8 @@ def _describe_errors(queue: str) -> Iterator[None]:
         yield
     except exceptions.ClientError as error:
         if _get_code(error) in _MISSING_QUEUE:
-            raise ConnectorError(f'There is no SQS queue "{queue}". Check its name, region and account.') from error
+            advice = "Check its name, region and account, and the permission sqs:GetQueueUrl."
+            raise ConnectorError(f'SQS did not find the queue "{queue}". {advice}') from error
         raise ConnectorError(f'SQS rejected a request for "{queue}": {error}') from error
     except exceptions.BotoCoreError as error:
         raise ConnectorError(f'The SQS queue "{queue}" cannot be reached: {error}') from error

@@ -5,13 +5,15 @@
 
 import json
 from base64 import b64decode
+from itertools import count
+from types import SimpleNamespace
 
 import pytest
 from botocore.exceptions import ClientError
 from celery import Celery
 from django.db.models.functions import Now
 
-from deadletters.connectors import TOKEN_HEADER
+from deadletters.connectors import TOKEN_HEADER, ConnectorError
 from deadletters.connectors.registry import get_connector
 from deadletters.contrib.sqs.connector import NO_ROOM_WARNINGS
 from deadletters.models import ConnectorState, RecoveryStatus
@@ -118,6 +120,45 @@ def test_redrive_policy_and_hidden_messages_of_the_dead_letter_queue_are_reporte
 
     state = ConnectorState.objects.get()
     assert (len(state.warnings), state.has_backlog, state.caught_up_at) == (1, True, None)
+
+
+def empty_one_poll(number):
+    """Make SQS reply to the connector's poll with this number, counted from 0, as if the queue were empty."""
+    numbers = count()
+
+    def reply(**_arguments):
+        return (SimpleNamespace(status_code=200), {}) if next(numbers) == number else None
+
+    get_connector("source")._get_client().meta.events.register("before-call.sqs.ReceiveMessage", reply)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("poll", [0, 1])
+def test_import_is_not_caught_up_after_an_empty_poll_that_left_messages(sqs, poll):
+    for _ in range(11):
+        sqs.client.send_message(QueueUrl=sqs.dead_letter_url, MessageBody="{}")
+    empty_one_poll(poll)
+
+    assert len(import_from_source()) == 10 * poll
+    assert ConnectorState.objects.get().caught_up_at is None
+
+    assert len(import_from_source()) == 11
+    assert ConnectorState.objects.get().caught_up_at is not None
+
+
+def test_dry_run_warns_of_an_empty_poll_that_left_messages(sqs):
+    sqs.add_failures(1)
+    empty_one_poll(0)
+
+    (batch,) = get_connector("source").peek(None, 5)
+
+    assert batch.messages == []
+    assert len(batch.warnings) == 1
+
+
+def test_queue_that_sqs_does_not_find_may_lack_a_permission(sqs, connect):
+    with pytest.raises(ConnectorError, match="sqs:GetQueueUrl"):
+        connect(sqs, queues=["forbidden"]).count_pending(None)
 
 
 @pytest.mark.slow
