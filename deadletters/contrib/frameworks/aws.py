@@ -9,13 +9,22 @@ AWS uses two formats:
 
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any
+from typing import Any, TypeVar
 
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.tracebacks import HEADER
 from deadletters.contents.payloads.json_objects import get_text, load_object
 from deadletters.contents.payloads.lambda_records import split_record
 from deadletters.contrib.frameworks.reports import Report, get_count, parse_time
+
+_Value = TypeVar("_Value")
+
+# From the pages on dead-letter queues in the guides of Lambda and EventBridge.
+_LAMBDA_ATTRIBUTES = ("ErrorCode", "ErrorMessage", "RequestID")
+_EVENTBRIDGE_ATTRIBUTES = (
+    *("ERROR_CODE", "ERROR_MESSAGE"),
+    *("EXHAUSTED_RETRY_CONDITION", "RETRY_ATTEMPTS", "RULE_ARN", "TARGET_ARN"),
+)
 
 
 def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:  # noqa: ARG001 - as in every reader
@@ -66,6 +75,18 @@ def read_attributes(attributes: Mapping[str, Any]) -> Failure | None:
     # Omit a numeric code. It is the HTTP status of the invocation, which is 200 even if the function raised an error.
     text = f"{code}: {message}" if code and not code.isdigit() else message
     return _read_function_error(load_object(message)) or Failure.from_stored(text, None)
+
+
+def remove_attributes(attributes: Mapping[str, _Value]) -> dict[str, _Value]:
+    """Return a message's attributes without those that AWS added when it dead-lettered the event.
+
+    An application may use a name such as "RequestID" itself, so a name counts only beside AWS's error code and message.
+    """
+    added: list[str] = []
+    for code, message, *others in (_LAMBDA_ATTRIBUTES, _EVENTBRIDGE_ATTRIBUTES):
+        if code in attributes and message in attributes:
+            added += [code, message, *others]
+    return {name: value for name, value in attributes.items() if name not in added}
 
 
 def _read_function_error(error: Mapping[str, Any]) -> Failure | None:

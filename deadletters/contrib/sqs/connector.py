@@ -32,7 +32,6 @@ from deadletters.client.messaging.messages import get_own_token, restart_task
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import FailureReason, SourceReason
 from deadletters.common.failures.warnings import LetterWarning, WarningCode
-from deadletters.common.redelivery import remove_failure_headers
 from deadletters.connectors import TOKEN_HEADER, Batch, ConnectorError, ImportedMessage, Redelivery
 from deadletters.connectors.base import Route
 from deadletters.connectors.brokers import BrokerConnector, Destinations
@@ -242,7 +241,7 @@ class SQSConnector(BrokerConnector):
         route, warnings = self._find_route(message, contents, queue, list_sources)
         imported = _convert(message, contents, queue, route, warnings, get_size_limit(route.destination))
         # Add the error, attempts and warnings from the team's own format, if there are any.
-        return reading.complete(imported, remove_failure_headers(contents.headers))
+        return reading.complete(imported, envelopes.select_kept(contents.headers))
 
     def _find_route(
         self,
@@ -592,7 +591,7 @@ def _convert_task(
 
 def _has_room_for_token(imported: ImportedMessage, attributes: Mapping[str, Any], size_limit: int) -> bool:
     """Return True if the recovery token can be added as an attribute without exceeding SQS's limits."""
-    kept = {name: item for name, item in remove_failure_headers(attributes).items() if name != TOKEN_HEADER}
+    kept = envelopes.select_kept(attributes)
     size = len(imported.body) + TOKEN_BYTES
     for name, item in kept.items():
         parts = (name, item["DataType"], imported.headers[name])
@@ -607,7 +606,7 @@ def _build_request(message: Redelivery) -> dict[str, Any]:
         # missing `argsrepr` and `kwargsrepr`, without which the worker would log the real arguments.
         added = {TOKEN_HEADER: message.token}
         body = close_envelope(message.body, restart_task(message.headers) | added, message.properties)
-        values = message.properties["MessageAttributes"]
+        values = envelopes.select_kept(message.properties["MessageAttributes"])
     else:
         packed, values = envelopes.pack(message)
         body = packed.decode()

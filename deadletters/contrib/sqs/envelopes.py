@@ -122,6 +122,13 @@ def _unpack_nservicebus(body: bytes, attributes: Mapping[str, Any]) -> Contents 
     )
 
 
+def select_kept(attributes: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the attributes that a recovery sends again: all but the old token and the records of earlier failures."""
+    kept = aws.remove_attributes(remove_failure_headers(attributes))
+    kept.pop(TOKEN_HEADER, None)
+    return kept
+
+
 def pack(message: Redelivery) -> tuple[bytes, dict[str, Any]]:
     """Return the SQS body and attributes for a recovery, in the wrapper that the message's framework expects.
 
@@ -138,7 +145,7 @@ def pack(message: Redelivery) -> tuple[bytes, dict[str, Any]]:
         if contents.unrecoverable_reason:
             raise Terminal(contents.unrecoverable_reason)
         body, headers, wrapper = contents.body, contents.headers, contents.wrapper
-    kept = {name: value for name, value in remove_failure_headers(headers).items() if name != TOKEN_HEADER}
+    kept = select_kept(headers)
 
     if wrapper.get("format") == "dramatiq" and (actor_message := dramatiq.parse_message(body)):
         # Dramatiq acknowledges a message in the queue that its body names, so refuse to send it to another queue. The

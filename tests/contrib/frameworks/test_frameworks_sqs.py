@@ -10,8 +10,9 @@ from deadletters.connectors import TOKEN_HEADER, Redelivery
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector
 from deadletters.contrib.sqs import envelopes
+from deadletters.contrib.sqs.connector import NO_ROOM_WARNINGS
 from deadletters.letters.services import edit
-from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
 from queues import Terminal
 from tests.contrib.rabbitmq.test_rabbitmq_headers import NSERVICEBUS
 from tests.support.connectors import build_message, import_from_source, recover_and_drain
@@ -111,6 +112,42 @@ def test_old_lambda_record_of_a_stream_is_not_sent(sqs, lea):
 
     assert letter.recovery_status == RecoveryStatus.HELD
     assert sqs.consume() == []
+
+
+EVENTBRIDGE_ATTRIBUTES = {
+    "RULE_ARN": "arn:aws:events:eu-west-1:1:rule/orders",
+    "TARGET_ARN": "arn:aws:sqs:eu-west-1:1:orders",
+    "ERROR_CODE": "NO_PERMISSIONS",
+    "ERROR_MESSAGE": "Access is denied.",
+    "EXHAUSTED_RETRY_CONDITION": "MaximumRetryAttempts",
+    "RETRY_ATTEMPTS": "3",
+}
+LAMBDA_ATTRIBUTES = {"RequestID": "r1", "ErrorCode": "200", "ErrorMessage": "Access is denied."}
+
+
+@pytest.mark.parametrize("added", [EVENTBRIDGE_ATTRIBUTES, LAMBDA_ATTRIBUTES], ids=["EventBridge", "Lambda"])
+def test_recovery_omits_the_attributes_that_aws_added(sqs, lea, added):
+    own = {f"own{number}": "x" for number in range(10 - len(added))}
+    letter = add_letter(sqs, EVENT, added | own)
+
+    _body, attributes = recover(sqs, letter, lea)
+
+    assert attributes.keys() == {*own, TOKEN_HEADER}
+    assert not set(NO_ROOM_WARNINGS) & {(warning.code, warning.text) for warning in letter.get_warning_details()}
+
+
+def test_second_failure_of_an_eventbridge_event_does_not_repeat_the_first_error(sqs, lea):
+    recover_and_drain(add_letter(sqs, EVENT, EVENTBRIDGE_ATTRIBUTES), lea)
+    sqs.fail_redelivered()
+
+    assert_reopened()
+    assert Occurrence.objects.filter(error_text__contains="NO_PERMISSIONS").count() == 1
+
+
+def test_recovery_keeps_an_applications_attribute_whose_name_aws_also_uses(sqs, lea):
+    letter = add_letter(sqs, EVENT, {"RequestID": "r1"})
+
+    assert recover(sqs, letter, lea)[1]["RequestID"] == "r1"
 
 
 def encode(fields):
