@@ -24,6 +24,10 @@ from queues.core.outcomes import Terminal
 WRAPPER = "wrapper"
 """The letter property that stores `Contents.wrapper`. A letter from a file may lack it, and still be wrapped."""
 NO_EVENT_REASON = "Lambda's record does not contain the event. For a stream, it gives only the position of the batch."
+SCHEDULER_REASON = (
+    "EventBridge Scheduler records its request to the target, which may be cut short, instead of the event. "
+    "Invoke the target yourself."
+)
 
 _HEADERS_ATTRIBUTE = "NServiceBus.AmazonSQS.Headers"
 _S3_KEY = "S3BodyKey"
@@ -60,6 +64,10 @@ def unpack(body: bytes, attributes: Mapping[str, Any], system_attributes: Mappin
     if contents := _unpack_nservicebus(body, attributes) or _unpack_dramatiq(body, attributes):
         return contents
     contents = Contents(body=body, headers=attributes, report=read_report(attributes, body) or Report())
+    # The body has the parameters of an API call, such as {"MessageBody": ..., "QueueUrl": ...}. See "Configuring a
+    # schedule's dead-letter queue" in the EventBridge Scheduler User Guide.
+    if "SCHEDULE_ARN" in attributes and "IS_PAYLOAD_TRUNCATED" in attributes:
+        return replace(contents, unrecoverable_reason=SCHEDULER_REASON)
     # Do not unwrap a Lambda failure record that SQS itself has dead-lettered. It failed in a consumer of such records,
     # which expects the whole record.
     if "DeadLetterQueueSourceArn" in system_attributes or not (record := aws.find_record(body)):
@@ -135,8 +143,8 @@ def pack(message: Redelivery) -> tuple[bytes, dict[str, Any]]:
     Headers that describe earlier failures are removed.
 
     Raises:
-        Terminal: The letter is a Lambda record without the failed event. Also raised if the framework would mishandle
-            the letter's edited payload or new destination.
+        Terminal: The letter is a record of Lambda or EventBridge Scheduler that has no event to send. Also raised if
+            the framework would mishandle the letter's edited payload or new destination.
     """
     body, headers = message.body, message.headers
     wrapper = message.properties.get(WRAPPER)

@@ -150,6 +150,26 @@ def test_recovery_keeps_an_applications_attribute_whose_name_aws_also_uses(sqs, 
     assert recover(sqs, letter, lea)[1]["RequestID"] == "r1"
 
 
+@pytest.mark.parametrize("is_truncated", ["false", "true"])
+def test_request_that_eventbridge_scheduler_recorded_is_not_sent(sqs, lea, is_truncated):
+    request = json.dumps({"MessageBody": EVENT, "QueueUrl": sqs.url})
+    attributes = {
+        "ERROR_CODE": "AccessDenied",
+        "ERROR_MESSAGE": "Access is denied.",
+        "IS_PAYLOAD_TRUNCATED": is_truncated,
+        "SCHEDULE_ARN": "arn:aws:scheduler:eu-west-1:1:schedule/default/orders",
+        "TARGET_ARN": "arn:aws:scheduler:::aws-sdk:sqs:sendMessage",
+    }
+    stored = recover_and_drain(add_letter(sqs, request, attributes, is_wrapped=True), lea)
+    send(sqs, request, attributes)
+    (imported,) = [letter for letter in import_from_source() if letter != stored]
+
+    assert sqs.consume() == []
+    assert stored.recovery_status == RecoveryStatus.HELD
+    assert imported.unrecoverable_reason == envelopes.SCHEDULER_REASON
+    assert imported.error_text == "AccessDenied: Access is denied."
+
+
 def encode(fields):
     return b64encode(json.dumps(fields).encode()).decode()
 
