@@ -1,5 +1,7 @@
 """Celery with SQS as its broker. moto accepts more than AWS does, so these tests check the requests."""
 
+import re
+from ast import literal_eval
 from contextlib import closing
 from functools import partial
 from uuid import uuid4
@@ -12,6 +14,7 @@ from deadletters.client.sending import recoveries
 from deadletters.common.publisher import Publisher
 from deadletters.connectors import Redelivery
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.workers import ROOT
 
 
 @pytest.fixture
@@ -52,3 +55,21 @@ def test_recovered_task_is_not_delayed_again(sqs, requests, name):
         recoveries.publish(message, [(Exchange(""), sqs.queue)], publisher)
 
     assert "DelaySeconds" not in requests["SendMessage"]
+
+
+def test_options_in_the_guide_request_the_receive_count_and_every_attribute(sqs, requests):
+    guide = (ROOT / "docs/how-to/celery.md").read_text()
+    option = literal_eval(re.search(r'"fetch_message_attributes": (\{.*?\})', guide, re.DOTALL)[1])
+    attributes = {"tenant": {"DataType": "String", "StringValue": "acme"}}
+
+    with connect_to(sqs, fetch_message_attributes=option) as connection:
+        connection.Producer().publish("x", routing_key=sqs.queue, message_attributes=attributes)
+        received = connection.default_channel.basic_get(sqs.queue)
+        received.ack()
+
+    request = requests["ReceiveMessage"]
+    defined_names = sqs.client.meta.service_model.shape_for("MessageSystemAttributeName").enum
+    assert set(request["MessageSystemAttributeNames"]) <= set(defined_names)
+    assert request["MessageAttributeNames"] in (["All"], [".*"])  # See ReceiveMessage in the SQS API Reference.
+    assert received.delivery_info["sqs_message"]["Attributes"]["ApproximateReceiveCount"] == "1"
+    assert received.delivery_info["sqs_message"]["MessageAttributes"] == attributes

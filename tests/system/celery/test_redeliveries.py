@@ -29,9 +29,7 @@ def get_state(task_id):
 
 @pytest.mark.parametrize("reporting", ["direct", "http"])
 def test_task_that_sqs_delivers_again_is_closed_or_stops_waiting(deploy, reporting, sqs_url, settings):
-    # With the project's `fetch_message_attributes`, kombu asks for "ALL", for which moto returns no receive count.
-    options = {"region": "eu-west-1", "is_secure": False, "wait_time_seconds": 1, "polling_interval": 0.1}
-    project = Project(deploy, Setup("threads", "sqs", reporting=reporting), CELERY_BROKER_TRANSPORT_OPTIONS=options)
+    project = Project(deploy, Setup("threads", "sqs", reporting=reporting))
     sqs = SQSSource(sqs_url)
     connectors = {**settings.DEADLETTERS["CONNECTORS"], "source": sqs.config}
     settings.DEADLETTERS = {**settings.DEADLETTERS, "CONNECTORS": connectors}

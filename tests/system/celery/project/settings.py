@@ -72,7 +72,10 @@ CELERY_BROKER_TRANSPORT_OPTIONS = {
         "is_secure": False,
         "wait_time_seconds": 0 if SETUP.pool == "gevent" else 1,  # This pool polls one queue after another.
         "polling_interval": 0.1,
-        "fetch_message_attributes": {"MessageSystemAttributeNames": ["All"], "MessageAttributeNames": ["All"]},
+        "fetch_message_attributes": {
+            "MessageSystemAttributeNames": ["ApproximateReceiveCount"],
+            "MessageAttributeNames": [".*"],
+        },
     },
 }[SETUP.broker]
 CELERY_RESULT_BACKEND = PROJECT["backend_url"]
