@@ -204,6 +204,9 @@ class SQSSource:
 
         eventually(receive_without_deleting, "the messages are dead-lettered")
 
+    def count_queued(self) -> int:
+        return self._count(self.url)
+
     def count_unacknowledged(self) -> int:
         return self._count(self.dead_letter_url)
 

@@ -104,3 +104,19 @@ def test_rejected_task_has_one_letter_and_runs_once(source, app, lea, tmp_path):
     eventually(lambda: recovered.count() == 4, "the receipts arrive")
     assert sorted((tmp_path / "runs").read_text().split()) == sorted(sent)
     assert DeadLetter.objects.count() == 4
+
+
+@pytest.mark.parametrize("source", ["sqs"], indirect=True)
+@pytest.mark.parametrize("has_policy", [False, True], ids=["no redrive policy", "redrive policy"])
+def test_rejected_task_is_in_flight_only_if_sqs_keeps_it(source, app, has_policy):
+    if not has_policy:
+        source.client.set_queue_attributes(QueueUrl=source.url, Attributes={"RedrivePolicy": ""})
+
+    app.send_task("charge", ["rejected"], ignore_result=True)
+    app.send_task("unregistered", ignore_result=True)
+
+    eventually(lambda: DeadLetter.objects.count() == 2, "the worker has reported")
+    for letter in DeadLetter.objects.all():
+        assert ("in_flight" in {warning.code for warning in letter.get_warning_details()}) == has_policy
+    eventually(lambda: source.count_queued() == 0, "the tasks have left their queue")
+    assert source.count_unacknowledged() == 2 * has_policy
