@@ -1,4 +1,4 @@
-"""Each source's guide documents every option that its connector takes."""
+"""Each source's guide documents every option that its connector takes, and what the other system requires."""
 
 import re
 from inspect import Parameter, signature
@@ -28,3 +28,11 @@ def test_every_option_is_documented(path: str, pages: list[str]) -> None:
     text = "\n".join((GUIDES / page).read_text() for page in pages)
 
     assert options <= set(re.findall(r"`(\w+)`", text))
+
+
+@pytest.mark.parametrize(
+    ("page", "term"),
+    [("sqs.md", "`kms:Decrypt`"), ("sqs.md", "`kms:GenerateDataKey`"), ("outbox.md", "HTTP binding")],
+)
+def test_guide_names_what_the_other_system_requires(page: str, term: str) -> None:
+    assert term in (GUIDES / page).read_text()
