@@ -39,7 +39,7 @@ from kombu.serialization import prepare_accept_content
 from deadletters.client import check_task
 from deadletters.client.connecting import open_connection
 from deadletters.client.logs import mask_credentials
-from deadletters.client.messaging.brokers import connect_for_recovery, describe_broker, get_broker_addresses
+from deadletters.client.messaging.brokers import describe_broker, get_broker_addresses
 from deadletters.client.messaging.messages import SERIALIZER_CHECK
 from deadletters.client.messaging.routes import list_routes
 from deadletters.client.sending.api import TokenRefused
@@ -47,7 +47,7 @@ from deadletters.client.sending.recoveries import PICKLE_ADVICE, can_run_code
 from deadletters.client.sending.remote import BROKER_TIMEOUT_SECONDS, RemoteDashboard
 from deadletters.client.sending.reporter import DashboardBusy, DashboardError
 from deadletters.client.storage.spool import Spool
-from deadletters.common.publisher import disconnect, open_channel
+from deadletters.common.publisher import create_connection, disconnect, open_channel
 from deadletters.common.text import escape_controls
 
 HELP = "check the connection to the dashboard, and send a harmless task that fails until it is recovered"
@@ -294,7 +294,7 @@ class Check:
     @contextmanager
     def connect_to_broker(self) -> Iterator[Any]:
         """Open a connection to the broker for the block, and convert the broker's errors to `CheckFailed`."""
-        connection = connect_for_recovery(self.app, BROKER_TIMEOUT_SECONDS)
+        connection = create_connection(self.app, BROKER_TIMEOUT_SECONDS)
         is_open = False
         try:
             open_channel(connection)

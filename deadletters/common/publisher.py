@@ -1,4 +1,4 @@
-"""Publish to a broker through kombu.
+"""Connect and publish to a broker through kombu.
 
 Publishing has two steps, so that a failure shows whether the broker may have the message:
 
@@ -10,12 +10,15 @@ import re
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from ssl import CERT_NONE, CERT_REQUIRED
 from typing import Any
 
 from amqp.exceptions import ChannelError
+from celery import Celery
 from kombu.connection import Connection
 from kombu.entity import Exchange
 
+from deadletters.common.connections import get_broker_timeouts
 from deadletters.common.exceptions import (
     DestinationMissing,
     MessageTooLarge,
@@ -161,6 +164,57 @@ def _check_amqp_limits(queue: str, headers: dict[str, Any]) -> None:
     size = sum(len(name.encode()) + len(str(value).encode()) for name, value in headers.items())
     if size > MAX_HEADERS_BYTES:
         raise Unpublishable(f"The headers have {size:,} bytes; the limit for AMQP is {MAX_HEADERS_BYTES:,}.")
+
+
+def create_connection(
+    broker: Celery | str, timeout: float, *, heartbeat_seconds: int = 0, ssl: Mapping[str, Any] | None = None
+) -> Connection:
+    """Return an unopened connection to a broker.
+
+    Args:
+        broker: A Celery app, to connect as it does, with its TLS settings, transport options and failover hosts. Or a
+            URL, for which TLS verifies the server's certificate and host name.
+        timeout: The seconds after which an operation times out.
+        heartbeat_seconds: The interval of AMQP heartbeats, or 0 for none.
+        ssl: The client library's TLS options for a URL, such as py-amqp's `ca_certs`.
+    """
+    options = {"connect_timeout": timeout, "heartbeat": heartbeat_seconds}
+    connection: Connection
+    if isinstance(broker, str):
+        # Unless `ssl` is set, kombu turns off all verification for rediss://.
+        connection = _VerifiedConnection(broker, ssl=dict(ssl) if ssl else "rediss://" in broker.lower(), **options)
+    else:
+        connection = broker.connection_for_write(**options)
+    timeouts = get_broker_timeouts(timeout).get(connection.transport.driver_type, {})
+    connection.transport_options = {"socket_keepalive": True, **(connection.transport_options or {}), **timeouts}
+    return connection
+
+
+class _VerifiedConnection(Connection):
+    """A connection that verifies the certificate and the name of each failover host, if it uses TLS.
+
+    py-amqp checks the name only if it is given a `server_hostname`, and redis-py before version 6 only on request.
+    """
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)  # type: ignore[no-untyped-call]
+        self._require_verification()
+
+    def switch(self, conn_str: str) -> None:
+        super().switch(conn_str)  # type: ignore[no-untyped-call]  # Resets `ssl` for the next host.
+        self._require_verification()
+
+    def _require_verification(self) -> None:
+        driver = self.transport.driver_type  # Creating the transport of amqps:// sets `ssl`, so do that first.
+        if not self.ssl:
+            return
+        options: dict[str, Any] = self.ssl if isinstance(self.ssl, dict) else {}
+        defaults: dict[str, Any] = {}
+        if driver == "amqp":
+            defaults = {"cert_reqs": CERT_REQUIRED, "server_hostname": self.hostname}
+        elif driver == "redis":
+            defaults = {"ssl_cert_reqs": CERT_REQUIRED, "ssl_check_hostname": options.get("ssl_cert_reqs") != CERT_NONE}
+        self.ssl: Any = defaults | options
 
 
 def open_channel(connection: Connection) -> Any:

@@ -14,6 +14,7 @@ from ssl import SSLCertVerificationError
 from typing import Any, Protocol
 
 from amqp.exceptions import AMQPNotImplementedError, ChannelError, NotAllowed, NotFound
+from celery import current_app
 from kombu.connection import Connection
 from kombu.entity import Exchange, Queue
 from kombu.messaging import Consumer as KombuConsumer
@@ -21,12 +22,11 @@ from redis import Redis
 from redis.exceptions import AuthenticationError, NoPermissionError
 
 from deadletters.common.connections import HEARTBEAT_SECONDS
-from deadletters.common.publisher import disconnect, is_declared, open_channel
+from deadletters.common.publisher import create_connection, disconnect, is_declared, open_channel
 from queues.conf import conf
 from queues.core import tuning
 from queues.core.exceptions import ConsumerRejected, DestinationMissing, NotReady
 from queues.transports.incoming import IncomingMessage
-from queues.transports.kombu import create_connection
 
 BATCH_GAP_SECONDS = 0.02
 """A batch ends when no further message arrives within this time."""
@@ -72,7 +72,8 @@ def open_consumer(url: str, queue: str, *, declare: bool = False) -> Consumer:
         ConsumerRejected: The credentials, permissions or virtual host are wrong, so retrying cannot help.
         NotReady: The queue is unavailable for now, for example because its RabbitMQ node is down.
     """
-    connection = create_connection(url, heartbeat_seconds=HEARTBEAT_SECONDS)
+    timeout = conf().transport_timeout_seconds
+    connection = create_connection(url or current_app, timeout, heartbeat_seconds=HEARTBEAT_SECONDS)
     driver = connection.transport.driver_type
     try:
         channel = open_channel(connection)

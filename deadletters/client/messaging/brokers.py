@@ -6,7 +6,6 @@ from functools import cache
 from celery import Celery
 from kombu.connection import Connection
 
-from deadletters.common.connections import get_broker_timeouts
 from deadletters.common.heartbeats import DEFAULT_VISIBILITY_TIMEOUTS
 
 _PREFIX_OPTIONS = ("region", "master_name", "global_keyprefix", "queue_name_prefix")
@@ -38,18 +37,6 @@ def get_visibility_timeout(app: Celery) -> int:
         return math.ceil(float(connection.transport_options["visibility_timeout"]))
     except (KeyError, TypeError, ValueError, OverflowError):
         return default
-
-
-def connect_for_recovery(app: Celery, timeout: float) -> Connection:
-    """Return an unopened connection for publishing to the app's broker, with a `timeout` in seconds.
-
-    The connection has the app's own transport settings, such as TLS, the key prefix and the priority steps.
-    """
-    timeouts = get_broker_timeouts(timeout)
-    # Pass the timeout options of both broker types, whichever the app uses.
-    options = timeouts["amqp"] | timeouts["redis"]
-    connection: Connection = app.connection_for_write(connect_timeout=timeout, transport_options=options)
-    return connection
 
 
 def _list_addresses(connection: Connection) -> list[str]:

@@ -28,14 +28,14 @@ from celery import Celery
 from kombu.entity import Exchange
 
 from deadletters.client.logs import log
-from deadletters.client.messaging.brokers import connect_for_recovery, describe_broker
+from deadletters.client.messaging.brokers import describe_broker
 from deadletters.client.sending.backoff import Backoff
 from deadletters.client.storage.capture import Capture, get_body_bytes
 from deadletters.client.storage.spool import BATCH_SIZE, RECORD_ID, Record, describe, open_own, wrap_damaged
 from deadletters.common.disks import is_temporary
 from deadletters.common.exceptions import Unpublishable
 from deadletters.common.heartbeats import TEMPORARY_SPOOL
-from deadletters.common.publisher import Publisher, open_channel
+from deadletters.common.publisher import Publisher, create_connection, open_channel
 
 if TYPE_CHECKING:
     from deadletters.client.sending.reporter import Dashboard
@@ -280,7 +280,7 @@ class Parking:
     @contextmanager
     def _use_broker(self, backoff: Backoff) -> Iterator[Publisher]:
         """Yield a publisher that connects on first use. Suppress an error of the block, and extend `backoff`."""
-        connect = partial(connect_for_recovery, self.app, BROKER_TIMEOUT_SECONDS)
+        connect = partial(create_connection, self.app, BROKER_TIMEOUT_SECONDS)
         publisher = Publisher(connect, BROKER_TIMEOUT_SECONDS)
         try:
             with closing(publisher):

@@ -21,7 +21,7 @@ from celery import Celery
 from kombu.entity import Queue
 
 from deadletters.client.logs import log
-from deadletters.client.messaging.brokers import connect_for_recovery, describe_broker
+from deadletters.client.messaging.brokers import describe_broker
 from deadletters.client.messaging.messages import SERIALIZER_CHECK
 from deadletters.client.sending import recoveries
 from deadletters.client.sending.api import API, read_seconds
@@ -39,7 +39,7 @@ from deadletters.client.storage.spool import URGENT_KINDS, Record, describe, gro
 from deadletters.common import typed_json
 from deadletters.common.exceptions import NotReady, PublishUnconfirmed, QueuesError
 from deadletters.common.heartbeats import DESCRIPTION_FIELDS
-from deadletters.common.publisher import Publisher
+from deadletters.common.publisher import Publisher, create_connection
 from deadletters.common.redelivery import Redelivery
 from deadletters.common.text import excerpt
 
@@ -298,7 +298,7 @@ class RemoteDashboard:
             if not self.capture.options.allow_pickle:
                 recoveries.check_serializer(message)
             routes = recoveries.find_own_routes(message, queues, is_amqp=is_amqp)
-            connect = partial(connect_for_recovery, self.app, BROKER_TIMEOUT_SECONDS)
+            connect = partial(create_connection, self.app, BROKER_TIMEOUT_SECONDS)
             self.publisher = self.publisher or Publisher(connect, BROKER_TIMEOUT_SECONDS)
             recoveries.publish(message, routes, self.publisher)
         except Exception as error:

@@ -54,7 +54,7 @@ from deadletters.client.messaging.messages import (
 )
 from deadletters.common.failures.reasons import FailureReason
 from deadletters.common.failures.warnings import LetterWarning, WarningCode
-from deadletters.common.publisher import MAX_NAME_BYTES, disconnect, open_channel
+from deadletters.common.publisher import MAX_NAME_BYTES, create_connection, disconnect, open_channel
 from deadletters.common.redelivery import remove_failure_headers
 from deadletters.connectors import TOKEN_HEADER, Batch, ConnectorError, ImportedMessage, Redelivery
 from deadletters.connectors.base import Route
@@ -68,7 +68,6 @@ from deadletters.contrib.rabbitmq.headers import Diagnosis, diagnose, has_retry_
 from queues.conf import conf
 from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.core.outcomes import Terminal
-from queues.transports.kombu import create_connection
 
 BATCH_SIZE = 500
 BATCH_BYTES = 8 * 1024 * 1024
@@ -150,7 +149,7 @@ class _Session:
     """A broker connection, used by one thread at a time."""
 
     def __init__(self, url: str, ssl: Mapping[str, Any], timeout: float | None = None) -> None:
-        self.connection = connection = create_connection(url, timeout=timeout, ssl=ssl)
+        self.connection = connection = create_connection(url, timeout or conf().transport_timeout_seconds, ssl=ssl)
         framing = {"frame_handler": wire.create_frame_handler, "frame_writer": wire.create_frame_writer}
         connection.transport_options = {**(connection.transport_options or {}), **framing}
         try:

@@ -88,6 +88,7 @@ def use_celery(monkeypatch):
         app = Celery(set_as_current=False, fixups=[])
         app.conf.update(settings)
         monkeypatch.setattr(kombu, "current_app", app)
+        monkeypatch.setattr(consumers, "current_app", app)
         return app
 
     yield use

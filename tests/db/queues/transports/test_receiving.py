@@ -14,6 +14,7 @@ from django.db import OperationalError
 from kombu import Connection, Exchange, Producer
 from msgpack import packb
 
+from deadletters.common.publisher import create_connection
 from deadletters.lifecycle.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
 from queues import handles, publish, receiving
@@ -24,7 +25,7 @@ from queues.models import InboxMessage, OutboxMessage
 from queues.receiving import receive
 from queues.store import messages
 from queues.transports import consumers
-from queues.transports.kombu import close_all, create_connection
+from queues.transports.kombu import close_all
 from tests.support.draining import drain
 
 URL = "memory://"
@@ -102,8 +103,8 @@ def test_drain_command_closes_broker_connections(queue, monkeypatch, exit_reason
     opened = []
     close_all()  # An earlier test may have left an idle connection.
 
-    def record_connection(url, **options):
-        opened.append(create_connection(url, **options))
+    def record_connection(*arguments):
+        opened.append(create_connection(*arguments))
         return opened[-1]
 
     def drain_and_fail(*args, **kwargs):
