@@ -14,13 +14,14 @@ import json
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from celery import current_app, schedules
-from celery.beat import Service
+from celery.beat import Scheduler, Service
 from celery.schedules import BaseSchedule
 from django.apps import apps
+from django.conf import settings
 from django.db.models import Exists, Q
 from django.db.models.functions import Now
 from django.utils import timezone
@@ -183,7 +184,11 @@ def get_entries() -> list[Entry]:
 
 
 def add_to_beat(sender: Service, **_: Any) -> None:
-    """Handle `beat_init`: add our periodic tasks to Celery beat. The project's `beat_schedule` takes precedence."""
+    """Handle `beat_init`: add our periodic tasks to Celery beat. The project's `beat_schedule` takes precedence.
+
+    The intervals are counted in UTC. Before Celery 5.7, `celery.utils.time.remaining` adds an interval to the local
+    time of the last run. When the clocks go back, the entry is an hour late, and holds up all other entries meanwhile.
+    """
     scheduler = sender.scheduler
     if apps.is_installed("django_celery_beat"):
         from django_celery_beat.schedulers import DatabaseScheduler
@@ -193,20 +198,46 @@ def add_to_beat(sender: Service, **_: Any) -> None:
             # `schedule_changed` only notes the current state. Make that call now, before the rows are created.
             scheduler.schedule_changed()
             create_database_entries()
+            _count_rows_in_utc(scheduler)
             return
     # Any other scheduler gets the entries directly, apart from those that the project overrides.
     scheduler.update_from_dict(
         {
             entry.name: {
                 "task": entry.task,
-                "schedule": entry.interval_seconds,
+                # Not `_UtcInterval`: beat pickles its entries, and must be able to load them without this package.
+                "schedule": schedules.schedule(entry.interval_seconds, nowfun=timezone.now),
                 "options": {"queue": entry.queue},
-                "last_run_at": sender.app.now() - timedelta(seconds=entry.interval_seconds),  # Due at once.
+                "last_run_at": timezone.now() - timedelta(seconds=entry.interval_seconds),  # Due at once.
             }
             for entry in get_entries()
             if not _get_overrides(entry, sender.app)
         }
     )
+
+
+class _UtcInterval(schedules.schedule):  # type: ignore[misc]  # Celery is untyped
+    def remaining_estimate(self, last_run_at: datetime) -> timedelta:
+        return last_run_at.astimezone(UTC) + timedelta(seconds=self.seconds) - timezone.now()
+
+
+def _count_rows_in_utc(scheduler: Scheduler) -> None:
+    """Make django-celery-beat count the intervals of our tasks in UTC. `ModelEntry.is_due` would use local time."""
+    tasks = {entry.task for entry in get_entries()}
+
+    class UtcEntry(scheduler.Entry):  # type: ignore[misc]
+        schedule: BaseSchedule
+
+        def __init__(self, *args: object, **kwargs: object) -> None:
+            super().__init__(*args, **kwargs)
+            if self.task in tasks and isinstance(self.schedule, schedules.schedule):
+                self.schedule = _UtcInterval(self.schedule.run_every)
+
+    scheduler.Entry = UtcEntry
+    # Reading `schedule` also loads any new rows. If the scheduler's first `tick()` loaded them, the second would
+    # rebuild its heap from stale entries, and send the first due task again. That task may be the project's own.
+    entries = scheduler.schedule
+    entries.update({name: UtcEntry(entry.model, app=scheduler.app) for name, entry in entries.items()})
 
 
 def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
@@ -222,6 +253,8 @@ def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
         return
     from django_celery_beat import models
 
+    # With this setting off, `ModelEntry.is_due` compares a row's `start_time` with a naive time, and raises TypeError.
+    allows_start_time = getattr(settings, "DJANGO_CELERY_BEAT_TZ_AWARE", True)
     for entry in get_entries():
         app_label, _, _ = entry.task.partition(".")
         if app_label in exclude_apps:
@@ -230,6 +263,7 @@ def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
             _update_row(row, entry)
             continue
         seconds = max(round(entry.interval_seconds), 1)
+        start_time = timezone.now() - timedelta(seconds=seconds)  # Due at once.
         models.PeriodicTask.objects.get_or_create(
             name=entry.name,
             defaults={
@@ -237,7 +271,7 @@ def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
                 "interval": get_or_create_interval(seconds),
                 "queue": entry.queue,
                 "headers": json.dumps({QUEUE_HEADER: entry.queue, ENTRY_HEADER: entry.task}),
-                "start_time": timezone.now() - timedelta(seconds=seconds),  # Due at once.
+                "start_time": start_time if allows_start_time else None,
             },
         )
 
