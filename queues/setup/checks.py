@@ -7,6 +7,7 @@ run them.
 import os
 import socket
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from celery import current_app
@@ -37,6 +38,7 @@ from queues.store import partitions
 from queues.transports.kombu import KombuTransport
 from queues.workers.schedule import get_entries
 from queues.workers.targets import get_celery_queue, list_targets
+from queues.workers.wakeups import DEFAULT_APP_HINT
 
 MIN_POSTGRESQL_VERSION = 15
 MAX_NAMES = 20
@@ -297,8 +299,8 @@ def _join_names(names: Sequence[str]) -> str:
 def check_celery(**_: Any) -> list[CheckMessage]:
     """Check that Celery can deliver our tasks, which wake workers and run periodic jobs.
 
-    Celery must have a broker URL, and its workers must accept the task serializer. If Celery does not create missing
-    queues, the queues of these tasks must be declared.
+    Celery must have the same broker URL in every thread, and its workers must accept the task serializer. If Celery
+    does not create missing queues, the queues of these tasks must be declared.
     """
     if conf().celery_queues is None:
         return []
@@ -311,6 +313,12 @@ def check_celery(**_: Any) -> list[CheckMessage]:
             'If you use `manage.py queues dev` or `queues drain` instead, set QUEUES["CELERY_QUEUES"] to None.'
         )
         messages.append(checks.Warning(message, hint=hint, id="queues.W005"))
+    else:
+        with ThreadPoolExecutor() as executor:  # Like the threads of a web server, a new thread gets the default app.
+            name, url = executor.submit(lambda: (current_app.main, current_app.conf.broker_write_url)).result()
+        if url != celery.broker_write_url:
+            message = f"The Celery apps {current_app.main!r} and {name!r} would send wake-ups to different brokers."
+            messages.append(checks.Warning(message, hint=DEFAULT_APP_HINT, id="queues.W005"))
     serializer = celery.task_serializer
     content_type = registry.name_to_type.get(serializer)
     if not {serializer, content_type}.intersection(celery.accept_content):

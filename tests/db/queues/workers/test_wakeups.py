@@ -10,6 +10,7 @@ from django.db import transaction
 from kombu.exceptions import OperationalError
 from structlog.testing import capture_logs
 
+from deadletters.standalone.celery import app as workers_app
 from queues import send
 from queues.conf import conf
 from queues.core.sources import INBOX, OUTBOX
@@ -71,6 +72,50 @@ def test_missing_broker_is_reported_only_if_wakeups_are_on(configure, monkeypatc
     monkeypatch.setattr("queues.setup.checks.current_app", Celery(set_as_current=False))
 
     assert [message.id for message in check_celery()] == warnings
+
+
+@pytest.fixture
+def other_default_app(monkeypatch):
+    """Return the app that new threads get, as if the project had created it before the workers' app."""
+    monkeypatch.delenv("CELERY_BROKER_URL")  # It would apply to every app.
+    with Celery("reports", set_as_current=False, fixups=[]) as app:
+        app.set_default()
+        workers_app.set_current()
+        yield app
+        workers_app.set_default()
+
+
+@pytest.mark.parametrize("broker", [None, "memory://"])
+def test_check_names_the_app_of_other_threads_if_its_broker_differs(other_default_app, broker):
+    other_default_app.conf.broker_url = broker
+
+    (warning,) = check_celery()
+
+    assert warning.id == "queues.W005"
+    assert "reports" in warning.msg
+    assert "set_default()" in warning.hint
+
+
+def test_check_accepts_two_apps_with_one_broker(other_default_app):
+    other_default_app.conf.broker_url = workers_app.conf.broker_url
+
+    assert check_celery() == []
+
+
+def test_lost_wakeup_names_the_app_of_its_thread_and_the_remedy(other_default_app, monkeypatch):
+    def refuse(app, name, **options):
+        raise OperationalError("connection refused")
+
+    monkeypatch.setattr("celery.Celery.send_task", refuse)
+    request = threading.Thread(target=wakeups.send, args=[wakeups.DRAIN_WAKEUPS[INBOX]])
+    with capture_logs() as events:
+        request.start()
+        request.join()
+        assert wakeups.flush(TIMEOUT)
+
+    (event,) = events
+    assert event["app"] == "reports"
+    assert "set_default()" in event["hint"]
 
 
 def test_burst_uses_one_thread(configure):
