@@ -1,7 +1,8 @@
 """The drainer claims due messages, executes their handlers and records the results.
 
 Start reading at `loop`, which leads to `claim`, `execute` and `record` in that order. `state` has the queries of the
-loop, and `worker_threads` has the threads that execute the handlers. `queues.core.attempts` applies the attempt cap.
+loop, and `worker_threads` has the threads that execute the handlers. `session` has their
+transactions. `queues.core.attempts` applies the attempt cap.
 `watchdog` enforces time limits, `stalls` reports other hangs, and `crash_journal` and `crash_recovery` handle crashes.
 
 Terms:

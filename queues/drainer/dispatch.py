@@ -6,7 +6,7 @@ for example because its payload is unreadable, `prepare` returns the message's `
 """
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
@@ -46,14 +46,17 @@ def get_queues(source: str) -> list[Queue]:
     return [Queue(source)]
 
 
-def get_lane_names(queue: Queue) -> Sequence[str]:
-    """Return the lanes of a queue that this process can deliver."""
+def get_lane_names(queue: Queue) -> Sequence[str] | None:
+    """Return the lanes of a queue that this process can deliver. For the outbox, see `select_destinations` instead."""
     if queue.perspective:
         return [queue.perspective]
-    if queue.source == INBOX:
-        return registry.types()
-    # The outbox. Skip the destinations with REMOTE_PREFIX: workers of other services claim those messages over HTTP.
-    destinations = [lane for lane in claims.list_lanes(queue) if not lane.startswith(REMOTE_PREFIX)]
+    return registry.types() if queue.source == INBOX else None
+
+
+def select_destinations(lanes: Iterable[str]) -> list[str]:
+    """Return those lanes of the outbox that this process should publish."""
+    # Workers of other services claim the messages for REMOTE_PREFIX over HTTP.
+    destinations = [lane for lane in lanes if not lane.startswith(REMOTE_PREFIX)]
     if all(map(has_route, destinations)):
         return destinations
     # Leave a destination to the build that has its route. A failure here would open the circuit breaker for all builds.

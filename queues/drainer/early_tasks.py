@@ -10,8 +10,8 @@ from typing import Any
 from celery.signals import before_task_publish
 
 from queues.core.sources import OUTBOX
-from queues.drainer.database import Session
 from queues.drainer.delivery import running_delivery
+from queues.drainer.session import Session
 from queues.logs import get_logger
 
 log = get_logger(__name__)

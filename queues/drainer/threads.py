@@ -18,6 +18,7 @@ from queues.core.registry import MAX_CONCURRENCY
 from queues.db import use_unpooled_connection
 from queues.drainer import database, extra_connections, stalls
 from queues.drainer.fairness import RecentUsage
+from queues.drainer.session import build_reset_sql
 from queues.workers.connections import IDLE_SECONDS
 
 T = TypeVar("T")
@@ -28,6 +29,7 @@ class Threads:
 
     Attributes:
         reset_sql: The SQL that restores a database session after a handler. `connect` sets it.
+        subscribed_sources: The sources whose subscriptions a drain has stored since `connect` last connected.
         usage: The time that each lane has recently used, which decides the order of the lanes.
     """
 
@@ -48,6 +50,7 @@ class Threads:
         self._is_closing = False
         self._idle_timer: asyncio.TimerHandle | None = None
         self.reset_sql = ""
+        self.subscribed_sources: set[str] = set()
         self.usage = RecentUsage()
         self.roll_up_at = -math.inf
         """The `time.monotonic()` value from which a drain of this process may next call `counters.roll_up`."""
@@ -110,7 +113,8 @@ class Threads:
             self.disconnect()
         if connection.connection is None:
             use_unpooled_connection()
-            self.reset_sql = database.build_reset_sql()
+            self.reset_sql = build_reset_sql()
+            self.subscribed_sources = set()
             self.discard_broken_connections()  # PostgreSQL may have restarted while this thread had no connection.
 
     def close_connection_when_idle(self) -> None:

@@ -7,10 +7,9 @@
 -- its own row.
 --
 -- A drainer uses this file in these steps:
---   1. queues_admit_streams prepares the streams that have new messages.
---   2. queues_list_lanes and queues_due_lanes find the lanes that have work.
---   3. queues_claim_unordered or queues_claim_streams leases messages. Start reading at the first of these.
---   4. queues_renew extends the lease, and queues_release ends it. Results are recorded in outcomes.sql.
+--   1. queues_poll prepares the streams that have new messages, and finds the lanes that have work.
+--   2. queues_claim_unordered or queues_claim_streams leases messages. Start reading at the first of these.
+--   3. queues_renew extends the lease, and queues_release ends it. Results are recorded in outcomes.sql.
 --
 -- If a lease expires, its drainer is presumed to have crashed. The next claim takes the messages over, and first
 -- accounts for the lost attempt with queues_log_expired and queues_count_expired. An operator can also revoke a lease,
@@ -167,6 +166,24 @@ BEGIN
             AND ({{lane}}, w.scheduled_for) <= (l.name, v_now - p_overdue)
             AND (w.lease_expiry IS NULL OR w.lease_expiry <= v_now)
           ORDER BY {{lane}}, w.scheduled_for, w.position LIMIT 1)) due;
+END $$;
+
+-- Admits up to p_limit streams, and then finds the due lanes. Returns at least one row, whose lane may be NULL.
+--
+-- If p_lanes is NULL, the lanes are a page of queues_list_lanes, and next_start is the start of the next page, if any.
+-- has_more is the result of queues_admit_streams, which also takes the only locks.
+CREATE FUNCTION queues_poll_{{work}}(p_queue text, p_limit integer, p_lanes text[], p_start text, p_page_size integer)
+RETURNS TABLE (has_more boolean, next_start text, lane text, kind text) LANGUAGE plpgsql AS $$
+BEGIN
+    has_more := queues_admit_streams_{{work}}(p_queue, p_limit);
+    IF p_lanes IS NULL THEN
+        p_lanes := ARRAY(SELECT queues_list_lanes_{{work}}(p_queue, p_start, p_page_size));
+        next_start := p_lanes[p_page_size];
+    END IF;
+    RETURN QUERY SELECT has_more, next_start, due.lane, due.kind FROM queues_due_lanes_{{work}}(p_queue, p_lanes, '0') due;
+    IF NOT FOUND THEN
+        RETURN NEXT;
+    END IF;
 END $$;
 
 -- Returns how many messages may be claimed from a lane, which is normally p_limit.

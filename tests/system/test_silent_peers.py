@@ -21,7 +21,7 @@ from deadletters.standalone.embedded.paths import DataPaths, make_data_dir
 from deadletters.standalone.embedded.services import create_services
 from deadletters.standalone.environment import database_settings
 from queues.db import use_unpooled_connection
-from queues.drainer.database import Session, build_reset_sql
+from queues.drainer.session import Session, build_reset_sql
 from tests.support.launcher import get_free_port
 from tests.support.pgbouncer import run_pgbouncer
 

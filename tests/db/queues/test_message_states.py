@@ -4,6 +4,7 @@ The neighbours resemble the message as closely as they can. They are in adjacent
 its stream id and its lane in another queue.
 """
 
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any
@@ -12,8 +13,9 @@ from uuid import UUID, uuid4
 import pytest
 from django.utils import timezone
 
+from queues.core.exceptions import LeaseLost
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, STOPPED_UNTIL, Queue
-from queues.db import execute, fetch_all, fetch_value
+from queues.db import execute, fetch_all
 from queues.models import Arrival, CircuitState, Destination, Stream, StreamBlock
 from queues.store import claims
 from queues.store.claims import ClaimKind, Lease
@@ -267,9 +269,9 @@ class TestChanges:
             {**retry, "message_id": str(second), "attempts": 2},
         ]
 
-        written = fetch_value(Lease(queue, TOKEN).build_record_sql([succeeded], retries, {stream_id} - {None}))
+        with nullcontext() if has_lease else pytest.raises(LeaseLost):
+            Lease(queue, TOKEN).record(succeeded=[succeeded], retries=retries, stream_ids={stream_id} - {None})
 
-        assert written == (3 if has_lease else 0)
         assert (get_row(queue, succeeded) is None) is has_lease
         assert [get_row(queue, each).attempts for each in (first, second)] == ([1, 2] if has_lease else [0, 0])
 
