@@ -93,8 +93,8 @@ def drain(task: Task, target: str, is_from_poll: bool = False) -> None:
     if is_from_poll:
         # `call_on_drain_loop` makes the query on the drainer's thread, and so on the drainer's database connection.
         get_threads().call_on_drain_loop(partial(due_messages.acknowledge, target))
-    elif redundant_wakeups.should_merge_drain(target):
-        # Recent drains found nothing, so this task is probably one of many stale wake-ups. One later drain covers all.
+    elif redundant_wakeups.should_merge_drain(target, sent_at=(task.request.headers or {}).get(wakeups.SENT_AT_HEADER)):
+        # This task is probably one of many stale wake-ups. One later drain covers all.
         redundant_wakeups.drain_later(target)
         return
 

@@ -73,7 +73,7 @@ def drain_and_poll(target: str, celery_queues: Collection[str]) -> None:
     This function therefore does their work too. It drains the other targets of the worker's `celery_queues`, and a
     background thread polls for due messages and periodic jobs every second.
     """
-    _looked_at.value = time.monotonic()
+    started_at = _looked_at.value = time.monotonic()
     targets = list(dict.fromkeys([target, *list_targets(celery_queues)]))
     worker = heartbeat.CeleryWorker.current
     has_ended = threading.Event()
@@ -94,7 +94,7 @@ def drain_and_poll(target: str, celery_queues: Collection[str]) -> None:
         )
     finally:
         has_ended.set()
-    redundant_wakeups.record_drain(target, was_empty=not report.messages and not report.more)
+    redundant_wakeups.record_drain(target, started_at=started_at, was_empty=not report.messages and not report.more)
     if report.more:  # The drain was stopped early, so more messages may be due.
         get_threads().call_on_drain_loop(partial(due_messages.wake, target))
 

@@ -19,6 +19,8 @@ MAX_EMPTY_DRAINS = 10
 """After this many drains in a row have found nothing, the process is working through a backlog of wake-ups."""
 MERGE_SECONDS = 0.25
 """A wake-up that comes within this time after a poll or a drain may be merged."""
+STALE_SECONDS = 2
+"""A wake-up that is younger than this may only seem old, because its sender's clock is behind."""
 
 
 @dataclass
@@ -39,12 +41,14 @@ class Stopwatch:
 since_poll = Stopwatch()
 since_recorded_tick = Stopwatch()
 _since_drain: dict[str, Stopwatch] = {}
+_since_drain_start: dict[str, Stopwatch] = {}
 _empty_drains: Counter[str] = Counter()
 """For each target, the number of consecutive drains that have found nothing."""
 
 
-def record_drain(target: str, *, was_empty: bool) -> None:
-    """Remember that this process has just drained a target."""
+def record_drain(target: str, *, started_at: float, was_empty: bool) -> None:
+    """Remember that this process has just drained a target. `started_at` is a `time.monotonic()` value."""
+    _since_drain_start[target] = Stopwatch(started_at)
     _since_drain.setdefault(target, Stopwatch()).restart()
     if was_empty:
         _empty_drains[target] += 1
@@ -52,11 +56,20 @@ def record_drain(target: str, *, was_empty: bool) -> None:
         _empty_drains[target] = 0
 
 
-def should_merge_drain(target: str) -> bool:
-    """Return True if a drain of `target` would probably find nothing, so that it can be postponed.
+def should_merge_drain(target: str, *, sent_at: float | None) -> bool:
+    """Return True if a wake-up for `target` probably announces nothing new, so that its drain can be postponed.
 
-    That is assumed for MERGE_SECONDS after a drain, if the last MAX_EMPTY_DRAINS drains were all empty.
+    That is assumed in two cases:
+
+    - The wake-up was sent before the last drain began. While messages keep arriving, no drain is empty, so a slow
+      worker would otherwise drain once for each wake-up, and fall ever further behind them.
+    - For MERGE_SECONDS after a drain, if the last MAX_EMPTY_DRAINS drains were all empty.
+
+    Args:
+        sent_at: When the wake-up was sent, in seconds since the epoch on its sender's clock, if it says.
     """
+    if sent_at and time.time() - sent_at > max(_since_drain_start.get(target, Stopwatch()).seconds, STALE_SECONDS):
+        return True
     return _empty_drains[target] >= MAX_EMPTY_DRAINS and _since_drain[target].seconds < MERGE_SECONDS
 
 

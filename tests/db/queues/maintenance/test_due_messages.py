@@ -29,7 +29,7 @@ from queues.models import (
     SourcePause,
 )
 from queues.perspectives import subscribe
-from queues.workers import heartbeat
+from queues.workers import heartbeat, wakeups
 from tests.support.queued import create_worker
 
 pytestmark = pytest.mark.django_db
@@ -115,6 +115,20 @@ def test_unanswered_wakeup_is_repeated_at_growing_intervals(sent):
     due_messages.acknowledge(INBOX)
     due_messages.wake(INBOX)
     assert len(sent) == 4
+
+
+@pytest.mark.parametrize(("age_seconds", "expected_drains"), [(60, 1), (0, 20), (-60, 20)])
+def test_old_wakeups_are_merged_although_messages_keep_arriving(sent, monkeypatch, age_seconds, expected_drains):
+    drains = []
+    monkeypatch.setattr(drainer, "drain", lambda *sources, **_: drains.append(sources) or DrainReport(more=True))
+    monkeypatch.setattr(redundant_wakeups, "_since_drain_start", {})
+    monkeypatch.setattr(redundant_wakeups, "STALE_SECONDS", 30)
+    monkeypatch.setattr(redundant_wakeups, "_empty_drains", Counter())
+
+    for _ in range(20):
+        tasks.drain.apply([INBOX], headers={wakeups.SENT_AT_HEADER: time.time() - age_seconds}, throw=True)
+
+    assert len(drains) == expected_drains
 
 
 def test_backlog_of_wakeups_is_merged_into_a_later_one(sent, monkeypatch):
