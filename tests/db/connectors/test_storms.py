@@ -68,7 +68,7 @@ def long_traces(memory):
         store_messages(memory, [build_message(identity=str(number), failure=failure, headers={"stacktrace": trace})])
     fetch_value("SELECT deadletters_roll_up_groups(1000, 0)")
     stack_traces.parse_error_text.cache_clear()
-    masking._scan_trace.cache_clear()
+    masking._scan_part.cache_clear()
 
 
 @pytest.mark.parametrize("work", [search_index.update_index, rollup.describe_new_groups])
@@ -81,7 +81,7 @@ def test_long_trace_is_scanned_once_and_only_its_first_frames_are_parsed(long_tr
     assert not FailureGroup.objects.filter(title="").exists()
     # The next task may run in another process.
     stack_traces.parse_error_text.cache_clear()
-    masking._scan_trace.cache_clear()
+    masking._scan_part.cache_clear()
     search_index.update_index()
 
     assert search_index.get_current_entries().count() == 5
