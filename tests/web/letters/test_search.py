@@ -27,6 +27,8 @@ from tests.support.api import APIClient
 from tests.support.factories import NOON, create_letter, create_user
 from tests.support.html import get_text, select, select_one
 from tests.support.listing import get_row_ids, list_ids
+from tests.support.rows import send_numbers
+from tests.support.runs import OrderHandler
 
 pytestmark = pytest.mark.django_db
 
@@ -109,6 +111,26 @@ def test_letter_is_searchable_only_after_the_periodic_task_has_masked_it(page):
     periodic_work.update_index()
 
     assert list_ids(page, q="needle") == [letter.pk]
+
+
+def test_index_job_continues_at_once_while_it_has_a_backlog(monkeypatch):
+    monkeypatch.setattr(periodic_work, "INDEX_SECONDS", 0)  # Each call indexes one letter.
+    for _ in range(2):
+        create_letter()
+
+    assert [periodic_work.update_index() for _ in range(3)] == [True, True, False]
+    assert not search_index.has_stale_rows()
+
+
+def test_index_job_lets_due_messages_go_first(monkeypatch, handlers):
+    monkeypatch.setattr(periodic_work, "INDEX_SECONDS", 0)
+    for _ in range(2):
+        create_letter()
+    OrderHandler()
+    send_numbers(1)
+
+    assert periodic_work.update_index() is False
+    assert search_index.get_current_entries().count() == 1
 
 
 def test_secret_cannot_be_guessed_by_searching(page):
