@@ -3,6 +3,9 @@
 The window starts at the number of canaries and grows with each success, so a handler that is still broken gets few
 letters before the stop rule applies. Start reading at `ItemCounts.get_capacity`.
 
+A send costs much less per letter in a large batch. So while the workers still have plenty of letters, a run lets the
+free places in its window add up (see `ItemCounts.is_batch_too_small`).
+
 A letter that was lost, for example with a killed worker, must not fill a place in the window until it times out. But a
 lost letter looks the same as a letter whose consumer is slow or down. A run tells them apart as follows:
 
@@ -37,6 +40,10 @@ from queues.store.controls import database_now
 OVERDUE_AFTER = timedelta(seconds=30)
 """A letter without an outcome is overdue after this time. The run may then send its first extra letter."""
 COUNT_CACHE_SECONDS = 1.0
+REFILL_SECONDS = 1.0
+"""A letter is *just sent* for this time. That is also the longest that a run waits for a larger batch."""
+BUSY_IN_FLIGHT = 100
+"""With fewer letters in flight, the workers may soon be idle, so a run fills each free place at once."""
 
 _SUCCEEDED = (ItemState.RECOVERED, ItemState.REDELIVERED)
 FAILED = (ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY)
@@ -58,6 +65,8 @@ FAILED = (ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY)
 _COUNTS_SQL = """
 SELECT totals.*, waiting.count AS waiting, succeeded.count AS succeeded
   FROM (SELECT count(*) FILTER (WHERE state = 'sent' AND keeps_place) AS in_flight,
+               count(*) FILTER (WHERE state = 'sent' AND keeps_place
+                                  AND sent_at > statement_timestamp() - %(refill_time)s) AS just_sent,
                count(*) FILTER (WHERE state = 'sent' AND NOT keeps_place) AS delayed,
                count(*) FILTER (WHERE state <> 'sent' AND is_recent AND NOT is_excused) AS failed,
                count(*) FILTER (WHERE reason = 'claim_lost') AS lost
@@ -96,6 +105,7 @@ class ItemCounts:
         succeeded: Recovered and unconfirmed items. Counting stops once more successes would change no decision.
         failed: Failed and timed out items. Some are excused, for example if an operator has ended the wait for them.
         lost: Items that timed out because their worker was lost after claiming the message. They are not `failed`.
+        just_sent: The `in_flight` items that were sent within `REFILL_SECONDS`.
         overtaken: The `in_flight` items that are probably lost, because they are overdue and an item that was sent
             later has an outcome. Unlike the `lost` items, they have not timed out yet.
         extra: The number of items that may be sent beyond the window, because an outcome is overdue.
@@ -111,6 +121,7 @@ class ItemCounts:
     succeeded: int
     failed: int
     lost: int = 0
+    just_sent: int = 0
     overtaken: int = 0
     extra: int = 0
     next_extra_at: datetime | None = None
@@ -125,6 +136,7 @@ class ItemCounts:
             "is_in_canary": plan.is_in_canary(run),
             "excuses_canaries": run.is_build_retry and run.has_passed_canary,
             "opened_at": run.opened_at,
+            "refill_time": timedelta(seconds=REFILL_SECONDS),
             "max_waiting": plan.in_flight,
             "max_succeeded": plan.get_success_limit(),
             "successes_per_failure": plan.get_successes_per_failure(),
@@ -267,6 +279,15 @@ class ItemCounts:
             # Stay within `MAX_BUILD_CANARIES`, even if every canary in flight fails too.
             max_in_flight = min(max_in_flight, MAX_BUILD_CANARIES - self.failed)
         return max_in_flight - self.in_flight
+
+    def is_batch_too_small(self, capacity: int) -> bool:
+        """Return True if the run should wait for more outcomes, instead of sending `capacity` items now.
+
+        A batch must be half as large as `just_sent`, unless it is the last. Fast workers therefore get more letters
+        whenever a third of the window is free, however often that is. Older items do not count, because slow or lost
+        letters could otherwise keep the rest of the window empty.
+        """
+        return self.in_flight >= BUSY_IN_FLIGHT and 0 < capacity < min(self.just_sent // 2, self.waiting)
 
 
 def _is_build_retry_in_canary(run: RecoveryRun, plan: Plan) -> bool:

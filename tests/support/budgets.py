@@ -50,6 +50,7 @@ _BUDGETS = (
     "deadletters.recovery.preview.SECTION_TIMEOUT_SECONDS",
     "deadletters.recovery.scheduler.RUN_LOCK_SECONDS",
     "deadletters.recovery.snapshot.TIMEOUT_SECONDS",
+    "deadletters.recovery.window.REFILL_SECONDS",
     "deadletters.monitoring.task_patterns.MATCH_SECONDS",
     "deadletters.standalone.fair_queue.MAX_WAIT_SECONDS",
     "deadletters.subjects.fields.SAMPLE_SECONDS",

@@ -1,11 +1,13 @@
 """The dispatcher: snapshots, rate limits, cached counts and error isolation."""
 
 import json
+from datetime import timedelta
 from uuid import uuid4
 
 import pytest
 from django.db import connection
 from django.db.models import F
+from django.db.models.functions import Now
 
 from deadletters.audit.log import Actor
 from deadletters.base.filters import LetterFilter
@@ -68,6 +70,68 @@ def test_rate_limit(shop, other_operator):
     RecoveryRun.objects.filter(pk=run_id).update(rate_refilled_at="2000-01-01T00:00Z", rate_tokens=0)
     dispatch_runs(AMPLE_SECONDS)
     assert runs.count_items(run_id)["sent"] == 2
+
+
+@pytest.fixture
+def full_window(shop, other_operator, monkeypatch):
+    """A run of 30 letters, which has just filled its window of 12."""
+    monkeypatch.setattr(window, "BUSY_IN_FLIGHT", 4)
+    dead_letter_messages(30)
+    return start_and_dispatch(other_operator, Plan(canary=0, in_flight=12, stop_failures=1))
+
+
+def end_items(count, state=ItemState.RECOVERED):
+    sent = RecoveryItem.objects.filter(state=ItemState.SENT).order_by("position")
+    RecoveryItem.objects.filter(pk__in=sent[:count]).update(state=state, ended_at=Now())
+    dispatch_runs(AMPLE_SECONDS)
+
+
+def test_window_is_refilled_whenever_a_third_is_free(full_window):
+    for waiting in (18, 14, 10):
+        end_items(3)
+        assert item_counts(full_window)["waiting"] == waiting
+        end_items(1)
+        assert item_counts(full_window)["waiting"] == waiting - 4
+
+
+def test_run_that_waits_for_a_larger_batch_requests_a_wakeup(full_window, monkeypatch):
+    delays = []
+    monkeypatch.setattr(dispatcher, "wake_dispatcher_after", delays.append)
+
+    end_items(1)
+
+    assert len(delays) == 1
+
+
+def test_slow_letters_do_not_keep_the_rest_of_the_window_empty(full_window):
+    RecoveryItem.objects.filter(state=ItemState.SENT).update(sent_at=Now() - timedelta(seconds=window.REFILL_SECONDS))
+
+    end_items(1)
+
+    assert item_counts(full_window)["sent"] == 12
+
+
+def test_small_window_is_refilled_at_once(full_window, monkeypatch):
+    monkeypatch.setattr(window, "BUSY_IN_FLIGHT", 13)
+
+    end_items(1)
+
+    assert item_counts(full_window)["sent"] == 12
+
+
+def test_last_letters_are_sent_without_waiting_for_a_larger_batch(full_window):
+    end_items(12)
+    end_items(5)
+
+    end_items(1)
+
+    assert "waiting" not in item_counts(full_window)
+
+
+def test_stop_rule_does_not_wait_for_a_larger_batch(full_window):
+    end_items(1, ItemState.FAILED_AGAIN)
+
+    assert runs.get_run(full_window).state == RunState.STOPPED
 
 
 def test_snapshot_ignores_the_list_scan_limit(shop, other_operator, monkeypatch):
