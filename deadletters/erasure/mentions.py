@@ -1,8 +1,8 @@
 """Find a subject's ID in stored text, and replace it with "[erased]".
 
 The ID can appear in any case, URL-encoded or escaped. A short ID such as 42 can also appear by chance. `Mentions`
-builds regular expressions that allow for both. A search has two stages: PostgreSQL selects candidate rows with a simple
-pattern (`as_filter`), and Python checks each candidate with the exact pattern (`are_in`).
+builds regular expressions that allow for both. A search has two stages: PostgreSQL selects candidate rows with
+substrings and a simple pattern (`as_filter`), and Python checks each candidate with the exact pattern (`are_in`).
 """
 
 import json
@@ -11,7 +11,8 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 from urllib.parse import quote, quote_plus
 
-from django.db.models import Expression, F, Field, Func, Model, Q, TextField, Value
+from django.contrib.postgres.fields import ArrayField
+from django.db.models import BooleanField, Expression, F, Field, Func, Model, Q, TextField, Value
 from django.db.models.functions import Cast
 from django.db.models.lookups import IRegex
 
@@ -39,6 +40,8 @@ _ESCAPES = (
 _AFTER_ESCAPE = "|".join(f"(?<={escape})" for escape in _ESCAPES)
 _WORD_START = f"(?:(?<!{_LETTER})|{_AFTER_ESCAPE})"
 _METACHARACTER = re.compile(r"[\\^$.|?*+()\[\]{}]")
+_MIN_SUBSTRING_LENGTH = 4  # Most texts have a shorter substring, such as 42, so testing for it would save no time.
+_NON_ASCII = re.compile(r"[^\x00-\x7f]")
 
 
 class Mentions:
@@ -54,9 +57,8 @@ class Mentions:
     def __init__(self, subject_type: str, subject_id: str, other_ids: Iterable[str] = ()) -> None:
         self.type, self.id = subject_type, subject_id
         self.is_distinctive = _is_distinctive(subject_id)
-        type_forms, id_forms = _build_forms_pattern(subject_type), _build_forms_pattern(subject_id)
-        if shorten_id(subject_id) != subject_id:
-            id_forms = f"(?:{id_forms}|{_build_forms_pattern(shorten_id(subject_id))})"
+        forms = _list_forms(subject_id) | _list_forms(shorten_id(subject_id))
+        type_forms, id_forms = _build_forms_pattern(_list_forms(subject_type)), _build_forms_pattern(forms)
         type_before = f"{type_forms}{_SEPARATOR}"
         type_after = f'", "(?:subject_)?type": "{type_forms}"'  # jsonb writes a subject's ID before its type.
         start, end = _build_start_pattern(subject_id), _build_end_pattern(subject_id)
@@ -76,6 +78,9 @@ class Mentions:
         self._searched = re.compile(f"{value_start}{id_forms}{end}(?!:)", re.IGNORECASE)
         self._id_forms = id_forms
         self._others = _compile_other_ids(other_ids, end)
+        # Every mention contains one of these. Only ASCII is used, because its case does not depend on the locale.
+        ascii_parts = {max(_NON_ASCII.split(form), key=len).lower() for form in forms}
+        self._substrings = [*ascii_parts, *self._list_stream_ids()]
 
         # `_sql_pattern` is looser than `_regex`. It leaves out the lookarounds, which are slow in PostgreSQL.
         if self.is_distinctive:
@@ -167,7 +172,25 @@ class Mentions:
 
         The condition also matches some rows without a mention, so check each result with `are_in`.
         """
-        return Q(IRegex(text, self._sql_pattern))
+        if min(map(len, self._substrings)) < _MIN_SUBSTRING_LENGTH:
+            return Q(IRegex(text, self._sql_pattern))
+        return Q(_Search(text, Cast(Value(self._substrings), ArrayField(TextField())), Value(self._sql_pattern)))
+
+
+class _Search(Func):
+    """`_Search(text, substrings, pattern)` is true if the text has any of the substrings, and matches the pattern.
+
+    Both tests ignore case. The substrings must be lower-case ASCII. They are tested first, which is faster.
+    """
+
+    output_field = BooleanField()
+    # `OFFSET 0` makes PostgreSQL build the text only once. The collation "C" is the fastest at changing case.
+    template = """(
+        SELECT CASE WHEN EXISTS (SELECT FROM unnest(substrings) AS part WHERE strpos(lowercase, part) > 0)
+                    THEN original ~* pattern ELSE false END
+          FROM (SELECT *, lower(original COLLATE "C") AS lowercase
+                  FROM (SELECT %(expressions)s OFFSET 0) AS given(original, substrings, pattern) OFFSET 0) AS searched)
+    """
 
 
 def join_columns(model: type[Model], *names: str) -> Expression:
@@ -201,17 +224,18 @@ def _is_distinctive(subject_id: str) -> bool:
     return digit_count >= 10
 
 
-def _build_forms_pattern(text: str) -> str:
-    """Return a pattern that matches `text` as it is, URL-encoded, or escaped for JSON or `bytea`.
-
-    The pattern is valid in both PostgreSQL and Python.
-    """
+def _list_forms(text: str) -> set[str]:
+    """Return `text` as it is, URL-encoded, and escaped for JSON or `bytea`."""
     forms: set[str] = set()
     for cased in (text, text.lower(), text.upper()):  # The database's locale may not know the cases of every letter.
         in_json = {_escape_json(cased, ensure_ascii=True), _escape_json(cased, ensure_ascii=False)}
         forms |= {cased, quote(cased), quote(cased, safe=""), quote_plus(cased), _escape_bytea(cased), *in_json}
         forms |= {_escape_json(form, ensure_ascii=False) for form in in_json}  # JSON in a JSON string.
-    forms = {form.lower() if form.isascii() else form for form in forms}
+    return {form.lower() if form.isascii() else form for form in forms}
+
+
+def _build_forms_pattern(forms: Iterable[str]) -> str:
+    """Return a pattern that matches any of `forms`, and is valid in both PostgreSQL and Python."""
     longest_first = sorted(forms, key=len, reverse=True)
     alternatives = "|".join(_METACHARACTER.sub(r"\\\g<0>", form) for form in longest_first)
     return f"(?:{alternatives})"

@@ -48,7 +48,7 @@ from queues.models import DeliveryLogEntry, OutboxMessage
 from queues.routers import list_app_labels
 
 PURGE_BATCH_SIZE = 500
-SCAN_BATCH_SIZE = 2_000
+SCAN_BATCH_SIZE = 10_000
 MAX_LISTED_LETTERS = 20
 MAX_SIMILAR_IDS = 200
 RULE_BATCH_SIZE = 100
