@@ -93,6 +93,12 @@ class Action:
             return self.explain_obstacle(letter)
         return ""
 
+    def describe_obstacle(self, letter: DeadLetter) -> str:
+        """Return the result of `get_obstacle` as a whole sentence, or "" if the action is possible."""
+        obstacle = self.get_obstacle(letter)
+        message = _("“%(action)s” is not possible: the letter is %(status)s.")
+        return obstacle and message % {"action": self.label, "status": obstacle}
+
     def check_reason(self, reason: str) -> None:
         """Raise `ValidationError` if a required reason is blank."""
         if self.needs_reason and not reason.strip():
@@ -100,10 +106,8 @@ class Action:
 
     def check_status(self, letter: DeadLetter) -> None:
         """Raise `ValidationError`, with the code "wrong_status", if this action is not possible for the letter."""
-        if obstacle := self.get_obstacle(letter):
-            message = _("“%(action)s” is not possible: the letter is %(status)s.")
-            params = {"action": self.label, "status": obstacle}
-            raise ValidationError({"action": ValidationError(message % params, code="wrong_status")})
+        if message := self.describe_obstacle(letter):
+            raise ValidationError({"action": ValidationError(message, code="wrong_status")})
 
     def get_values(self) -> dict[str, Any]:
         """Return `values`, with each function replaced by its result."""

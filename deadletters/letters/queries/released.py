@@ -4,8 +4,8 @@ Giving up or purging a letter removes its row from `queues_stream_blocks`, which
 module counts those messages beforehand, so that the operator can be told about the effect.
 """
 
-from collections import Counter
-from collections.abc import Sequence
+from collections import Counter, defaultdict
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -96,6 +96,11 @@ class StreamKey(NamedTuple):
             return ""
 
 
+class _Message(NamedTuple):
+    stream: StreamKey
+    name: str
+
+
 @dataclass(frozen=True, kw_only=True)
 class ReleasedMessages:
     """A summary of the queued messages that will run when their streams are unblocked.
@@ -151,7 +156,38 @@ def find_released_messages(
     Returns:
         The summary, or None if no message is waiting for the letters.
     """
-    # Keep only the letters whose stream is blocked, which its `held_by` shows.
+    letters = _list_blocking(selection)
+    streams = {stream} if stream else {_get_stream(letter) for letter in letters}
+    messages = _list_messages(streams, letters, removes_all=stream is not None)
+    is_capped = max(len(messages), len(letters)) > COUNT_CAP
+    return _summarize(messages[:COUNT_CAP], is_capped=is_capped) if messages or is_capped else None
+
+
+def find_released_by_letter(letter_ids: Sequence[UUID]) -> dict[UUID, ReleasedMessages]:
+    """Like `find_released_messages`, but return a summary for each of up to `COUNT_CAP` letters that releases messages.
+
+    If several of the letters share a stream, the last of them in `letter_ids` gets the summary of the whole stream.
+    """
+    blocking = {letter.pk: letter for letter in _list_blocking([DeadLetter.objects.filter(pk__in=letter_ids)])}
+    letters = [blocking[pk] for pk in letter_ids if pk in blocking]
+    last_ids = {_get_stream(letter): letter.pk for letter in letters}
+    summaries = {}
+    while last_ids:
+        messages = _list_messages(last_ids, letters, removes_all=False)
+        by_stream = defaultdict(list)
+        for message in messages:
+            by_stream[message.stream].append(message)
+        if len(messages) > COUNT_CAP and len(by_stream) > 1:
+            del by_stream[messages[-1].stream]  # The limit may have cut this stream off, so read it again.
+        for stream, released in by_stream.items():
+            summaries[last_ids.pop(stream)] = _summarize(released[:COUNT_CAP], is_capped=len(released) > COUNT_CAP)
+        if len(messages) <= COUNT_CAP:
+            break
+    return summaries
+
+
+def _list_blocking(selection: Sequence[QuerySet[DeadLetter]]) -> list[DeadLetter]:
+    """Return up to `COUNT_CAP` + 1 of the selected letters whose stream is blocked, which its `held_by` shows."""
     # A queue's name is its table name, followed by ":<perspective name>" for a perspective.
     parts = OuterRef("source_table"), OuterRef("perspective_name")
     queue = Func(Value(":"), *parts, function="concat_ws", output_field=TextField())
@@ -160,8 +196,13 @@ def find_released_messages(
     for queryset in selection:
         candidates = queryset.filter(Exists(blocked)).only("source_table", "perspective_name", "stream_id")
         letters += candidates.order_by()[: COUNT_CAP + 1 - len(letters)]
-    streams = {stream} if stream else {_get_stream(letter) for letter in letters}
+    return letters
 
+
+def _list_messages(
+    streams: Collection[StreamKey], letters: Sequence[DeadLetter], *, removes_all: bool
+) -> list[_Message]:
+    """Return up to `COUNT_CAP` + 1 of the messages that will be released, one stream after another. See `_SQL`."""
     rows: list[Any] = []
     for source in SOURCES:  # One query for each queue table.
         keys = sorted(key for key in streams if Queue.named(key.queue).source == source)
@@ -170,22 +211,21 @@ def find_released_messages(
                 "queues": [key.queue for key in keys],
                 "streams": uuid_array([key.stream_id for key in keys]),
                 "letters": uuid_array([letter.pk for letter in letters]),
-                "all": stream is not None,
+                "all": removes_all,
                 "limit": COUNT_CAP + 1 - len(rows),
             }
             rows += fetch_all(_build_sql(source), params)
-    is_capped = max(len(rows), len(letters)) > COUNT_CAP
-    if not rows and not is_capped:
-        return None
+    return [_Message(StreamKey(row.queue, row.stream_id), row.name) for row in rows]
 
-    rows = rows[:COUNT_CAP]
+
+def _summarize(messages: Sequence[_Message], *, is_capped: bool) -> ReleasedMessages:
     # `display_name` masks a name, so several names may become one.
     types = Counter[str]()
-    for name, count in sorted(Counter(row.name for row in rows).items()):
+    for name, count in sorted(Counter(message.name for message in messages).items()):
         types[display_name(name)] += count
-    released = sorted({StreamKey(row.queue, row.stream_id) for row in rows})
+    released = sorted({message.stream for message in messages})
     return ReleasedMessages(
-        count=len(rows),
+        count=len(messages),
         is_capped=is_capped,
         types=[TypeCount(name, count) for name, count in types.most_common(MAX_LISTED)],
         streams=released[:MAX_LISTED],

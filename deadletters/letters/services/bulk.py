@@ -15,6 +15,7 @@ from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import transaction
+from django.db.models import QuerySet
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
@@ -48,22 +49,31 @@ class BulkResult:
     """The result of a bulk action.
 
     Attributes:
-        ids: The letters that were changed.
+        changes: The changes, by letter ID. A letter that needed no change is left out.
+        unchanged_ids: The letters that needed no change.
+        refused: The letters whose status or warnings do not allow the action.
         skipped: The number of skipped letters for each reason. The keys are translated labels.
         started_at: The time of the request's first audit entry, or None if no letters were selected.
         cancellation: The recoveries that were cancelled, and those that could no longer be cancelled.
         note_hold: The letters that a note has held.
     """
 
-    ids: Sequence[UUID] = ()
+    changes: Mapping[UUID, ChangeSet] = field(default_factory=dict)
+    unchanged_ids: Sequence[UUID] = ()
+    refused: Sequence[DeadLetter] = ()
     skipped: Mapping[str, int] = field(default_factory=dict)
     started_at: datetime | None = None
     cancellation: Cancellation = field(default_factory=Cancellation)
     note_hold: NoteHold = field(default_factory=NoteHold)
 
     @property
+    def ids(self) -> list[UUID]:
+        """The letters that were changed."""
+        return list(self.changes)
+
+    @property
     def count(self) -> int:
-        return len(self.ids)
+        return len(self.changes)
 
 
 def adds_recovering(scope: Letters | Matching, action: Action) -> bool:
@@ -89,15 +99,20 @@ def resolve_selection(scope: Letters | Matching, *, now: datetime, with_recoveri
     if isinstance(scope, Letters):
         return list(dict.fromkeys(scope.ids))
     ids: list[UUID] = []
-    querysets = list(listing.select_for_action(scope.filters, now=now))
-    if with_recovering:
-        querysets += listing.select_for_action(replace(scope.filters, status="recovering"), now=now)
-    for letters in querysets:
+    for letters in select_letters(scope, now=now, with_recovering=with_recovering):
         ids += letters.order_by().values_list("pk", flat=True)[: MAX_LETTERS + 1 - len(ids)]
     if len(ids) > MAX_LETTERS:
         message = _("More than %(limit)s letters match. Narrow the filter.")
         raise ValidationError(message % {"limit": f"{MAX_LETTERS:,}"}, code="too_many")
     return ids
+
+
+def select_letters(scope: Matching, *, now: datetime, with_recovering: bool) -> list[QuerySet[DeadLetter]]:
+    """Return the letters that match a filter as disjoint querysets, without a limit. See `resolve_selection`."""
+    querysets = list(listing.select_for_action(scope.filters, now=now))
+    if with_recovering:
+        querysets += listing.select_for_action(replace(scope.filters, status="recovering"), now=now)
+    return querysets
 
 
 def bulk_triage(
@@ -143,7 +158,9 @@ def bulk_triage(
             "letters", _("are limited to %(limit)s at a time") % {"limit": f"{MAX_LETTERS:,}"}, code="too_many"
         )
 
-    changed_ids: list[UUID] = []
+    all_changes: dict[UUID, ChangeSet] = {}
+    unchanged_ids: list[UUID] = []
+    refused_letters: list[DeadLetter] = []
     skipped = Counter[str]()
     started_at = None
     cancellation = Cancellation()
@@ -172,7 +189,10 @@ def bulk_triage(
             is_last_batch = start + BATCH_ROWS >= len(letter_ids)
             if cancellation and is_last_batch:  # One audit entry sums up the cancellations of all batches.
                 log.record(actor=actor, action="cancel_recoveries", after=cancellation.as_json(), reason=reason)
-        changed_ids.extend(changed)
+        all_changes |= changed
+        allowed_ids = {letter.pk for letter in allowed}
+        unchanged_ids += allowed_ids - changed.keys()
+        refused_letters += [letter for letter in letters if letter.pk not in allowed_ids]
         # Count the skipped letters by reason. Adding counters drops the reasons whose count is zero.
         obstacles = [rule.get_obstacle(letter) for letter in letters]
         skipped += Counter(obstacle for obstacle in obstacles if obstacle)
@@ -185,7 +205,13 @@ def bulk_triage(
             }
         )
     return BulkResult(
-        ids=changed_ids, skipped=dict(skipped), started_at=started_at, cancellation=cancellation, note_hold=note_hold
+        changes=all_changes,
+        unchanged_ids=unchanged_ids,
+        refused=refused_letters,
+        skipped=dict(skipped),
+        started_at=started_at,
+        cancellation=cancellation,
+        note_hold=note_hold,
     )
 
 

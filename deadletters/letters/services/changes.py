@@ -22,8 +22,8 @@ class ChangeSet:
         before: The old values of the changed fields, by field name.
         after: Their new values.
         cancellation: The recoveries that were cancelled, and those that could no longer be cancelled.
-        released: The queued messages that can run now, because the letter no longer blocks their stream. Only
-            `change_letter` sets this.
+        released: The queued messages that can run now, because the letter no longer blocks their stream.
+            `save_values` leaves this unset.
     """
 
     before: Mapping[str, Any] = field(default_factory=dict)

@@ -115,9 +115,7 @@ def change_letter(
         rule.check_reason(reason)
         values |= rule.get_values()
     if find_refused_retries([letter], values):
-        message = _("Retry now does not send a letter that has warnings. Read them, and recover it yourself:")
-        text = " ".join([message, *get_masked_warnings(letter)])
-        raise ValidationError({"action": ValidationError(text, code="has_warnings")})
+        raise ValidationError({"action": ValidationError(explain_refused_retry(letter), code="has_warnings")})
     # Find the messages that wait for the letter now, because saving removes its block.
     unblocks_stream = any(rule.unblocks_stream for rule in requested.values())
     released = find_released_messages(DeadLetter.objects.filter(pk=letter.pk)) if unblocks_stream else None
@@ -158,6 +156,12 @@ def find_refused_retries(letters: Sequence[DeadLetter], values: Mapping[str, Any
         return set()
     sql = "SELECT id FROM unnest(%s::uuid[]) AS id WHERE deadletters_get_warning_restriction(id) IS NOT NULL"
     return {letter_id for (letter_id,) in fetch_all(sql, [[letter.pk for letter in letters]])}
+
+
+def explain_refused_retry(letter: DeadLetter) -> str:
+    """Return the error message for a letter that `find_refused_retries` has found."""
+    message = _("Retry now does not send a letter that has warnings. Read them, and recover it yourself:")
+    return " ".join([message, *get_masked_warnings(letter)])
 
 
 def save_values(

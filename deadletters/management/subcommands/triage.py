@@ -2,28 +2,36 @@
 
 - `triage` sets fields of one letter or group, such as its owner.
 - `note` adds a note to one letter or group, and holds the letter.
-- Subcommands such as `hold` apply a predefined change to the given letters. They are generated from `TRIAGE_ACTIONS`.
+- Subcommands such as `hold` apply a predefined change to many letters. They are generated from `TRIAGE_ACTIONS`.
 """
 
 from argparse import ArgumentParser, Namespace
-from collections.abc import Iterable
+from dataclasses import replace
 from functools import partial
+from itertools import chain
 from typing import Any
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
+from django.template.defaultfilters import pluralize
 
-from deadletters.base.filters import DISPOSITIONS
-from deadletters.base.source_permissions import SourceDenied
+from deadletters.audit.log import authorize_ignoring_limits, authorize_selection
+from deadletters.base.filters import DISPOSITIONS, LetterFilter
+from deadletters.base.filters.selection import Matching
+from deadletters.base.source_permissions import describe_sources, explain_refusal, get_allowed_sources
 from deadletters.groups.services import change_group
 from deadletters.letters import services
-from deadletters.letters.actions import TRIAGE_ACTIONS
+from deadletters.letters.actions import TRIAGE_ACTIONS, TRIAGE_COLUMNS, Action
 from deadletters.letters.forms import GroupTriageForm, LetterTriageForm
+from deadletters.letters.queries.released import find_released_by_letter, find_released_messages
+from deadletters.letters.services import bulk
 from deadletters.letters.services.inspection import NoteHold
+from deadletters.letters.services.triage import explain_refused_retry
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError, add_subcommand
-from deadletters.management.subcommands.options import add_comment_option
+from deadletters.management.subcommands.options import add_comment_option, add_selection_options, get_selection_filter
 from deadletters.models import DeadLetter
 from deadletters.notes import services as note_services
+from queues.store.controls import database_now
 
 FIELDS = {**GroupTriageForm.base_fields, **LetterTriageForm.base_fields}
 """The form field for each column that can be changed. Its help text is reused for the column's option."""
@@ -38,10 +46,13 @@ FLAGS = {column: f"--{column.replace('_', '-')}" for column in FIELDS} | {
 def register(subparsers: Any) -> None:
     for name, action in TRIAGE_ACTIONS.items():
         if action.values:  # The action sets fixed values, such as a status.
-            handler = partial(handle_action, action=name)
+            handler = partial(handle_action, action=action)
             parser = add_subcommand(subparsers, name.replace("_", "-"), handler, str(action.description))
-            parser.add_argument("ids", metavar="ID", nargs="+", type=UUID, help="dead letter IDs")
-            _add_field_options(parser, action.fields)
+            if action.undo:  # A filter can match more than the user expects, so the action must be reversible.
+                add_selection_options(parser)
+            else:
+                parser.add_argument("ids", metavar="ID", nargs="+", type=UUID, help="dead letter IDs")
+            add_comment_option(parser)
 
     parser = add_subcommand(subparsers, "note", handle_note, "add a note to a group, or to a letter and hold it")
     _add_target_options(parser)
@@ -55,42 +66,87 @@ def register(subparsers: Any) -> None:
         "update a dead letter or group, or mute a group; an empty value clears a field",
     )
     _add_target_options(parser)
-    _add_field_options(parser, FIELDS)
+    for column, field in FIELDS.items():
+        parser.add_argument(FLAGS[column], dest=column, metavar="VALUE", help=str(field.help_text or field.label))
+    add_comment_option(parser)
 
 
-def handle_action(context: Context, *, action: str) -> int:
-    """Apply a triage action, such as "hold", to each given letter, and print one result for each.
+def handle_action(context: Context, *, action: Action) -> int:
+    """Apply a triage action, such as Hold, to the selected letters, and print one result for each.
 
     An error for one letter does not stop the others, but makes the command fail. A letter that needs no change counts
     as a success.
     """
+    authorize_ignoring_limits(context.user, action.permission)
+    if action.undo and (filters := get_selection_filter(context.options)) is not None:
+        ids = _confirm_matching(context, action, filters)
+        description = filters.describe()
+    else:
+        ids = list(dict.fromkeys(context.options.ids))
+        description = f"{len(ids):,} selected letter{pluralize(len(ids))}"
+
     exit_code = SUCCESS
-    for letter_id in dict.fromkeys(context.options.ids):
-        # A `ChangeSet` has the changed fields, and any recoveries that were cancelled or messages that were unblocked.
-        # It stays empty if the change fails.
-        changed = services.ChangeSet()
-        try:
-            changed = services.change_letter(
-                dead_letter_id=letter_id,
-                user=context.user,
-                action=action,
-                changes=_get_changes(context.options),
-                reason=context.options.comment,
-            )
-            success = True
-            message = "updated" if changed else "unchanged"
-        except ValidationError as exc:
-            success, message = False, _describe_error(exc)
-        except SourceDenied as exc:
-            success, message = False, str(exc)
-        except DeadLetter.DoesNotExist:
-            success, message = False, "not found"
-        result = {"dead_letter_id": str(letter_id), "success": success, "message": message}
-        text = f"{letter_id}  {message}  {changed.cancellation.describe()}".rstrip()
-        context.write_result({**result, **changed.cancellation.as_json()}, text, changed.released)
-        if not success:
-            exit_code = FAILURE
+    for start in range(0, len(ids), bulk.MAX_LETTERS):
+        batch = ids[start : start + bulk.MAX_LETTERS]
+        changes, errors = _apply_action(context, action, batch, description)
+        for letter_id in batch:
+            changed = changes.get(letter_id, services.ChangeSet())
+            success = letter_id in changes
+            if success:
+                message = "updated" if changed else "unchanged"
+            else:
+                message, exit_code = errors.get(letter_id, "not found"), FAILURE
+            result = {"dead_letter_id": str(letter_id), "success": success, "message": message}
+            text = f"{letter_id}  {message}  {changed.cancellation.describe()}".rstrip()
+            context.write_result({**result, **changed.cancellation.as_json()}, text, changed.released)
     return exit_code
+
+
+def _confirm_matching(context: Context, action: Action, filters: LetterFilter) -> list[UUID]:
+    """Return the IDs of the matching letters that the action would change, once the user has confirmed their number."""
+    scope = Matching(filters=filters)
+    selection = bulk.select_letters(scope, now=database_now(), with_recovering=bulk.adds_recovering(scope, action))
+    authorize_selection(context.user, action.permission, *selection)
+    sources = get_allowed_sources(context.user, action.permission)
+    candidates = [letters.filter(recovery_status__in=action.statuses) for letters in selection]
+    letters = chain.from_iterable(queryset.only(*TRIAGE_COLUMNS).iterator() for queryset in candidates)
+    ids = sorted({letter.pk for letter in letters if action.applies_to(letter)})
+    context.write_message(filters.describe())
+    if not sources.is_all:
+        source_names = describe_sources(sources.names or ())
+        context.write_message(f"Some may be refused, because your permission is limited to: {source_names}.")
+    permitted = [queryset.filter(sources.as_filter()) for queryset in candidates]
+    if action.unblocks_stream and (released := find_released_messages(*permitted)):
+        context.write_message(released.describe_with_urls())
+    context.confirm(f"{action.label} {len(ids):,} dead letter{pluralize(len(ids))}?")
+    return ids
+
+
+def _apply_action(
+    context: Context, action: Action, ids: list[UUID], description: str
+) -> tuple[dict[UUID, services.ChangeSet], dict[UUID, str]]:
+    """Apply an action, and return (changes, error messages) by letter ID. A letter that does not exist has neither."""
+    errors = {}
+    sources = get_allowed_sources(context.user, action.permission)
+    if not sources.is_all:
+        forbidden = DeadLetter.objects.filter(pk__in=ids).exclude(sources.as_filter())
+        for letter_id, source in forbidden.values_list("pk", "source_table"):
+            errors[letter_id] = explain_refusal(context.user, action.permission, [source])
+        ids = [letter_id for letter_id in ids if letter_id not in errors]
+    # Find the messages that wait for the letters now, because the action removes their blocks.
+    released = find_released_by_letter(ids) if action.unblocks_stream else {}
+    try:
+        result = services.bulk_triage(
+            user=context.user, ids=ids, action=action.name, reason=context.options.comment, description=description
+        )
+    except ValidationError as exc:
+        return {}, errors | dict.fromkeys(ids, _describe_error(exc))
+    for letter in result.refused:
+        errors[letter.pk] = action.describe_obstacle(letter) or explain_refused_retry(letter)
+    changes = dict.fromkeys(result.unchanged_ids, services.ChangeSet()) | dict(result.changes)
+    for letter_id in changes.keys() & released.keys():
+        changes[letter_id] = replace(changes[letter_id], released=released[letter_id])
+    return changes, errors
 
 
 def handle_note(context: Context) -> int:
@@ -127,13 +183,6 @@ def handle_triage(context: Context) -> int:
     result = {"before": before, "after": after, **changed.cancellation.as_json()}
     context.write_result(result, lines or "No changes.", changed.released)
     return SUCCESS
-
-
-def _add_field_options(parser: ArgumentParser, columns: Iterable[str]) -> None:
-    for column in columns:
-        field = FIELDS[column]
-        parser.add_argument(FLAGS[column], dest=column, metavar="VALUE", help=str(field.help_text or field.label))
-    add_comment_option(parser)
 
 
 def _get_changes(options: Namespace) -> dict[str, Any]:

@@ -11,11 +11,14 @@ from uuid import uuid4
 import pytest
 import time_machine
 from django.core.management import call_command
+from django.db import connection
+from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from deadletters.base import permissions
 from deadletters.base.filters import LetterFilter
 from deadletters.groups import rollup
+from deadletters.letters.services import bulk
 from deadletters.management.subcommands.base import SystemUser
 from deadletters.models import DeadLetter, Disposition, FailureGroup, Note, OperatorAction, RecoveryStatus
 from queues.masking.text import MASK
@@ -106,7 +109,7 @@ def test_decision_is_applied_and_audited(subcommand, before, after):
 
     letter.refresh_from_db()
     assert letter.recovery_status == after
-    action = OperatorAction.objects.get()
+    action = OperatorAction.objects.get(dead_letter_id=letter.pk)
     assert (action.actor, action.reason) == (SystemUser().get_username(), "night")
     assert action.actor.endswith("(command line)")
 
@@ -118,6 +121,76 @@ def test_partial_failure_reports_each_letter():
     assert result.code == 1
     assert [row["success"] for row in parse_json_lines(result)] == [True, False, False]
     assert "recovered" in parse_json_lines(result)[1]["message"]
+
+
+def test_results_keep_the_order_of_the_ids_across_batches(monkeypatch):
+    monkeypatch.setattr(bulk, "MAX_LETTERS", 3)
+    held, opened, recovered = create_letter(), create_letter(), create_letter(status=RecoveryStatus.RECOVERED)
+    missing_id = uuid4()
+    run("hold", held.pk)
+
+    result = run("hold", missing_id, held.pk, recovered.pk, opened.pk, held.pk)
+
+    assert result.out.splitlines() == [
+        f"{missing_id}  not found",
+        f"{held.pk}  unchanged",
+        f"{recovered.pk}  “Hold” is not possible: the letter is recovered.",
+        f"{opened.pk}  updated",
+    ]
+
+
+def test_missing_comment_is_reported_for_each_letter():
+    result = run("reopen-recovered", create_letter(status=RecoveryStatus.RECOVERED).pk)
+
+    assert result.code == 1
+    assert "--comment" in result.out
+
+
+def test_number_of_queries_does_not_grow_with_the_ids():
+    counts = []
+    for letter_count in (2, 12):
+        ids = [create_letter().pk for _ in range(letter_count)]
+        with CaptureQueriesContext(connection) as queries:
+            assert run("give-up", *ids).code == 0
+        counts.append(len(queries))
+
+    assert counts[1] <= counts[0]
+
+
+@pytest.mark.parametrize(
+    ("subcommand", "before"),
+    [
+        ("hold", RecoveryStatus.PENDING),
+        ("release", RecoveryStatus.HELD),
+        ("give-up", RecoveryStatus.PENDING),
+        ("reopen", RecoveryStatus.PERMANENTLY_FAILED),
+    ],
+)
+def test_decision_for_a_filter_needs_confirmation(set_stdin, subcommand, before):
+    letter, other = (create_letter(message_type=name, status=before) for name in ("a.A", "b.B"))
+    create_letter(message_type="a.A", status=RecoveryStatus.RECOVERED)
+
+    refused = run(subcommand, "--all", "--type=a.A")
+    assert refused.code == 2
+    assert " 1 dead letter?" in refused.err
+    assert not OperatorAction.objects.exists()
+
+    result = run(subcommand, "--all", "--type=a.A", "--yes", "--json")
+    assert result.code == 0
+    assert [row["dead_letter_id"] for row in parse_json_lines(result)] == [str(letter.pk)]
+    assert DeadLetter.objects.get(recovery_status=before) == other
+
+
+@pytest.mark.parametrize(
+    "args",
+    [[], ["--all"], ["--type=a.A"], [uuid4(), "--all", "--type=a.A"]],
+    ids=["none", "no filter", "no --all", "both"],
+)
+def test_decision_needs_one_kind_of_selection(args):
+    create_letter(message_type="a.A")
+
+    assert run("give-up", *args, "--yes").code == 2
+    assert not OperatorAction.objects.exists()
 
 
 def test_note_on_letter_or_group():
@@ -190,7 +263,7 @@ def test_as_option_uses_name_and_permissions():
     create_user("vic", "Viewers")
 
     assert run("hold", letter.pk, "--as=olga").code == 0
-    assert OperatorAction.objects.get().actor == "olga"
+    assert set(OperatorAction.objects.values_list("actor", flat=True)) == {"olga"}
     result = run("release", letter.pk, "--as=vic")
     assert (result.code, permissions.RECOVER in result.err) == (1, True)
     assert run("list", "--as=vic").code == 0
@@ -223,7 +296,7 @@ def test_user_without_permissions_is_denied(subcommand, set_stdin):
         (["list", "--as=nobody"], "nobody"),
         (["list", "--subject=42"], "type:id"),
         (["show", "42"], "invalid UUID"),
-        (["hold"], "required"),
+        (["hold"], "--all"),
         (["explode"], "invalid choice"),
         ([], "required"),
     ],

@@ -258,6 +258,7 @@ def test_commands_change_nothing_of_another_source(stranger, tmp_path):
         ["recover", letter.pk],
         ["recover", "--all", "--status", "open", "--yes"],
         ["hold", letter.pk],
+        ["give-up", "--all", "--status", "open", "--yes"],
         ["retry-now", letter.pk],
         ["note", letter.pk, "--text", "x"],
         ["triage", "--group", group.pk, "--owner", "vera"],
@@ -275,6 +276,16 @@ def test_commands_change_nothing_of_another_source(stranger, tmp_path):
         result = shell.run(*command, "--as", "sam")
         assert (result.code, "payroll" in result.out + result.err) == (1, True), command
     assert table_checksums() == before
+
+
+def test_command_changes_the_permitted_letters_and_reports_the_others(member):
+    own, other = create_letter(), create_letter(source_table=OUTBOX)
+
+    result = shell.run("hold", "--all", "--status=open", "--yes", "--json", "--as", member.username)
+
+    assert result.code == 1
+    successes = {row["dead_letter_id"]: row["success"] for row in shell.parse_json_lines(result)}
+    assert successes == {str(own.pk): True, str(other.pk): False}
 
 
 def test_bulk_action_changes_the_permitted_letters_and_counts_the_others(signed_in, member):

@@ -170,8 +170,19 @@ def test_command_reports(letter, command):
     assert result["released"] == JSON
 
 
-def test_purge_announces_before_it_asks(letter):
-    result = shell.run("purge", letter.pk, "--unblock-streams", "--comment=test")
+@pytest.mark.parametrize(("cap", "expected"), [(100, [2, 0, 4, 2]), (3, [2, 0, 3, 2])])
+def test_give_up_reports_the_messages_of_each_letter(handled, monkeypatch, cap, expected):
+    monkeypatch.setattr(queries, "COUNT_CAP", cap)
+    letters = [place_order(*[SHIP] * count, stream=UUID(int=n)) for n, count in enumerate([2, 0, 4, 2], start=1)]
+
+    results = shell.parse_json_lines(shell.run("give-up", *(letter.pk for letter in letters), "--json"))
+
+    assert [result.get("released", {"count": 0})["count"] for result in results] == expected
+
+
+@pytest.mark.parametrize("command", ["purge --unblock-streams --comment=test", "give-up"])
+def test_command_announces_before_it_asks(letter, command):
+    result = shell.run(*command.split(), "--all", "--status=open")
 
     assert SUMMARY in result.err
     assert URL in result.err.splitlines()

@@ -215,6 +215,13 @@ def test_bulk_retry_skips_letters_with_warnings(memory, letter, operator):
     assert (result.ids, sum(result.skipped.values())) == ([other.pk], 1)
 
 
+def test_retry_command_shows_the_warnings_of_a_refused_letter(letter):
+    result = shell.run("retry-now", letter.pk)
+
+    assert result.code == 1
+    assert shows_warning(result.out)
+
+
 @pytest.mark.parametrize("inline_limit", [0, 100])
 def test_run_review_shows_every_distinct_warning(page, memory, operator, monkeypatch, inline_limit):
     monkeypatch.setattr(run_review, "MAX_INLINE_PREVIEW", inline_limit)
