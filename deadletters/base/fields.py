@@ -18,6 +18,7 @@ MAX_NOTE = 4_000
 """Maximum length of a note, in characters."""
 SAFE_YEARS = range(1970, 9001)
 """Times near the years 1 and 9999 overflow in other time zones, and the tables reject them."""
+EXPECTED_TIME = _("must be a time between the years 1970 and 9000, such as 2026-01-31T12:00+00:00")
 
 
 class LocalDateTimeField(forms.DateTimeField):

@@ -12,7 +12,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from deadletters.base.exceptions import field_error
-from deadletters.base.fields import parse_iso_time
+from deadletters.base.fields import EXPECTED_TIME, parse_iso_time
 from deadletters.lifecycle.rules import MAX_BUILD_CANARIES
 from deadletters.models import RecoveryRun
 from deadletters.recovery.progress import format_exact_duration
@@ -110,8 +110,8 @@ class Plan:
             raise field_error(min(unknown), _("is not a plan option"))
         try:
             starts_at = parse_iso_time(str(values.get("starts_at") or ""))
-        except ValidationError as error:
-            raise ValidationError({"starts_at": error}) from None
+        except ValidationError:
+            raise field_error("starts_at", str(EXPECTED_TIME)) from None
         return cls(**{**values, "starts_at": starts_at})
 
     def as_json(self) -> dict[str, Any]:

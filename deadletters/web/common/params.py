@@ -8,7 +8,7 @@ from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponseBase
 from django.utils.translation import gettext as _
 
-from deadletters.base.fields import parse_iso_time
+from deadletters.base.fields import EXPECTED_TIME, parse_iso_time
 from deadletters.web.common.decorators import View
 from deadletters.web.common.errors import invalid_request
 
@@ -66,5 +66,5 @@ def check_timestamp(value: str) -> str:
     try:
         parse_iso_time(value)
     except ValidationError:
-        return _("must be a time between the years 1970 and 9000, such as 2026-01-31T12:00:00+00:00")
+        return str(EXPECTED_TIME)
     return ""

@@ -198,7 +198,7 @@ def test_number_goes_from_the_searches_in_the_audit_log(client, lead):
     create_letter(subjects=[("order", "1")])
     client.force_login(lead)
     for query in ({"q": "70011"}, {"payload": "70011"}, {"q": "payload:70011"}, {"q": "id=70011"}):
-        assert b"".join(client.get("/letters/export.csv", query).streaming_content)
+        assert b"".join(client.get("/letters/export.csv", query | {"incomplete": "yes"}).streaming_content)
     runs.prepare(user=lead, scope=Matching(filters=LetterFilter.parse({"q": "70011"})))
 
     erase(lead, "customer", "70011")

@@ -66,4 +66,4 @@ def test_unusable_time_is_refused(command, time):
 
     result = run(*command, time)
 
-    assert (result.code, "Enter a time" in result.err) == (2, True)
+    assert (result.code, "a time" in result.err) == (2, True)
