@@ -68,7 +68,9 @@ def should_merge_drain(target: str, *, sent_at: float | None) -> bool:
     Args:
         sent_at: When the wake-up was sent, in seconds since the epoch on its sender's clock, if it says.
     """
-    if sent_at and time.time() - sent_at > max(_since_drain_start.get(target, Stopwatch()).seconds, STALE_SECONDS):
+    age = time.time() - sent_at if sent_at else 0
+    since_drain_start = _since_drain_start.get(target, Stopwatch()).seconds
+    if age > max(since_drain_start, STALE_SECONDS):
         return True
     return _empty_drains[target] >= MAX_EMPTY_DRAINS and _since_drain[target].seconds < MERGE_SECONDS
 
