@@ -112,6 +112,9 @@ def _confirm_matching(context: Context, action: Action, filters: LetterFilter) -
     letters = chain.from_iterable(queryset.only(*TRIAGE_COLUMNS).iterator() for queryset in candidates)
     ids = sorted({letter.pk for letter in letters if action.applies_to(letter)})
     context.write_message(filters.describe())
+    if not ids:
+        context.write_message("No matching letter needs this change.")
+        return []
     if not sources.is_all:
         source_names = describe_sources(sources.names or ())
         context.write_message(f"Some may be refused, because your permission is limited to: {source_names}.")
