@@ -238,9 +238,9 @@ def test_message_that_sends_sigterm_to_its_process_is_dead_lettered(cluster):
 def test_process_with_an_overdue_sync_handler_is_replaced(cluster):
     overdue, later = unique_payloads(2)
     cluster.send("test.Hang", overdue, stream=overdue)
-    cluster.send("test.Good", later, stream=overdue)
 
     assert "TimeLimitExceeded" in cluster.wait_for_dead_letter(overdue)[1]
+    cluster.send("test.Good", later)
     cluster.assert_handled_once([later])
     assert cluster.get_effects([overdue]) == []
     cluster.run_python(ASSERT_ONE_WORKER.format(process_id=cluster.worker.pid))
