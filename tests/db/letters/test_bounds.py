@@ -242,7 +242,7 @@ def test_secrets_are_not_in_logs_or_command_output(secret_letter, caplog, capfd,
 def test_secrets_are_not_in_the_audit_log(secret_letter):
     letter, _ = secret_letter
     logged_in_client().get("/letters/", {"q": SECRET_TEXT[:200]})
-    logged_in_client().get("/letters/export.csv", {"q": SECRET_TEXT[:200]})
+    logged_in_client().get("/letters/export.csv", {"q": SECRET_TEXT[:200], "incomplete": "yes"})
     logged_in_client().get(reverse("deadletters:letter_export", args=[letter.pk]))
 
     entries = json.dumps(list(OperatorAction.objects.values_list("action", "after", "reason")))

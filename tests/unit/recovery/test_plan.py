@@ -65,7 +65,7 @@ def test_plan_without_a_stop_rule_never_stops() -> None:
         ("deadline_seconds", 0),
         ("include_held", "yes"),
         ("starts_at", "tomorrow"),
-        ("starts_at", "2026-01-31T12:00"),
+        ("starts_at", "9999-12-31T12:00Z"),
         ("colour", "red"),
     ],
 )

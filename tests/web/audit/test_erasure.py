@@ -78,7 +78,7 @@ def test_searches_and_names_can_be_erased(admin_client, signed_in, stranger):
     create_letter(subjects=[("customer", ANN)])
     query = f"subject=customer:{quote(ANN)}"
 
-    admin_client.get(f"/letters/export.csv?{query}&q={ANN}&payload={ANN}&attribute=payload.mail={ANN}")
+    admin_client.get(f"/letters/export.csv?{query}&q={ANN}&payload={ANN}&attribute=payload.mail={ANN}&incomplete=yes")
     admin_client.get(f"/audit/export.csv?q={ANN}")
     admin_client.post("/letters/views", {"name": ANN.upper(), "query": query})
     admin_client.post("/runs/prepare", {"scope": "matching", "filter": query})
