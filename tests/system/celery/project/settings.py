@@ -59,7 +59,8 @@ if PROJECT["captures"]:
     from deadletters.client.storage import directories
 
     # The tests share their brokers and their dashboard, so a worker would take back what an earlier test has parked.
-    directories.name_parking_queue = partial(directories.name_parking_queue, NAME)
+    if hasattr(directories, "name_parking_queue"):  # The oldest supported client parks nothing.
+        directories.name_parking_queue = partial(directories.name_parking_queue, NAME)
 
 CELERY_BROKER_URL = PROJECT["broker_url"]
 CELERY_BROKER_CONNECTION_RETRY_ON_STARTUP = True
