@@ -6,7 +6,7 @@ import logging
 import re
 
 import pytest
-from django.core.management import call_command
+from django.core.management import CommandError, call_command
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
@@ -73,7 +73,7 @@ def test_payload_over_the_limit_is_rejected_by_every_sender(configure):
         send_many([NewMessage(type=roundtrip.TYPE, raw=too_long)])
     with pytest.raises(InvalidMessage, match=r"2,097,15\d bytes; the limit is 2,097,152"):
         send(roundtrip.TYPE, "x" * (2 * MIB - 1))
-    with pytest.raises(SystemExit):
+    with pytest.raises(CommandError):
         roundtrip.send_with_command(too_long.decode())
     assert not InboxMessage.objects.exists()
 
@@ -230,8 +230,9 @@ def test_secrets_are_not_in_logs_or_command_output(secret_letter, caplog, capfd,
     output = io.StringIO()
     call_command("queues", "drain", "inbox", "--until-empty", stdout=output, stderr=output)
     line = json.dumps({"type": roundtrip.TYPE, "payload": SECRET_FIELDS, "headers": HEADERS, "unknown": SECRET_TEXT})
-    with pytest.raises(SystemExit):
+    with pytest.raises(CommandError) as refusal:
         roundtrip.send_lines(line.encode())
+    output.write(str(refusal.value))
 
     out, err = capfd.readouterr()
     assert DeadLetter.objects.count() == 3

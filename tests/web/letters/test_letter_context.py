@@ -210,7 +210,7 @@ def test_letter_opened_directly_has_no_adjacent_links(page):
 
 @pytest.mark.parametrize(
     "params",
-    [{"in": "nonsense=1"}, {"in": "since=soon"}, {"in": "\x00"}, {"before": "soon"}, {"before": "2026-01-01"}],
+    [{"in": "nonsense=1"}, {"in": "since=soon"}, {"in": "\x00"}, {"before": "soon"}, {"before": "9999-01-01"}],
 )
 def test_invalid_parameter_is_400(page, params):
     assert page.get(create_letter().get_absolute_url(), params).status_code == 400
