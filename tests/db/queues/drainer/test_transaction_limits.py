@@ -71,7 +71,7 @@ def test_handler_that_outlasts_a_limit_runs_once(configure, set_for_role, name, 
 
 @pytest.mark.parametrize("batch_commit", [False, True])
 def test_only_a_lower_limit_is_raised(configure, monkeypatch, set_for_role, name, batch_commit):
-    configure(COMMIT_BATCH_MS=600_000)
+    configure(COMMIT_BATCH_MS=600_000, DELIVERY_LOG="all")  # Only a logged success reaches `record.write`.
     seen = set()
     write = record.write
 

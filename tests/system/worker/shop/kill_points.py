@@ -20,6 +20,8 @@ DRAINER_POINTS = {
     "after_handler": (AFTER, "queues.drainer.execute.JobRunner.call_handler"),
     "before_record": (BEFORE, "queues.drainer.record.write"),
     "before_commit": (AFTER, "queues.drainer.record.write"),
+    "before_closing_query": (BEFORE, "queues.drainer.session.Session.commit"),
+    "after_closing_query": (AFTER, "queues.drainer.session.Session.commit"),
     "after_commit": (BEFORE, "queues.drainer.execute.JobRunner.finish"),
     "before_release": (BEFORE, "queues.store.claims.Lease.release"),
     "after_release": (AFTER, "queues.store.claims.Lease.release"),
