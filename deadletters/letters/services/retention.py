@@ -50,6 +50,7 @@ from queues.store.controls import database_now
 
 ACTOR = log.Actor(name="retention")
 BATCH_SIZE = 500
+RESTORE_BATCH_SIZE = 100
 BATCH_BYTES = 16 * 1024 * 1024
 """A batch ends once its payloads reach this size, because its archive is built in memory."""
 
@@ -193,18 +194,16 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
     counts = Counter(restored=0, skipped=0)
     # An erasure deletes a subject's personal data. Keep erasures from running while letters are restored.
     erased.lock_erasures(is_shared=True)
-    rules, rules_version = load_rules()
+    defaults = json.dumps(_get_defaults(), default=str)
+    restored_ids = []
     try:
         check_layout(file)
         for number, content in read_lines(file):  # noqa: B007 - the errors below name it
             line = content.decode()
             _check_version(line)
-            outcome, letter_id = _restore_letter(line)
+            outcome, letter_id = _restore_letter(line, defaults)
             if letter_id:
-                # Apply the current subject rules to the restored letter.
-                scan.save_findings(find_subjects([letter_id], rules), rules_version)
-                secret_ids.update_secret_ids([letter_id])
-                log.record(actor=actor, action="unarchive", dead_letter_id=letter_id, reason=reason)
+                restored_ids.append(letter_id)
             counts[outcome] += 1
     except UnreadableFile as error:
         raise ValidationError(f"Nothing was restored. {error}", code="invalid_archive") from error
@@ -219,6 +218,10 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
             raise
         message = f"Nothing was restored. Line {number:,} is not a valid archived letter ({type(error).__name__})."
         raise ValidationError(message, code="invalid_archive") from error
+    for start in range(0, len(restored_ids), RESTORE_BATCH_SIZE):
+        letter_ids = restored_ids[start : start + RESTORE_BATCH_SIZE]
+        _update_restored(letter_ids)
+        log.record_many([{"dead_letter_id": pk} for pk in letter_ids], actor=actor, action="unarchive", reason=reason)
     return counts
 
 
@@ -234,28 +237,35 @@ def _check_version(line: str) -> None:
 
 
 @transaction.atomic
-def _restore_letter(line: str) -> tuple[str, UUID | None]:
+def _restore_letter(line: str, defaults: str) -> tuple[str, UUID | None]:
     """Restore the letter in one line of an archive.
 
     Returns:
         The outcome ("restored", "skipped" or "erased", as in `restore_archive`) and the ID of the restored letter. The
         ID is None if the letter was not restored.
     """
-    defaults = json.dumps(_get_defaults(), default=str)
     ((letter_id,),) = fetch_all("SELECT deadletters_restore_letter(%s, %s)", [line, defaults])
     if letter_id is None:
         return "skipped", None
     if _was_erased(letter_id):
         transaction.set_rollback(True)
         return "erased", None
+    return "restored", letter_id
+
+
+def _update_restored(letter_ids: Sequence[UUID]) -> None:
+    """Apply today's rules for groups, holds and subjects to restored letters."""
+    letters = DeadLetter.objects.filter(pk__in=letter_ids)
     # A fingerprint from an algorithm that is no longer used would keep the letter out of its error's current group, and
     # so out of that group's holds. Clear the fingerprint, so that the letter is grouped again.
-    retired = DeadLetter.objects.filter(pk=letter_id).exclude(error_fingerprint_version__in=VERSIONS_IN_USE)
+    retired = letters.exclude(error_fingerprint_version__in=VERSIONS_IN_USE)
     retired.update(error_fingerprint=None, error_fingerprint_version=None)
     # An archive can outlive a hold reason. Keep such a letter held, with a reason that the pages can explain.
-    with_reason = DeadLetter.objects.filter(pk=letter_id, hold_reason__isnull=False)
+    with_reason = letters.filter(hold_reason__isnull=False)
     with_reason.exclude(hold_reason__in=HoldReason.values).update(hold_reason=HoldReason.INSPECT)
-    return "restored", letter_id
+    rules, rules_version = load_rules()
+    scan.save_findings(find_subjects(letter_ids, rules), rules_version)
+    secret_ids.update_secret_ids(letter_ids)
 
 
 def _was_erased(letter_id: UUID) -> bool:
