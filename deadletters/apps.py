@@ -3,6 +3,8 @@
 from typing import Any
 
 from celery import Celery
+from celery.beat import Service
+from celery.signals import beat_init
 from django.apps import AppConfig, apps
 from django.db.models.signals import post_migrate, post_save, pre_migrate
 
@@ -28,6 +30,7 @@ class DeadLettersConfig(AppConfig):
         conf.reject_settings_of_missing_apps()
         periodic.register(self.label, "deadletters.periodic_work.list_jobs")
         schedule.register(RECOVERY_SCHEDULE)  # Celery beat sends `tasks.recover_due`.
+        beat_init.connect(_report_schedules)
         definitions.register(self.label, sql.render_definitions)  # `migrate` installs these SQL functions.
         pre_migrate.connect(bootstrap.before_migrate, sender=self)
         post_migrate.connect(bootstrap.after_migrate, sender=self)
@@ -43,6 +46,13 @@ class DeadLettersConfig(AppConfig):
         connect_by_default(_open_celery_connector)  # Captures the failed tasks of this project's Celery workers.
         fixtures.connect_receivers()
         routes.reserve_prefix(CONNECTOR_PREFIX, ConnectorTransport())  # Sends the recoveries of imported letters.
+
+
+def _report_schedules(sender: Service, **_: Any) -> None:
+    from deadletters.monitoring.schedules import entries  # Only beat needs it at its start.
+    from queues.workers.schedule import uses_rows
+
+    entries.report_in_background(sender.app, uses_rows=uses_rows(sender.scheduler))
 
 
 def _withdraw_returned(**arguments: Any) -> None:

@@ -31,7 +31,7 @@ from deadletters.web.letters import (
     subject_rules,
 )
 from deadletters.web.live_queues import bulk as message_bulk
-from deadletters.web.live_queues import messages, subscriptions
+from deadletters.web.live_queues import messages, schedules, subscriptions
 from deadletters.web.live_queues import views as queues
 from deadletters.web.overview import views as overview
 from deadletters.web.recovery import actions as run_actions
@@ -144,6 +144,7 @@ urlpatterns = [
     path("queues/streams/unblock", queues.unblock_stream, name="stream_unblock"),
     path("queues/destinations/retry", queues.retry_destination, name="destination_retry"),
     path("queues/retire", subscriptions.retire, name="subscription_retire"),
+    path("queues/schedules/", schedules.schedule_list, name="schedule_list"),
     path("queues/workers/", queues.worker_list, name="worker_list"),
     path("queues/many", message_bulk.apply, name="message_bulk_apply"),
     path("queues/<deadletters_source:source>/many", message_bulk.confirm, name="message_bulk_confirm"),

@@ -48,6 +48,7 @@ from deadletters.models.recovery import (
     RunKind,
     RunState,
 )
+from deadletters.models.schedules import Schedule
 from deadletters.models.search import IndexVersion, LetterSearchEntry
 from deadletters.models.source_limits import SourceLimit
 from deadletters.models.sources import Poller, RemoteSource, SourceToken, SourceWorker, TaskCount
@@ -99,6 +100,7 @@ __all__ = [
     "RunKind",
     "RunState",
     "SavedView",
+    "Schedule",
     "SourceCount",
     "SourceLimit",
     "SourceToken",

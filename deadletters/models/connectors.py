@@ -124,6 +124,7 @@ class TaskDelivery(models.Model):
     Attributes:
         key: A hash of the source and the ID of the worker's record.
         record: The failure record as JSON, while the task runs, and otherwise None. Not masked.
+        task: The task's name, as in `TaskCount`.
         worker_id, url: The worker that runs the task, and the URL at which that worker reached the dashboard.
         is_restored: The row comes from a backup, so the task may have ended after the backup was made.
         missed_checks: The number of consecutive periodic checks that have found the worker silent. For a lost delivery,
@@ -138,6 +139,7 @@ class TaskDelivery(models.Model):
     source = models.CharField(max_length=50)
     reported_at = models.DateTimeField(db_default=Now())
     record = models.BinaryField(null=True)
+    task = models.TextField(db_default="")
     worker_id = models.UUIDField(null=True)
     url = models.TextField(db_default="")
     is_restored = models.BooleanField(db_default=False)

@@ -116,6 +116,8 @@ class TaskCount(models.Model):
         failure_reported_at: When a heartbeat last reported a `failed` message.
         last_logged_at: When a heartbeat last reported a `logged_error`.
         last_success_at: When a heartbeat last reported an execution that returned normally.
+        timed_attempts, duration_ms: The number of attempts that were timed, and their total time. Only for the built-in
+            queues.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -131,6 +133,8 @@ class TaskCount(models.Model):
     failure_reported_at = models.DateTimeField(null=True)
     last_logged_at = models.DateTimeField(null=True)
     last_success_at = models.DateTimeField(null=True)
+    timed_attempts = models.BigIntegerField(db_default=0)
+    duration_ms = models.BigIntegerField(db_default=0)
 
     class Meta:
         db_table = "deadletters_task_counts"
@@ -138,7 +142,8 @@ class TaskCount(models.Model):
         default_permissions = ()
         constraints = [models.UniqueConstraint(name="deadletters_task_counts_key", fields=["source", "hour", "task"])]
         indexes = [
-            models.Index(name="deadletters_task_counts_logged", fields=["source"], condition=Q(logged_error__gt=0))
+            models.Index(name="deadletters_task_counts_logged", fields=["source"], condition=Q(logged_error__gt=0)),
+            models.Index(name="deadletters_task_counts_latest", fields=["source", "task", "hour"]),
         ]
 
 

@@ -1,7 +1,8 @@
 """Report whether the installation and its sources are working.
 
 Start with `health`, which finds overdue periodic jobs. `stalls` finds runs and queues that are stuck, and `metrics`
-serves Prometheus. `sources`, `fleets`, `logged_errors` and `task_patterns` provide the data for the Sources page.
+serves Prometheus. `schedules` watches the project's beat entries. `sources`, `fleets`, `logged_errors` and
+`task_patterns` provide the data for the Sources page.
 
 Terms:
 

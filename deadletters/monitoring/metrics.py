@@ -1,7 +1,7 @@
 """Prometheus metrics. They are read from the database, so every web process reports the same values.
 
-Label values come from fixed sets and the names of sources and perspectives, never from messages, so the number of
-series is bounded.
+Label values come from fixed sets and the names of sources, handlers, perspectives and schedules, never from messages,
+so the number of series is bounded.
 """
 
 from collections import Counter, defaultdict
@@ -14,15 +14,19 @@ from prometheus_client.registry import Collector
 
 from deadletters.base.filters import SOURCES, STATUSES
 from deadletters.connectors import Connector
+from deadletters.connectors.celery.task_counts import get_task_name, read_latest
 from deadletters.connectors.celery.workers import has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.remote.connector import RemoteConnector
 from deadletters.letters.queries.counts import count_by_source
 from deadletters.live_queues.queries import perspectives
 from deadletters.live_queues.queries.depth import get_depth
+from deadletters.live_queues.queries.handlers import find_waiting
+from deadletters.live_queues.queries.workers import list_handlers
 from deadletters.models import ConnectorState, DeadLetter, Reception, RecoveryRun, RecoveryStatus, RunState
 from deadletters.monitoring.health import Activity, Health
-from queues.core.sources import SHORT_NAMES
+from deadletters.monitoring.schedules import status as schedules
+from queues.core.sources import INBOX, SHORT_NAMES
 from queues.masking.text import mask_text
 from queues.models import Destination, ServiceInstance
 from queues.perspectives.status import State
@@ -40,6 +44,8 @@ class DatabaseCollector(Collector):
         connectors = load_all_connectors()
         yield from _collect_letters(now, connectors)
         yield from _collect_queues(now)
+        yield from _collect_handlers(now)
+        yield from _collect_schedules(now)
         yield from _collect_perspectives(now)
         yield from _collect_health()
         yield from _collect_connectors(connectors)
@@ -95,6 +101,35 @@ def _collect_queues(now: datetime) -> Iterator[Metric]:
     # `state` belongs to the destination's circuit breaker, which is closed while the destination works.
     unreachable = Destination.objects.exclude(state="closed").count()
     yield GaugeMetricFamily("deadletters_open_circuits", "Outbox destinations that are unreachable.", unreachable)
+
+
+def _collect_handlers(now: datetime) -> Iterator[Metric]:
+    wait = GaugeMetricFamily(
+        "deadletters_handler_wait_seconds", "How long a type's oldest due message has waited.", labels=["type"]
+    )
+    last_success = GaugeMetricFamily(
+        "deadletters_handler_last_success_timestamp_seconds", "When a type last succeeded, or 0.", labels=["type"]
+    )
+    types = list_handlers()
+    due_times = find_waiting(types, now)
+    latest = read_latest({(INBOX, get_task_name(name)) for name in types})
+    for label, name in {mask_text(name): name for name in types}.items():  # Prometheus refuses a repeated label.
+        success_at = latest[INBOX, get_task_name(name)].success_at
+        wait.add_metric([label], _get_age(due_times.get(name), now))
+        last_success.add_metric([label], success_at.timestamp() if success_at else 0)
+    yield from (wait, last_success)
+
+
+def _collect_schedules(now: datetime) -> Iterator[Metric]:
+    """Yield a series for each entry that is enabled and watched. For the others, 0 would claim too much."""
+    missed = GaugeMetricFamily("deadletters_schedule_missed", "1 if a beat entry is missed.", labels=["schedule"])
+    by_label: dict[str, bool] = {}
+    for status in schedules.list_statuses(now):  # A missed entry comes first, so it wins if masking joins two names.
+        if status.state not in (schedules.State.DISABLED, schedules.State.NOT_WATCHED):
+            by_label.setdefault(mask_text(status.entry.schedule.name), status.state is schedules.State.MISSED)
+    for label, is_missed in by_label.items():
+        missed.add_metric([label], is_missed)
+    yield missed
 
 
 def _collect_perspectives(now: datetime) -> Iterator[Metric]:

@@ -10,13 +10,14 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from django.db import transaction
+from django.db.models.functions import Now
 
 from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.letters.services.bulk import BATCH_ROWS, triage_unresolved
 from deadletters.lifecycle.rules import HELD, Event
 from deadletters.lifecycle.transitions import Cancellation, apply_event, hold_restored
-from deadletters.models import UNRESOLVED, DeadLetter, HoldReason, RecoveryRun, RunState, TaskDelivery
+from deadletters.models import UNRESOLVED, DeadLetter, HoldReason, RecoveryRun, RunState, Schedule, TaskDelivery
 from deadletters.models.letters import DeadLetterQuerySet
 from deadletters.recovery import services
 
@@ -45,6 +46,7 @@ def hold_backup(*, user: Any, reason: str = "") -> RestoreResult:
     """
     actor = log.authorize(user, permissions.TRIAGE)
     TaskDelivery.objects.running().update(is_restored=True)
+    Schedule.objects.update(counts_from=Now())  # The backup lacks the successes since it was made.
     held = 0
     cancellation = Cancellation()
     # A run that has a `stop_reason` is already stopping.

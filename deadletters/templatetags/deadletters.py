@@ -24,6 +24,7 @@ from django.utils.translation import gettext_lazy
 
 from deadletters.admin_mixins import get_admin_url
 from deadletters.base.display import dates, links
+from deadletters.base.display.sections import load_section
 from deadletters.base.filters import SOURCES, STATUSES, reason_name
 from deadletters.base.filters.base import ListFilter
 from deadletters.base.labels import (
@@ -53,6 +54,7 @@ from deadletters.models import (
     RecoveryStatus,
     RunKind,
 )
+from deadletters.monitoring.schedules.entries import has_entries
 from deadletters.recovery.progress import format_duration
 from deadletters.shortcuts import get_subject_url
 from deadletters.web.common.language import use_host_language
@@ -101,6 +103,11 @@ _SHORT_CAUSE_LABELS = {
     "imported": gettext_lazy("Imported"),
     "operator": gettext_lazy("Moved by an operator"),
 }
+
+
+@register.simple_tag
+def has_schedules() -> bool:
+    return bool(load_section("schedules", has_entries).value)
 
 
 @register.filter

@@ -11,7 +11,7 @@ from django.urls import reverse
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from deadletters.base.labels import display_name
+from deadletters.base.labels import display_name, format_time_unit
 from deadletters.live_queues.queries.depth import COUNT_CAP, Depth
 from deadletters.live_queues.queries.lanes import Lane
 from deadletters.live_queues.queries.messages import MessagePage, QueuedMessage
@@ -133,6 +133,18 @@ def first_unserved(pages: Sequence[MessagePage] | None) -> QueuedMessage | None:
 def age(since: datetime, now: datetime) -> str:
     """Format the time between `since` and `now`, for example as "5 min"."""
     return format_duration(max(int((now - since).total_seconds()), 0))
+
+
+@register.filter
+def milliseconds(duration_ms: float) -> str:
+    """Format a handler's duration, for example as "12 ms", "1.5 s" or "3 min"."""
+    if duration_ms < 999.5:
+        return _("%(number)s ms") % {"number": round(duration_ms) or "<1"}
+    return (
+        format_time_unit(f"{duration_ms / 1000:.1f}", "s")
+        if duration_ms < 9_950
+        else format_duration(duration_ms / 1000)
+    )
 
 
 @register.filter

@@ -162,7 +162,7 @@ class DeadLetterStore(Protocol):
         Args:
             source: The queue that the counts are for.
             counts: For each message type, destination or perspective, a mapping with any of the keys "succeeded",
-                "logged_error", "failed" and "failed_attempts".
+                "logged_error", "failed", "failed_attempts", "timed_attempts" and "duration_ms".
             age: How many seconds ago the counting began.
         """
 

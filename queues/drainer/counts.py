@@ -64,7 +64,8 @@ def _get_count_names(result: Result) -> Iterator[str]:
 class HandlerCounter:
     """Accumulates the outcomes of a drain in memory, until `save` is called.
 
-    `counts[source][lane][name]` is a number of outcomes. The name comes from `_get_count_names`.
+    `counts[source][lane][name]` is a number of outcomes. The name comes from `_get_count_names`. In addition,
+    "duration_ms" is the total time of the "timed_attempts".
     """
 
     def __init__(self) -> None:
@@ -76,8 +77,12 @@ class HandlerCounter:
         """Count results that have been committed."""
         for result in results:
             delivery = result.delivery
-            for name in _get_count_names(result):
-                self.counts[delivery.lease.queue.source][delivery.row.lane][name] += 1
+            increments = dict.fromkeys(_get_count_names(result), 1)
+            if increments and result.duration_ms is not None:
+                increments |= {"timed_attempts": 1, "duration_ms": result.duration_ms}
+            for name, increment in increments.items():
+                self.counts[delivery.lease.queue.source][delivery.row.lane][name] += increment
+            if increments:
                 ended_at = (delivery.started_at or time.time()) + (result.duration_ms or 0) / 1000
                 self.first_ended_at = min(self.first_ended_at or ended_at, ended_at)
 

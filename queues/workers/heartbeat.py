@@ -25,6 +25,7 @@ The row of a Celery worker has these keys in place of `draining` and `sources`:
 
 - `name`: the worker's node name.
 - `celery_queues`: the queues of the CELERY_QUEUES setting and of the handlers that the worker consumes.
+- `consumed_queues`: all the queues that it consumes.
 - `drains`: whether the worker consumes the Celery queue of a target. If not, the row lists no handlers or routes.
 - `is_busy`: whether every pool process has a task.
 - `has_broker`: whether the worker is connected to the broker.
@@ -136,6 +137,7 @@ class CeleryWorker(threading.Thread):
             **handlers,
             "name": self.controller.hostname,
             "celery_queues": sorted(queues),
+            "consumed_queues": sorted(self.controller.app.amqp.queues.consume_from),
             "drains": drains,
             "is_busy": self.is_busy,
             "has_broker": self.controller.consumer.connection is not None,

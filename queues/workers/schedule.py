@@ -183,6 +183,15 @@ def get_entries() -> list[Entry]:
     return [get_tick(), *_entries.values()]
 
 
+def uses_rows(scheduler: Scheduler) -> bool:
+    """Return True if beat's scheduler is that of django-celery-beat."""
+    if not apps.is_installed("django_celery_beat"):
+        return False
+    from django_celery_beat.schedulers import DatabaseScheduler
+
+    return isinstance(scheduler, DatabaseScheduler)
+
+
 def add_to_beat(sender: Service, **_: Any) -> None:
     """Handle `beat_init`: add our periodic tasks to Celery beat. The project's `beat_schedule` takes precedence.
 
@@ -190,16 +199,13 @@ def add_to_beat(sender: Service, **_: Any) -> None:
     time of the last run. When the clocks go back, the entry is an hour late, and holds up all other entries meanwhile.
     """
     scheduler = sender.scheduler
-    if apps.is_installed("django_celery_beat"):
-        from django_celery_beat.schedulers import DatabaseScheduler
-
-        if isinstance(scheduler, DatabaseScheduler):
-            # The scheduler has already read its rows, so it must notice the new ones as a change. Its first call of
-            # `schedule_changed` only notes the current state. Make that call now, before the rows are created.
-            scheduler.schedule_changed()
-            create_database_entries()
-            _count_rows_in_utc(scheduler)
-            return
+    if uses_rows(scheduler):
+        # The scheduler has already read its rows, so it must notice the new ones as a change. Its first call of
+        # `schedule_changed` only notes the current state. Make that call now, before the rows are created.
+        scheduler.schedule_changed()
+        create_database_entries()
+        _count_rows_in_utc(scheduler)
+        return
     # Any other scheduler gets the entries directly, apart from those that the project overrides.
     scheduler.update_from_dict(
         {

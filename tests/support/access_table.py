@@ -131,6 +131,7 @@ ACCESS_RULES = {
     "destination_retry": page_action(permissions.RECOVER),
     "subscription_retire": form_page(permissions.TRIAGE),
     "worker_list": page(),
+    "schedule_list": page(),
     "source_list": page(),
     "source_add": page_action(permissions.ADD_SOURCE),
     "source_detail": page(),

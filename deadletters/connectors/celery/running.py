@@ -22,6 +22,7 @@ from deadletters.base.timeouts import statement_timeout
 from deadletters.connectors.base import SourceKind
 from deadletters.connectors.celery import reception
 from deadletters.connectors.celery.reception import CHECK_INTERVAL, MAX_DELAY, MAX_OUTAGE
+from deadletters.connectors.celery.task_counts import get_task_name
 from deadletters.connectors.importing.crashes import get_key
 from deadletters.connectors.importing.importer import store_records
 from deadletters.connectors.importing.records import RunningTask, build_batch, parse_record
@@ -59,8 +60,8 @@ _SPOOL_HAS_BACKLOG = Exists(_WORKERS_WITH_BACKLOG.filter(source=OuterRef("source
 _MAY_HAVE_ENDED = Exists(_WORKER.filter(Q(is_stopped=True, spooled__gt=0) | _SPOOL_HAS_BACKLOG))
 
 _SAVE_SQL = """
-INSERT INTO deadletters_task_deliveries (source, url, key, worker_id, record)
-SELECT %s, %s, * FROM unnest(%s::uuid[], %s::uuid[], %s::bytea[]) AS task (key, worker_id, record) ORDER BY key
+INSERT INTO deadletters_task_deliveries (source, url, key, worker_id, record, task)
+SELECT %s, %s, * FROM unnest(%s::uuid[], %s::uuid[], %s::bytea[], %s::text[]) AS task (key) ORDER BY key
     ON CONFLICT DO NOTHING
 """
 
@@ -116,7 +117,8 @@ def save_running(source: str, tasks: Sequence[RunningTask], url: str = "") -> se
     _usages[source] = usage
     keys = uuid_array(get_key(source, task.record_id) for task in accepted)
     worker_ids = uuid_array(task.worker_id for task in accepted)
-    execute(_SAVE_SQL, [source, url, keys, worker_ids, [task.record for task in accepted]])
+    names = [get_task_name(task.name) for task in accepted]
+    execute(_SAVE_SQL, [source, url, keys, worker_ids, [task.record for task in accepted], names])
     if refused:
         log.warning("running_records_refused", source=source, count=len(refused))
     return refused

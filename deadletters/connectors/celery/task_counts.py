@@ -2,24 +2,50 @@
 
 import json
 from collections import Counter
-from collections.abc import Iterable, Mapping
-from datetime import timedelta
+from collections.abc import Collection, Iterable, Mapping
+from datetime import datetime, timedelta
+from typing import NamedTuple
 
+from django.db.models import Exists, OuterRef, Q
 from django.db.models.functions import Now
 
 from deadletters.common.text import excerpt
 from deadletters.connectors.importing.matching import MAX_TYPE_LENGTH
-from deadletters.models import SourceWorker, TaskCount
-from queues.db import execute
+from deadletters.models import Schedule, SourceWorker, TaskCount
+from queues.core.sources import INBOX, PERSPECTIVES
+from queues.db import execute, fetch_all
 
 COUNT_FIELDS = ("succeeded", "failed", "logged_error")
-"""The counts that a client reports. The built-in queues also count `failed_attempts`."""
+"""The counts that a client reports. The built-in queues also count `failed_attempts`, and time their attempts."""
 RETENTION = timedelta(days=7)
 MAX_TASKS = 2_000
 """The maximum number of rows for one source and hour. Concurrent heartbeats can together exceed it."""
 RESERVED_TASKS = 500
 """How many of the `MAX_TASKS` rows are reserved for tasks that have logged an error."""
 _MAX_COUNT = 10**9
+
+# Finds the latest hours with a success and a failure. A late batch can give an earlier hour the latest time, so the
+# three latest are compared.
+_LATEST_SQL = """
+SELECT t.source, t.task, success.at AS success_at, success.mean_ms, (
+           SELECT failure_reported_at FROM deadletters_task_counts c
+            WHERE c.source = t.source AND c.task = t.task AND hour >= coalesce(success.hour, '-infinity')
+              AND failure_reported_at IS NOT NULL ORDER BY hour DESC LIMIT 1) AS failure_at
+  FROM unnest(%s::text[], %s::text[]) AS t(source, task), LATERAL (
+       SELECT max(hour) AS hour, max(last_success_at) AS at,
+              sum(duration_ms)::float / nullif(sum(timed_attempts), 0) AS mean_ms
+         FROM (SELECT * FROM deadletters_task_counts c
+                WHERE c.source = t.source AND c.task = t.task AND last_success_at IS NOT NULL
+                ORDER BY hour DESC LIMIT 3) latest) success
+"""
+
+
+class Latest(NamedTuple):
+    """When a task last succeeded, and its mean duration around that time. `failure_at` may omit earlier failures."""
+
+    success_at: datetime | None
+    mean_ms: float | None
+    failure_at: datetime | None
 
 
 def get_task_name(name: str) -> str:
@@ -36,7 +62,7 @@ def add_counts(source: str, counts: Mapping[str, Mapping[str, int]], age: float 
         age: How many seconds ago the counting began. The whole batch is added to the hour of that time.
     """
     rows: dict[str, dict[str, int]] = {}
-    fields = (*COUNT_FIELDS, "failed_attempts")
+    fields = (*COUNT_FIELDS, "failed_attempts", "timed_attempts", "duration_ms")
     # If there are too many tasks, keep those that have logged the most errors.
     names_by_logged_errors = sorted(counts, key=lambda name: -counts[name].get("logged_error", 0))
     for name in names_by_logged_errors[:MAX_TASKS]:
@@ -59,5 +85,18 @@ def count_crashes(source: str, tasks: Iterable[str]) -> None:
         add_counts(source, {task: {"failed": count} for task, count in Counter(tasks).items()})
 
 
+def read_latest(tasks: Collection[tuple[str, str]]) -> dict[tuple[str, str], Latest]:
+    """Return the latest outcomes of each `(source, task)`, in one query. Each task is a result of `get_task_name`."""
+    rows = fetch_all(_LATEST_SQL, [[source for source, _task in tasks], [task for _source, task in tasks]])
+    return {(row.source, row.task): Latest(row.success_at, row.mean_ms, row.failure_at) for row in rows}
+
+
 def delete_old_counts() -> None:
-    TaskCount.objects.filter(hour__lt=Now() - RETENTION).delete()
+    """Delete the expired counts, but keep the last success and failure of each handler and scheduled task."""
+    later = TaskCount.objects.filter(source=OuterRef("source"), task=OuterRef("task"), hour__gt=OuterRef("hour"))
+    is_last = Q()
+    for has_outcome in (Q(last_success_at__isnull=False), Q(failure_reported_at__isnull=False)):
+        is_last |= Q(has_outcome, ~Exists(later.filter(has_outcome)))
+    is_scheduled = Exists(Schedule.objects.filter(source=OuterRef("source"), task=OuterRef("task")))
+    is_kept = (Q(source__in=[INBOX, PERSPECTIVES]) | is_scheduled) & is_last
+    TaskCount.objects.filter(~is_kept, hour__lt=Now() - RETENTION).delete()

@@ -77,6 +77,7 @@ class RunningTask(NamedTuple):
     record_id: str
     worker_id: UUID
     record: bytes
+    name: str
 
 
 def parse_running(record: Mapping[str, Any]) -> RunningTask:
@@ -88,8 +89,9 @@ def parse_running(record: Mapping[str, Any]) -> RunningTask:
     read_fields(record, {"record_id": str}, required=("record_id",))
     failure = {**record, "kind": "failure", "source_reason": str(SourceReason.WORKER_DIED)}
     # Parsing validates the record. The body can be in one of three fields, so store it in one form.
-    failure |= {"body_base64": b64encode(_parse_failure(failure).body).decode(), "body": None, "payload": None}
-    return RunningTask(record["record_id"], read_uuid(record, "worker_id"), json.dumps(failure).encode())
+    message = _parse_failure(failure)
+    failure |= {"body_base64": b64encode(message.body).decode(), "body": None, "payload": None}
+    return RunningTask(record["record_id"], read_uuid(record, "worker_id"), json.dumps(failure).encode(), message.type)
 
 
 def build_batch(records: Sequence[ParsedRecord], **options: Any) -> Batch:

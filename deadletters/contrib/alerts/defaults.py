@@ -21,6 +21,7 @@ def create_default_alert_rules() -> None:
     - `default` gets a rule for each kind in `DEFAULT_ALERTS`, if no rule has ever existed. Rules for `pager` are
       ignored here, so that the two channels can be configured in either order.
     - `default` gets a daily summary, if it has never had one and is not a pager.
+    - `default` gets a rule for missed schedules, if it has never had one.
 
     Deleted rules count as having existed, so a rule that an operator has deleted is not created again.
     """
@@ -38,6 +39,9 @@ def create_default_alert_rules() -> None:
         needs_summary = DEFAULT_CHANNEL in channels and (DEFAULT_CHANNEL, AlertKind.SUMMARY) not in used
         if needs_summary and not is_pager(DEFAULT_CHANNEL):
             _create_rule(name=str(AlertKind.SUMMARY.label), kind=AlertKind.SUMMARY, channel=DEFAULT_CHANNEL)
+        if DEFAULT_CHANNEL in channels and (DEFAULT_CHANNEL, AlertKind.SCHEDULE_MISSED) not in used:
+            kind = AlertKind.SCHEDULE_MISSED
+            _create_rule(name=str(kind.label), kind=kind, channel=DEFAULT_CHANNEL)
         if PAGER_CHANNEL in channels and PAGER_CHANNEL not in used_channels:
             _create_rule(name="Emergency", scope=IncidentScope.EMERGENCIES, channel=PAGER_CHANNEL)
 

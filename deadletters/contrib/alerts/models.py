@@ -27,6 +27,7 @@ class AlertKind(models.TextChoices):
     RUN_STOPPED = "run_stopped", _("Recovery run stopped")
     WORKER_SILENT = "worker_silent", _("Workers silent")
     CONNECTOR_SILENT = "connector_silent", _("Source silent")
+    SCHEDULE_MISSED = "schedule_missed", _("Schedule missed")
     SUMMARY = "summary", _("Daily summary")
 
 

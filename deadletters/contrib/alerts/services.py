@@ -33,6 +33,7 @@ from deadletters.contrib.alerts.findings import (
 from deadletters.contrib.alerts.incidents.check import BEAT, check_incidents, lock_channel
 from deadletters.contrib.alerts.models import Alert, AlertKind, AlertRule, IncidentScope
 from deadletters.contrib.alerts.pauses import check_pauses
+from deadletters.contrib.alerts.schedules import check_schedules
 from deadletters.lifecycle.pauses import get_paused_sources
 from queues.logs import get_logger
 from queues.maintenance import beat_watch
@@ -101,6 +102,8 @@ def _check_rule(rule: AlertRule, send: Sender) -> int:
         findings = [*_check_beat(rule, now), *check_incidents(rule, now, pager=pager)]
         if not is_pager and rule.scope == IncidentScope.ALL:
             findings += check_pauses(rule, now)
+    elif rule.kind == AlertKind.SCHEDULE_MISSED:
+        findings = check_schedules(rule, now, is_pager=is_pager)
     elif rule.kind == AlertKind.SUMMARY:
         # On a pager, a summary would wake an operator, and never resolve.
         findings = [] if is_pager else summaries.check_summary(rule, now)

@@ -5,16 +5,17 @@ several tables. In the SQL, `_render` replaces `table` and `lane` with a source'
 and `queue` with the name of the queue of `lanes.key`.
 """
 
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from django.db.models import F, Sum
+from django.db.models import Sum
 from django.db.models.functions import Left
 
 from deadletters.base.filters import CursorPage
-from deadletters.connectors.celery.task_counts import get_task_name
+from deadletters.connectors.celery.task_counts import get_task_name, read_latest
 from deadletters.contents.payloads.page_errors import hide_in_message_errors
 from deadletters.live_queues.queries import pauses, workers
 from deadletters.live_queues.queries.messages import LOADED_ERROR_LENGTH, get_queued, shorten_error
@@ -122,6 +123,7 @@ class Lane:
         is_partial: The three counts have shared that limit, so each is only a lower bound.
         oldest_due_at: The earliest due time of the waiting messages.
         successes, failures: The numbers of attempts in each of the last `HOURS` hours, oldest first.
+        mean_ms: The mean duration of those attempts. If there are none, that of the latest hours with a success.
     """
 
     source: str
@@ -139,6 +141,8 @@ class Lane:
     oldest_due_at: datetime | None = None
     successes: Sequence[int] = ()
     failures: Sequence[int] = ()
+    mean_ms: float | None = None
+    last_success_at: datetime | None = None
 
     @property
     def oldest_at(self) -> datetime | None:
@@ -207,8 +211,8 @@ def get_retrying(sources: Sequence[str], *, now: datetime, limit: int) -> Retryi
 def list_lanes(source: str, *, depth: int | None, now: datetime, extra_keys: Sequence[str] = ()) -> CursorPage[Lane]:
     """Return the message types, destinations or perspectives of a source, each as a `Lane` with its counts.
 
-    The lanes in `extra_keys` are always listed. Up to `MAX_LANES` others are listed if they have messages or had
-    attempts in the last `HOURS` hours, preferring those with retrying messages, and then those with any messages. The
+    The lanes in `extra_keys` are always listed. Up to `MAX_LANES` others are listed if they have messages, had
+    attempts in the last `HOURS` hours or have a handler, in that order, and starting with retrying messages. The
     page's `total` is the number of retrying messages, not of lanes.
 
     `depth` is the number of messages in the source, or None if it is unknown. Up to a depth of `MAX_EXACT_DEPTH`, all
@@ -227,7 +231,8 @@ def list_lanes(source: str, *, depth: int | None, now: datetime, extra_keys: Seq
     queued_keys = fetch_distinct(source, column, where=_IS_QUEUED, limit=limit)
     if source == OUTBOX and fetch_value(_ANY_WITHOUT_DESTINATION_SQL):  # `fetch_distinct` leaves out NULL.
         queued_keys.insert(0, None)
-    for key in (*queued_keys, *attempted_keys, *extra_keys):
+    handled_keys = workers.list_handlers() if source == INBOX else []
+    for key in (*queued_keys, *attempted_keys, *handled_keys, *extra_keys):
         by_key.setdefault(key, Lane(source=source, key=key))
     if not by_key:
         return CursorPage(rows=[], total=0)
@@ -239,21 +244,7 @@ def list_lanes(source: str, *, depth: int | None, now: datetime, extra_keys: Seq
     cap = COUNT_CAP if depth is None or depth > MAX_EXACT_DEPTH else MAX_EXACT_DEPTH
     not_retrying = _count_not_retrying(source, [lane.key for lane in lanes], now=now, limit=cap + 1)
 
-    # The `TaskCount.task` value under which each lane's attempts are counted.
-    tasks = {lane.key: get_task_name(lane.key or "") for lane in lanes}
-    # `logged_error` counts the attempts that logged an error but did not fail, so they are successes here.
-    columns = ("task", "hour", F("succeeded") + F("logged_error"), "failed_attempts")
-    succeeded: dict[tuple[str, datetime], int] = {}
-    failed: dict[tuple[str, datetime], int] = {}
-    for task, hour, success_count, failure_count in counts.filter(task__in=tasks.values()).values_list(*columns):
-        succeeded[task, hour] = success_count
-        failed[task, hour] = failure_count
-
-    rows = []
-    for lane in lanes:
-        successes = tuple(succeeded.get((tasks[lane.key], hour), 0) for hour in hours)
-        failures = tuple(failed.get((tasks[lane.key], hour), 0) for hour in hours)
-        rows.append(replace(lane, **not_retrying[lane.key], count_cap=cap, successes=successes, failures=failures))
+    rows = [replace(lane, **not_retrying[lane.key], count_cap=cap) for lane in _add_attempts(source, lanes, hours)]
     return CursorPage(
         rows=rows,
         total=retrying[0].total if retrying else 0,
@@ -326,6 +317,37 @@ def _add_names_and_pauses(source: str, lanes: Sequence[Lane], now: datetime) -> 
         key = lane.key or ""
         named_lanes.append(replace(lane, name=names.get(key, key), pause=lane_pauses.get(key)))
     return named_lanes
+
+
+def _add_attempts(source: str, lanes: Sequence[Lane], hours: Sequence[datetime]) -> list[Lane]:
+    """Return the lanes with their attempts in each of `hours`, their mean duration and their last success."""
+    tasks = {lane.key: get_task_name(lane.key or "") for lane in lanes}
+    counts = TaskCount.objects.filter(source=source, hour__in=hours, task__in=tasks.values())
+    columns = ("task", "hour", "succeeded", "logged_error", "failed_attempts", "timed_attempts", "duration_ms")
+    by_task = defaultdict(list)
+    for count in counts.values_list(*columns, named=True):
+        by_task[count.task].append(count)
+    latest = read_latest({(source, task) for task in tasks.values()})
+
+    counted_lanes = []
+    for lane in lanes:
+        task = tasks[lane.key]
+        # `logged_error` counts the attempts that logged an error but did not fail, so they are successes here.
+        successes = {count.hour: count.succeeded + count.logged_error for count in by_task[task]}
+        failures = {count.hour: count.failed_attempts for count in by_task[task]}
+        mean_ms = latest[source, task].mean_ms
+        if timed_attempts := sum(count.timed_attempts for count in by_task[task]):
+            mean_ms = sum(count.duration_ms for count in by_task[task]) / timed_attempts
+        counted_lanes.append(
+            replace(
+                lane,
+                successes=tuple(successes.get(hour, 0) for hour in hours),
+                failures=tuple(failures.get(hour, 0) for hour in hours),
+                mean_ms=mean_ms,
+                last_success_at=latest[source, task].success_at,
+            )
+        )
+    return counted_lanes
 
 
 def _add_errors(source: str, lanes: Sequence[Lane]) -> list[Lane]:

@@ -6,6 +6,7 @@ from typing import Any
 
 from django.db.models import Q
 
+from queues.core.registry import registry
 from queues.core.sources import INBOX, PERSPECTIVES
 from queues.models import ServiceInstance
 from queues.workers.targets import get_celery_queue
@@ -50,6 +51,18 @@ def get_handled_lanes(workers: Sequence[Any]) -> dict[str, set[str]]:
         INBOX: {name for worker in alive for name in worker.types},
         PERSPECTIVES: {name for worker in alive for name in worker.perspectives},
     }
+
+
+def list_consumed_queues(workers: Sequence[Any]) -> set[str]:
+    """Return the Celery queues that the live `workers` (from `get_workers`) consume."""
+    reports = [worker.metadata for worker in workers if worker.is_alive and worker.metadata]
+    return {queue for report in reports for queue in report.get("consumed_queues", ())}
+
+
+def list_handlers() -> list[str]:
+    """Return the message types that have a handler in this process, or in a worker of the last day."""
+    reports = ServiceInstance.objects.workers().values_list("metadata__types", flat=True).distinct()
+    return sorted({*registry.types(), *(name for types in reports[:MAX_WORKERS] for name in types or ())})
 
 
 def find_unserved(workers: Sequence[Any], source: str, lanes: Iterable[str]) -> dict[str, str]:

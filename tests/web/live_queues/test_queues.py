@@ -318,7 +318,7 @@ def test_builds_are_bounded_and_not_polled(page, django_assert_max_num_queries):
     for number in range(12):
         create_build(service="shop", build=f"build-{number}")
 
-    with django_assert_max_num_queries(30):
+    with django_assert_max_num_queries(36):
         response = page.get("/queues/workers/")
 
     assert len(select(response, "#builds tbody tr")) == 10
@@ -336,7 +336,7 @@ def test_hook_is_named_in_words_and_links_to_its_messages(page):
     send("shop.Pay", {})
     InboxMessage.objects.update(message_type="dead_letter:shop.Pay")
 
-    link = select_one(page.get("/queues/"), "#queue-inbox a.cell-title")
+    link = select_one(page.get("/queues/"), "#queue-inbox > table a.cell-title")
 
     assert get_text(link) == "Dead-letter hook for shop.Pay"
     assert get_text(page.get(link["href"]), "a.cell-title") == "Dead-letter hook for shop.Pay"

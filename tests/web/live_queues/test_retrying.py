@@ -1,6 +1,7 @@
 """Failing work is seen, and found, before it becomes a letter."""
 
 from datetime import timedelta
+from unittest.mock import ANY
 from uuid import uuid4
 
 import pytest
@@ -145,6 +146,8 @@ def test_queues_page_sums_up_each_type(page, shop):
         "Oldest": "9 min",
         "Attempts": "2",
         "Failed": "100%",
+        "Mean time": ANY,
+        "Last success": "",
     }
     assert get_lane(response, SHIP)["Attempts"] == "1"
     assert get_text(response, "[data-error] :not(.chip)") == "KeyError: 'total'"

@@ -10,10 +10,11 @@ from django.utils import timezone
 from prometheus_client.parser import text_string_to_metric_families
 
 from deadletters.models import ConnectorState, RecoveryStatus, RemoteSource
-from queues import send
+from queues import handles, send
 from tests.support.connectors import WEBHOOK_CONFIG
 from tests.support.factories import create_letter
 from tests.support.projecting import create_perspectives_in_many_states
+from tests.support.schedules import create_row
 
 pytestmark = pytest.mark.django_db
 
@@ -95,6 +96,8 @@ def test_documentation_and_example_rules_name_real_metrics(client, handlers):
     ConnectorState.objects.create(name="billing")
     RemoteSource.objects.create(name="shop")
     create_perspectives_in_many_states()
+    handles("carts.ClearOld")(print)
+    create_row()
     names = {name for name, *_labels in scrape(client)}
 
     assert set(re.findall(r"^\| `(deadletters_\w+)`", (ROOT / "docs/how-to/metrics.md").read_text(), re.M)) == names

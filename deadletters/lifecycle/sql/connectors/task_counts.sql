@@ -4,8 +4,8 @@
 -- Adds the counts of one heartbeat to the hour in which the worker began to count them. This is a function so that
 -- PostgreSQL caches the plan, because planning the statement takes longer than running it.
 --
--- p_rows: array of {task, succeeded, failed, logged_error, failed_attempts}. logged_error counts the executions that
--- logged an error, but returned normally. failed_attempts also counts the attempts that were retried.
+-- p_rows: array of {task, succeeded, failed, logged_error, failed_attempts, timed_attempts, duration_ms}, which
+-- the model TaskCount describes.
 -- p_age: how long ago the worker began to count.
 -- p_limit: the maximum number of tasks for one source and hour. Further tasks are dropped.
 -- p_reserved: how many of those places are kept for tasks that have logged an error.
@@ -22,7 +22,8 @@ BEGIN
     ), reported AS (
         SELECT *, (SELECT true FROM stored WHERE stored.task = r.task) AS is_stored
           FROM jsonb_to_recordset(p_rows)
-               AS r(task text, succeeded bigint, failed bigint, logged_error bigint, failed_attempts bigint)
+               AS r(task text, succeeded bigint, failed bigint, logged_error bigint, failed_attempts bigint,
+                    timed_attempts bigint, duration_ms bigint)
     ), numbered AS (
         -- Rank the new tasks, so that those with the most errors get the remaining places.
         SELECT *, row_number() OVER (PARTITION BY is_stored ORDER BY logged_error DESC, failed DESC) AS number
@@ -30,10 +31,12 @@ BEGIN
     )
     INSERT INTO deadletters_task_counts AS c (
            source, hour, task, started_at, succeeded, failed, logged_error,
-           succeeded_since_failure, failure_reported_at, last_logged_at, failed_attempts, last_success_at)
+           succeeded_since_failure, failure_reported_at, last_logged_at, failed_attempts, last_success_at,
+           timed_attempts, duration_ms)
     SELECT p_source, hour, task, started_at, succeeded, failed, logged_error,
            0, CASE WHEN failed > 0 THEN statement_timestamp() END, CASE WHEN logged_error > 0 THEN now() END,
-           failed_attempts, CASE WHEN succeeded + logged_error > 0 THEN statement_timestamp() END
+           failed_attempts, CASE WHEN succeeded + logged_error > 0 THEN statement_timestamp() END,
+           timed_attempts, duration_ms
       FROM numbered, batch
      -- Always update a stored task. Add a new task only if there is room. A task that has logged no error may not take
      -- one of the p_reserved places.
@@ -52,5 +55,6 @@ BEGIN
            failure_reported_at = greatest(c.failure_reported_at, excluded.failure_reported_at),
            last_logged_at = greatest(c.last_logged_at, excluded.last_logged_at),
            failed_attempts = c.failed_attempts + excluded.failed_attempts,
+           timed_attempts = c.timed_attempts + excluded.timed_attempts, duration_ms = c.duration_ms + excluded.duration_ms,
            last_success_at = greatest(c.last_success_at, excluded.last_success_at);
 END $$;

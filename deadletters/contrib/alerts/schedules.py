@@ -1,0 +1,152 @@
+"""The condition *Schedule missed*, which reports the beat entries that have no recorded success.
+
+The state is in the rule's `Alert` rows, whose keys are:
+
+- `suspected:<entry>`: The entry has been missed since `last_seen_at`, but has not been reported yet.
+- `missed:<entry>:<notification>`: The entry was reported at `last_seen_at`, together with the others of that
+  notification.
+- `outage:<source>:<type>`: An alert about beat or the workers was last open at `last_seen_at`. An empty part means any.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from datetime import datetime, timedelta
+from uuid import uuid4
+
+from django.db.models import Q
+
+from deadletters.contrib.alerts.conditions import matches_type
+from deadletters.contrib.alerts.findings import ACTION_NEEDED, RESOLVED, Finding, build_path, format_time, mask_name
+from deadletters.contrib.alerts.incidents.check import BEAT
+from deadletters.contrib.alerts.models import Alert, AlertKind, AlertRule, Incident, IncidentCategory, Severity
+from deadletters.monitoring.schedules.entries import list_capturing_sources
+from deadletters.monitoring.schedules.status import State, Status, list_statuses
+from deadletters.monitoring.schedules.timing import MAX_GRACE, MIN_GRACE
+from queues.core.sources import INBOX
+
+CONFIRM_AFTER = timedelta(minutes=2)
+"""How long an entry must stay missed. The count of a success follows the end of its run, and a pause's end its run."""
+MAX_LISTED = 5
+ADVICE = "A success can go unrecorded, so check whether the work was done before you run it again."
+
+
+def check_schedules(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[Finding]:
+    """Return one finding for the entries that are newly missed, and resolve the earlier notifications."""
+    statuses = {str(status.entry.schedule.pk): status for status in list_statuses(now) if _is_covered(rule, status)}
+    reported = list(rule.alerts.filter(key__startswith="missed:"))
+    findings = list(_resolve(reported, statuses, is_pager=is_pager))
+
+    outages = _track_outages(rule, now) if statuses else {}
+    reported_ids = {alert.key.split(":")[1] for alert in reported}
+    missed = {
+        f"suspected:{entry_id}": status
+        for entry_id, status in statuses.items()
+        if status.state is State.MISSED and entry_id not in reported_ids
+    }
+    suspected = rule.alerts.filter(key__startswith="suspected:")
+    suspected.exclude(key__in=missed).delete()
+    Alert.objects.bulk_create([Alert(rule=rule, key=key, last_seen_at=now) for key in missed], ignore_conflicts=True)
+    confirmed_keys = set(suspected.filter(last_seen_at__lte=now - CONFIRM_AFTER).values_list("key", flat=True))
+    confirmed = [
+        status for key, status in missed.items() if key in confirmed_keys and not _is_suppressed(status, outages, now)
+    ]
+    if confirmed:
+        key = uuid4().hex
+        Alert.objects.bulk_create(
+            Alert(rule=rule, key=f"missed:{status.entry.schedule.pk}:{key}", last_seen_at=now) for status in confirmed
+        )
+        findings.append(_describe_missed(key, confirmed))
+    return findings
+
+
+def _is_covered(rule: AlertRule, status: Status) -> bool:
+    return rule.source in ("", status.job.source) and matches_type(rule, status.job.name)
+
+
+def _resolve(reported: Sequence[Alert], statuses: Mapping[str, Status], *, is_pager: bool) -> Iterator[Finding]:
+    """Delete the alerts whose entries have succeeded, or are disabled or gone, and yield their resolutions."""
+    endings = defaultdict(list)
+    open_keys = set()
+    ended_ids = []
+    for alert in reported:
+        _, entry_id, key = alert.key.split(":")
+        status = statuses.get(entry_id)
+        if status is None:
+            ending = "An entry was deleted"
+        elif status.state is State.DISABLED:
+            ending = f"{_name(status)} was disabled"
+        # A missed entry's last success is older than this. A newer one may have been committed just after that check.
+        elif status.last_success_at and status.last_success_at > alert.last_seen_at - MIN_GRACE:
+            ending = f"{_name(status)} has succeeded"
+        else:
+            open_keys.add(key)
+            continue
+        endings[key].append(ending)
+        ended_ids.append(alert.pk)
+    Alert.objects.filter(pk__in=ended_ids).delete()
+
+    for key, lines in endings.items():
+        if is_pager and key in open_keys:  # The entries of a notification share the pager's incident.
+            continue
+        finding = Finding(key=key, action=RESOLVED, summary=lines[0], path=build_path("schedule_list"), is_success=True)
+        summary = f"{len(lines):,} schedules are no longer missed"
+        yield replace(finding, summary=summary, detail=_list_lines(lines)) if len(lines) > 1 else finding
+
+
+def _track_outages(rule: AlertRule, now: datetime) -> dict[str, datetime]:
+    """Record which alerts about beat and the workers are open. Return when each recent one last was, by key."""
+    alerts = Alert.objects.filter(rule__is_enabled=True)
+    keys = []
+    if alerts.filter(Q(key=BEAT) | Q(rule__kind=AlertKind.WORKER_SILENT, rule__source__in=["", INBOX])).exists():
+        keys.append("outage::")
+    for source in list_capturing_sources():
+        is_silent = Q(rule__kind__in=[AlertKind.WORKER_SILENT, AlertKind.CONNECTOR_SILENT], key__endswith=f":{source}")
+        if alerts.filter(is_silent).exists():
+            keys.append(f"outage:{source}:")
+    not_drained = Incident.objects.filter(
+        rule__is_enabled=True, category=IncidentCategory.NOT_DRAINED, source=INBOX, announced_size__gt=0
+    )
+    lanes = not_drained.exclude(severity=Severity.NONE).values_list("lane", flat=True).distinct()
+    keys += [f"outage:{INBOX}:{lane}" for lane in lanes]
+    Alert.objects.bulk_create(
+        [Alert(rule=rule, key=key, last_seen_at=now) for key in keys],
+        update_conflicts=True,
+        unique_fields=["rule", "key"],
+        update_fields=["last_seen_at"],
+    )
+    outages = rule.alerts.filter(key__startswith="outage:")
+    outages.filter(last_seen_at__lt=now - MAX_GRACE).delete()
+    return dict(outages.values_list("key", "last_seen_at"))
+
+
+def _is_suppressed(status: Status, outages: Mapping[str, datetime], now: datetime) -> bool:
+    source, name = status.job
+    grace = status.entry.timing.get_grace(status.due_at or now)
+    keys = ("outage::", f"outage:{source}:", f"outage:{source}:{name}")
+    return any(outages[key] > now - grace for key in keys if key in outages)
+
+
+def _describe_missed(key: str, statuses: Sequence[Status]) -> Finding:
+    lines = [
+        f"{_name(status)} was due at {format_time(status.due_at)}. {status.cause}".strip()
+        for status in statuses
+        if status.due_at
+    ]
+    subject = _name(statuses[0]) if len(statuses) == 1 else f"{len(statuses):,} schedules"
+    return Finding(
+        key=key,
+        action=ACTION_NEEDED,
+        summary=f"Schedule missed. No success was recorded for {subject}",
+        detail=f"{ADVICE}\n{_list_lines(lines)}",
+        path=build_path("schedule_list"),
+        sources=sorted({status.job.source for status in statuses}),
+    )
+
+
+def _name(status: Status) -> str:
+    return f"“{mask_name(status.entry.schedule.name)}”"
+
+
+def _list_lines(lines: Sequence[str]) -> str:
+    return "\n".join([*lines[:MAX_LISTED], "…"] if len(lines) > MAX_LISTED else lines)
