@@ -48,7 +48,7 @@ from deadletters.common.failures.failure import Failure, Subject, attribute, att
 from queues.core.encoding import PayloadEncoder
 from queues.core.exceptions import InvalidMessage, VersionConflict
 from queues.core.hooks import DeadLetter
-from queues.core.messages import Message, NewMessage
+from queues.core.messages import Message, MessageType, NewMessage
 from queues.core.outcomes import Delay, Terminal
 from queues.core.registry import handles, on_dead_letter, projects, rename_type
 
@@ -81,6 +81,7 @@ __all__ = [
     "Failure",
     "InvalidMessage",
     "Message",
+    "MessageType",
     "NewMessage",
     "PayloadEncoder",
     "Receipt",

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from difflib import get_close_matches
+from functools import partial
 from typing import Any, TypedDict, Unpack
 from uuid import UUID
 
@@ -17,7 +18,16 @@ from deadletters.common.text import is_storable_text
 from queues.conf import conf, get_json_encoder
 from queues.core import calling, hooks, tracing
 from queues.core.exceptions import InvalidMessage
-from queues.core.messages import MAX_HEADERS, NewMessage, as_uuid, stream_uuid, validate
+from queues.core.messages import (
+    MAX_HEADERS,
+    MessageType,
+    NewMessage,
+    Payload,
+    as_uuid,
+    get_type_name,
+    stream_uuid,
+    validate,
+)
 from queues.core.registry import registry
 from queues.core.sources import INBOX
 from queues.logs import get_logger
@@ -55,8 +65,8 @@ class SendOptions(TypedDict, total=False):
 
 
 def send(
-    message_type: str,
-    payload: Any,
+    message_type: MessageType[Payload] | str,
+    payload: Payload,
     *,
     headers: Mapping[str, str] | None = None,
     stream: str | UUID | None = None,
@@ -71,9 +81,10 @@ def send(
     With the DEBUG setting, a warning is logged if the type has no handler. The message is stored anyway.
 
     Args:
-        message_type: The type that a handler is registered for, up to 500 characters.
+        message_type: The type that a handler is registered for: a `MessageType`, or a name of up to 500 characters.
         payload: A JSON value of up to MAX_PAYLOAD_BYTES. The handler receives an equal value, although the order of
             dictionary keys may differ. Other objects are converted by the JSON_ENCODER setting; see `PayloadEncoder`.
+            For a `MessageType`, an instance of its class.
         headers: Up to 100 string headers. When a handler calls `send`, the new message also inherits request IDs, such
             as the header "correlation-id", from the message that is being handled.
         stream: A name or UUID. Messages in the same stream are handled in order, one at a time.
@@ -109,7 +120,7 @@ def send(
     return send_many([message])[0]
 
 
-async def asend(message_type: str, payload: Any, **options: Unpack[SendOptions]) -> Receipt:
+async def asend(message_type: MessageType[Payload] | str, payload: Payload, **options: Unpack[SendOptions]) -> Receipt:
     """Queue a message in the inbox from async code. The arguments, result and errors are those of `send`.
 
     Inside an atomic handler, the message is stored in the handler's transaction.
@@ -117,7 +128,7 @@ async def asend(message_type: str, payload: Any, **options: Unpack[SendOptions])
     Example:
         receipt = await asend("payments.ChargeCard", {"order_id": 1042})
     """
-    return await sync_to_async(send)(message_type, payload, **options)
+    return await sync_to_async(partial(send, message_type, payload, **options))()
 
 
 def send_many(messages: Sequence[NewMessage]) -> list[Receipt]:
@@ -238,7 +249,7 @@ def build_row(message: NewMessage, *, keep_bytes: bool = False, is_periodic: boo
     return MessageRow(
         message_id=message.id or uuid7(),
         deduplicate=message.id is not None,
-        message_type=message.type,
+        message_type=get_type_name(message.type),
         event_data=encoded.json,
         metadata=json.dumps(metadata),
         envelope_raw=encoded.raw,

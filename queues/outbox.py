@@ -6,7 +6,8 @@ message to a *transport*, the adapter for one type of broker (see `queues.transp
 
 from collections.abc import Mapping
 from datetime import timedelta
-from typing import Any, Unpack
+from functools import partial
+from typing import Unpack
 from uuid import UUID
 
 from asgiref.sync import sync_to_async
@@ -21,7 +22,7 @@ from queues.core.exceptions import (
     PublishUnconfirmed,
     Unpublishable,
 )
-from queues.core.messages import MAX_NAME_LENGTH, NewMessage
+from queues.core.messages import MAX_NAME_LENGTH, MessageType, NewMessage, Payload
 from queues.core.outcomes import Terminal
 from queues.core.sources import OUTBOX
 from queues.inbox import Receipt, SendOptions, build_row
@@ -32,8 +33,8 @@ from queues.workers import circuits, wakeups
 
 
 def publish(
-    message_type: str,
-    payload: Any,
+    message_type: MessageType[Payload] | str,
+    payload: Payload,
     *,
     destination: str,
     headers: Mapping[str, str] | None = None,
@@ -49,8 +50,8 @@ def publish(
     published body is the payload as compact UTF-8 JSON, with dictionary keys in their original order.
 
     Args:
-        message_type: The type by which the receiver recognises the message, up to 500 characters.
-        payload: A JSON value of up to MAX_PAYLOAD_BYTES. Other objects are converted by the JSON_ENCODER setting.
+        message_type: The type by which the receiver recognises the message, as in `send`.
+        payload: A JSON value or an instance of the type's class, as in `send`.
         destination: A name that the ROUTES setting maps to a transport. By default, also the queue or topic name.
         headers: Up to 100 string headers. Request IDs are inherited as in `send`.
         stream: A name or UUID. Messages in the same stream are published in order.
@@ -89,7 +90,9 @@ def publish(
     return Receipt(message_id=row.message_id, is_new=is_new)
 
 
-async def apublish(message_type: str, payload: Any, *, destination: str, **options: Unpack[SendOptions]) -> Receipt:
+async def apublish(
+    message_type: MessageType[Payload] | str, payload: Payload, *, destination: str, **options: Unpack[SendOptions]
+) -> Receipt:
     """Queue a message in the outbox from async code. The arguments, result and errors are those of `publish`.
 
     Inside an atomic handler, the message is stored in the handler's transaction.
@@ -97,7 +100,7 @@ async def apublish(message_type: str, payload: Any, *, destination: str, **optio
     Example:
         receipt = await apublish("orders.Paid", {"order_id": 1042}, destination="warehouse.orders")
     """
-    return await sync_to_async(publish)(message_type, payload, destination=destination, **options)
+    return await sync_to_async(partial(publish, message_type, payload, destination=destination, **options))()
 
 
 def is_atomic(destination: str | None) -> bool:

@@ -30,6 +30,11 @@ class Migration(migrations.Migration):
             },
         ),
         migrations.AddField(
+            model_name="recoveryrun",
+            name="patcher_can_reveal",
+            field=models.BooleanField(db_default=False),
+        ),
+        migrations.AddField(
             model_name="taskcount",
             name="duration_ms",
             field=models.BigIntegerField(db_default=0),

@@ -241,6 +241,7 @@ class RecoveryRun(models.Model):
     plan = models.JSONField()
     patch = models.TextField(db_default="")
     patched_by = models.TextField(db_default="")
+    patcher_can_reveal = models.BooleanField(db_default=False)  # That user could reveal masked values at the time.
     destination = models.TextField(db_default="")  # If set, each letter gets this destination as it is sent.
     group_id = models.UUIDField(null=True)
     generation = models.TextField(null=True)

@@ -82,6 +82,7 @@ class ItemReason(models.TextChoices):
     PATCH_NOT_JSON = "patch_not_json", _("the payload is not valid JSON")
     PATCH_DUPLICATE_KEYS = "patch_duplicate_keys", _("the payload has duplicate keys")
     PATCH_TOO_LARGE = "patch_too_large", _("the payload is too large or too deeply nested to patch")
+    PAYLOAD_MISMATCH = "payload_mismatch", _("the patched payload does not fit its declared class: %(problems)s")
     IMMUTABLE_EVENT = "immutable_event", _("stored events cannot be edited")
     READ_ONLY_SOURCE = "read_only_source", _("its source can only recover the original message")
     NOT_TASK_ARGUMENTS = "not_task_arguments", _("only the JSON arguments of a task can be edited")

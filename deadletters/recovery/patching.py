@@ -66,8 +66,11 @@ class DryRun:
     diffs: Sequence[tuple[UUID, Sequence[DiffLine]]]
 
 
-def dry_run(run: RecoveryRun, patch: Patch) -> DryRun:
-    """Try a patch on up to `DRY_RUN_LETTERS` letters, or as many as fit into `DRY_RUN_SECONDS`. Changes nothing."""
+def dry_run(run: RecoveryRun, patch: Patch, *, can_reveal: bool = False) -> DryRun:
+    """Try a patch on up to `DRY_RUN_LETTERS` letters, or as many as fit into `DRY_RUN_SECONDS`. Changes nothing.
+
+    `can_reveal` says whether the author of the patch may reveal masked values. See `edit.find_mismatch`.
+    """
     waiting = run.items.filter(state=ItemState.WAITING).order_by("position")
     letter_ids = list(waiting.values_list("dead_letter_id", flat=True)[:DRY_RUN_LETTERS])
     # Read one byte more than the limit, so that `Patch.apply` can tell that a payload is too large.
@@ -78,7 +81,7 @@ def dry_run(run: RecoveryRun, patch: Patch) -> DryRun:
     diffs: list[tuple[UUID, Sequence[DiffLine]]] = []
     for letter, payload, parameters in payloads:
         try:
-            result, _encoded = _apply(patch, letter, payload, parameters)
+            result, _encoded = _apply(patch, letter, payload, parameters, can_reveal=can_reveal)
         except PatchMismatch as error:
             skipped[format_reason(ItemReason, error.reason, error.params)] += 1
         else:
@@ -139,7 +142,7 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
 
 def _lock_letters(letter_ids: Sequence[UUID]) -> dict[UUID, DeadLetter]:
     """Lock letters in id order, and return them by id. Omit any that stay locked for `LOCK_TIMEOUT_SECONDS`."""
-    fields = ("source_table", "origin", "cycle", "row_version", "edited_version")
+    fields = ("source_table", "message_type", "origin", "cycle", "row_version", "edited_version")
     letters = DeadLetter.objects.filter(pk__in=letter_ids).only(*fields).order_by("pk")
     try:
         with statement_timeout(LOCK_TIMEOUT_SECONDS):
@@ -169,7 +172,8 @@ def _edit_and_send(
     # - `cycle` or `row_version` differs. The letter has changed since the snapshot, so `store.send_batch` skips it.
     if item.sent_at is None and letter.cycle == item.cycle and letter.row_version == item.row_version:
         payload = versions.get_first_bytes(letter.pk, MAX_PAYLOAD_BYTES + 1)
-        result, encoded = _apply(patch, letter, payload, versions.get_parameters(letter.pk))
+        parameters = versions.get_parameters(letter.pk)
+        result, encoded = _apply(patch, letter, payload, parameters, can_reveal=run.patcher_can_reveal)
         if result.is_changed:
             actor = Actor(name=run.patched_by)
             reason = f"JSON Patch of recovery run {run.pk}"
@@ -188,7 +192,9 @@ def _edit_and_send(
     return sent
 
 
-def _apply(patch: Patch, letter: DeadLetter, payload: bytes, parameters: str) -> tuple[PatchResult, EncodedPayload]:
+def _apply(
+    patch: Patch, letter: DeadLetter, payload: bytes, parameters: str, *, can_reveal: bool
+) -> tuple[PatchResult, EncodedPayload]:
     """Apply `patch` to a letter's payload in memory. Return the result, and the new payload encoded for storage.
 
     `parameters` has the names of the task's positional arguments.
@@ -209,15 +215,24 @@ def _apply(patch: Patch, letter: DeadLetter, payload: bytes, parameters: str) ->
             after = versions.get_first_bytes(letter.pk, MAX_PAYLOAD_BYTES + 1, number)
             if patch.would_repeat(before, after, parameters):
                 raise PatchMismatch(ItemReason.PATCH_APPLIED)
-    if letter.origin and result.is_changed:
-        try:
-            edit.check_task_edit(letter, dump_json(result.before), dump_json(result.after))
-        except ValidationError as error:
-            raise PatchMismatch(ItemReason.NOT_TASK_ARGUMENTS) from error
+    if result.is_changed:
+        _check_result(letter, result, can_reveal=can_reveal)
     try:
         return result, encode_bytes(result.text.encode(), limits=conf().payload_limits(), keep_bytes=result.has_secrets)
     except InvalidMessage as error:
         raise PatchMismatch(ItemReason.PATCH_TOO_LARGE) from error
+
+
+def _check_result(letter: DeadLetter, result: PatchResult, *, can_reveal: bool) -> None:
+    """Raise `PatchMismatch` if an operator could not save the patched payload as an edit."""
+    masked = dump_json(result.after)
+    if letter.origin:
+        try:
+            edit.check_task_edit(letter, dump_json(result.before), masked)
+        except ValidationError as error:
+            raise PatchMismatch(ItemReason.NOT_TASK_ARGUMENTS) from error
+    if problems := edit.find_mismatch(letter, result.text, has_secrets=result.text != masked, can_reveal=can_reveal):
+        raise PatchMismatch(ItemReason.PAYLOAD_MISMATCH, problems=problems)
 
 
 def _skip(item: RecoveryItem, reason: str, params: dict[str, object]) -> None:

@@ -33,6 +33,7 @@ from deadletters.connectors import destinations
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.contents.payloads.patches import Patch
 from deadletters.letters.queries import listing
+from deadletters.letters.services.edit import can_reveal
 from deadletters.lifecycle.transitions import Cancellation, cancel_recoveries
 from deadletters.models import DeadLetter, Decision, ItemState, RecoveryRun, RunKind, RunState
 from deadletters.models.run_reasons import StopReason
@@ -156,7 +157,12 @@ def set_patch(*, user: Any, run_id: UUID, patch: Patch | None, row_version: int 
     authorize_ignoring_limits(user, permissions.EDIT_PAYLOAD)
     actor, run = _lock_unstarted(user, run_id, row_version)
     authorize(user, permissions.EDIT_PAYLOAD, sources=run.sources)
-    store.update_run(run_id, patch=patch.text if patch else "", patched_by=actor.name if patch else "")
+    store.update_run(
+        run_id,
+        patch=patch.text if patch else "",
+        patched_by=actor.name if patch else "",
+        patcher_can_reveal=can_reveal(user, run.sources),
+    )
     log.record(
         actor=actor,
         action="run_patch" if patch else "run_remove_patch",

@@ -30,6 +30,7 @@ MIN_SECRET_KEY_LENGTH = 50
 ADMIN_USERNAME = "admin"
 DEFAULT_PORT = 8300
 DEMO_QUEUE = "shop"
+DEMO_SCHEDULE_DESCRIPTION = "Part of the Deadletters demo. It is deleted when the demo is turned off."
 PROGRESS_PREFIX = "Progress: "
 """Marks the lines in the output of `prepare` that `deadletters run` shows at once."""
 INVALID_ALERT_URL = (

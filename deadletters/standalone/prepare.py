@@ -34,7 +34,14 @@ from deadletters.contrib.alerts.conf import alerts_conf
 from deadletters.standalone.celery import app
 from deadletters.standalone.embedded.exceptions import StartupError, report_errors
 from deadletters.standalone.embedded.paths import write_private
-from deadletters.standalone.environment import ADMIN_USERNAME, INVALID_ALERT_URL, PROGRESS_PREFIX, env, use_settings
+from deadletters.standalone.environment import (
+    ADMIN_USERNAME,
+    DEMO_SCHEDULE_DESCRIPTION,
+    INVALID_ALERT_URL,
+    PROGRESS_PREFIX,
+    env,
+    use_settings,
+)
 from queues.conf import conf as queues_conf
 from queues.core.exceptions import InvalidSetting
 from queues.core.registry import registry
@@ -60,6 +67,10 @@ def main() -> int:
         if apps.is_installed("deadletters.standalone.demo"):
             _report_progress("Preparing the demo")
             call_command("demo_history")
+        else:  # No worker has the demo's tasks any more.
+            apps.get_model("django_celery_beat.PeriodicTask").objects.filter(
+                description=DEMO_SCHEDULE_DESCRIPTION
+            ).delete()
     except ModuleNotFoundError as exc:
         raise StartupError(f"{exc}. Install it, or check DEADLETTERS_APPS.") from exc
     # Only warn about an unknown environment variable, because the configuration file can use any name as `${NAME}`.

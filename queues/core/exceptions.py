@@ -33,6 +33,14 @@ class PayloadUnreadable(QueuesError):
         self.reason = reason
 
 
+class PayloadMismatch(QueuesError):
+    """A payload does not fit its `MessageType`. `problems` names fields and kinds of error, but no data."""
+
+    def __init__(self, class_name: str, problems: str) -> None:
+        super().__init__(f"The payload does not fit {class_name}: {problems}")
+        self.problems = problems
+
+
 class HandlerConflict(QueuesError):
     """Two functions are registered for the same message type or perspective."""
 
@@ -41,7 +49,7 @@ class HandlerConflict(QueuesError):
 
 
 class InvalidDeclaration(QueuesError):
-    """The options of a perspective, or the former names of perspectives or types, contradict each other."""
+    """A `MessageType` cannot be used, or the options or former names of perspectives or types contradict each other."""
 
 
 class DeadLetterPurged(QueuesError):

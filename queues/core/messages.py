@@ -11,14 +11,28 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 from uuid import UUID, uuid5
 
 from deadletters.common.text import excerpt, is_storable_text, safe_str
 from queues.core.encoding import PayloadEncoder
-from queues.core.exceptions import InvalidMessage, PayloadUnreadable
+from queues.core.exceptions import InvalidDeclaration, InvalidMessage, PayloadMismatch, PayloadUnreadable
 from queues.core.outcomes import MAX_WAIT, NO_LIMIT
-from queues.core.payloads import EncodedPayload, PayloadLimits, encode_bytes, encode_payload, parse_members
+from queues.core.payloads import (
+    EncodedPayload,
+    PayloadLimits,
+    decode_payload,
+    encode_bytes,
+    encode_payload,
+    parse_members,
+)
+
+if TYPE_CHECKING:  # With the default, a bare `Message` is a complete annotation. `typing` has it from Python 3.13.
+    import typing_extensions
+
+    Payload = typing_extensions.TypeVar("Payload", default=Any)
+else:
+    Payload = TypeVar("Payload")
 
 STREAM_NAMESPACE = UUID("0f0ee6ee-7d5c-5c8a-9d2a-6a1b8e3a52d4")
 """The `uuid5` namespace for deriving stream IDs from names, and message IDs from a CloudEvent's source and id."""
@@ -32,6 +46,43 @@ MAX_HEADERS = 100
 MAX_HEADER_LENGTH = 8_000
 NATIVE_KEYS = {"type", "payload", "id", "headers", "stream", "delay_seconds", "max_attempts", "max_delays"}
 CLOUD_EVENT_KEYS = {"specversion", "type", "id", "source", "data", "data_base64", "partitionkey"}
+
+
+class MessageType(Generic[Payload]):
+    """Declares the class of a message type's payload, for its senders and its handler. Needs the extra `pydantic`.
+
+    Args:
+        name: The type's name, which other senders can use with plain JSON.
+        payload_class: A dataclass or a Pydantic model.
+
+    Raises:
+        InvalidDeclaration: Pydantic is missing or cannot adapt the class, or the name already has another class.
+        InvalidSetting: The name is invalid.
+
+    Example:
+        BUILD = MessageType("exports.Build", Export)
+        send(BUILD, Export(job_id=42))
+    """
+
+    def __init__(self, name: str, payload_class: type[Payload]) -> None:
+        from queues.core.registry import registry  # It imports this module.
+
+        try:
+            from queues.core.declarations import Adapter
+        except ImportError as error:
+            remedy = "Install Deadletters with the extra `pydantic`, or run `pip install 'pydantic>=2.10'`."
+            raise InvalidDeclaration(f"The declaration of {name} needs Pydantic. {remedy}") from error
+        self.name = name
+        self.payload_class = payload_class
+        self.adapter = Adapter(name, payload_class)
+        registry.add_declaration(self)
+
+    def __repr__(self) -> str:
+        return f"MessageType({self.name!r}, {self.adapter.class_name})"
+
+
+def get_type_name(message_type: str | MessageType[Any]) -> str:
+    return message_type.name if isinstance(message_type, MessageType) else message_type
 
 
 class MessageMeta(NamedTuple):
@@ -67,18 +118,19 @@ class MessageMeta(NamedTuple):
     is_replay: bool = False
 
 
-class Message(NamedTuple):
+class Message(NamedTuple, Generic[Payload]):
     """The argument passed to a handler.
 
     Attributes:
-        payload: The parsed JSON value. A number that a float would round is a `Decimal`.
+        payload: The parsed JSON value. A number that a float would round is a `Decimal`. A handler of a
+            `MessageType` gets an instance of its class instead.
         raw: The original bytes of the payload, for example to verify a signature. Set for messages from `publish`, a
             broker or `NewMessage(raw=...)`; otherwise usually None.
     """
 
     id: UUID
     type: str
-    payload: Any
+    payload: Payload
     headers: Mapping[str, str]
     meta: MessageMeta
     raw: bytes | None = None
@@ -94,7 +146,7 @@ class NewMessage:
             such as "user, password". They let the dashboard label the arguments and mask the secret ones.
     """
 
-    type: str
+    type: str | MessageType[Any]
     payload: Any = None
     raw: bytes | None = None
     headers: Mapping[str, str] = field(default_factory=dict)
@@ -113,14 +165,24 @@ class NewMessage:
         keep_bytes: bool = False,
     ) -> EncodedPayload:
         """Prepare the payload for storage. See `encode_payload` for the arguments and errors."""
+        adapter = self.type.adapter if isinstance(self.type, MessageType) else None
+        if self.raw is None and adapter:
+            return encode_bytes(adapter.dump(self.payload), limits=limits, keep_bytes=keep_bytes)
         if self.raw is None:
             return encode_payload(self.payload, limits=limits, encoder=encoder, keep_bytes=keep_bytes)
-        return encode_bytes(self.raw, limits=limits, keep_bytes=True)
+        encoded = encode_bytes(self.raw, limits=limits, keep_bytes=True)
+        if adapter:
+            try:
+                adapter.load(decode_payload(None, self.raw, limits=limits))
+            except PayloadMismatch as error:
+                raise InvalidMessage(f"the payload does not fit {adapter.class_name}: {error.problems}") from None
+        return encoded
 
 
 def validate(message: NewMessage) -> None:
     """Raise `InvalidMessage` if any attribute other than the payload is invalid."""
-    if not is_storable_text(message.type) or not 1 <= len(message.type) <= MAX_NAME_LENGTH:
+    name = get_type_name(message.type)
+    if not is_storable_text(name) or not 1 <= len(name) <= MAX_NAME_LENGTH:
         raise InvalidMessage(f"the type must be text of 1 to {MAX_NAME_LENGTH} characters")
     if not isinstance(message.id, UUID | None):
         raise InvalidMessage("the id must be a UUID")

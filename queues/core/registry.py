@@ -15,13 +15,13 @@ from copy import copy
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import Enum, StrEnum
-from typing import Any, TypeVar
+from typing import Any, TypedDict, TypeVar, Unpack, overload
 from uuid import UUID
 
 from queues.core.backoff import parse_handler_delays
 from queues.core.exceptions import HandlerConflict, InvalidDeclaration, InvalidSetting
 from queues.core.hooks import MAX_HOOKED_TYPE_LENGTH, DeadLetter, get_hook_type
-from queues.core.messages import MAX_NAME_LENGTH, Message
+from queues.core.messages import MAX_NAME_LENGTH, Message, MessageType, Payload, get_type_name
 from queues.core.outcomes import RetryLimits
 from queues.core.wrappers import check_function
 
@@ -41,6 +41,7 @@ class Unset(Enum):
 UNSET = Unset.UNSET
 Limit = int | None | Unset
 HandlerFunction = TypeVar("HandlerFunction", bound=Callable[[Message], object])
+Returned = TypeVar("Returned")
 HookFunction = TypeVar("HookFunction", bound=Callable[[DeadLetter], object])
 
 
@@ -58,6 +59,7 @@ class Handler:
     Attributes:
         backoff: The delays after the first and later failed attempts. If empty, the settings apply.
         after_death: None if the handler leaves the choice to `QueueSettings.blocks_stream`.
+        declaration: The `MessageType` that was passed to `handles`, if any.
         hook_for: For a dead-letter hook, the message type whose dead letters it receives. Otherwise None.
         allows_automatic_recovery: False for a handler that may not be safe to repeat. If its message has only one
             attempt, any error is then treated as `Terminal`, which the default recovery policies do not retry.
@@ -75,6 +77,7 @@ class Handler:
     after_death: AfterDeath | None = None
     celery_queue: str | None = None
     coalesce: bool = False
+    declaration: MessageType[Any] | None = None
     hook_for: str | None = None
     allows_automatic_recovery: bool = True
 
@@ -105,6 +108,14 @@ class Handler:
         """The function's dotted path and line number, which identify it even after its module is imported again."""
         code = getattr(inspect.unwrap(self.function), "__code__", None)
         return self.name, getattr(code, "co_firstlineno", None)
+
+    @property
+    def entry_point(self) -> Callable[[Any], object]:
+        """The function to call with a message whose payload is plain JSON. It can raise `PayloadMismatch`."""
+        if self.declaration is None:
+            return self.function
+        load = self.declaration.adapter.load
+        return lambda message: self.function(message._replace(payload=load(message.payload)))
 
     def get_retry_limits(self, default: RetryLimits) -> RetryLimits:
         """Return the handler's limits, taking those that it does not set from `default`."""
@@ -194,6 +205,7 @@ class Registry:
     def __init__(self) -> None:
         self._handlers: dict[str, Handler] = {}
         self._projections: dict[str, Projection] = {}
+        self._declarations: dict[str, MessageType[Any]] = {}
         self.renames: dict[str, str] = {}
         self.stored_renames: Collection[tuple[str, str]] = ()
         self.perspective_keys: Mapping[str, str] = {}
@@ -204,6 +216,25 @@ class Registry:
         self._reject_conflict(handler, self.renames.items())
         self._reject_reserved_queue(handler)
         self._handlers[handler.type] = handler
+
+    def add_declaration(self, declaration: MessageType[Any]) -> None:
+        """Register a `MessageType`, which describes the errors."""
+        _check_name("type", declaration.name, MAX_NAME_LENGTH)
+        existing = self._declarations.get(declaration.name, declaration)
+        # Unlike the class itself, its `repr` stays the same if its module is imported again.
+        if repr(existing.payload_class) != repr(declaration.payload_class):
+            raise InvalidDeclaration(
+                f"{declaration.name} is declared with both {existing.payload_class} and {declaration.payload_class}."
+                " Keep one MessageType, and import it where it is needed."
+            )
+        self._declarations[declaration.name] = declaration
+
+    def get_declaration(self, message_type: str) -> MessageType[Any] | None:
+        """Return the `MessageType` of a type's handler, or else one that is declared under any of the type's names."""
+        if (handler := self.get(message_type)) and handler.declaration:
+            return handler.declaration
+        names = self.with_other_names([message_type])
+        return next((self._declarations[name] for name in names if name in self._declarations), None)
 
     def reserve_celery_queues(self, list_names: Callable[[], Collection[str]]) -> None:
         """Refuse each present or future handler whose `celery_queue` is one of the names that `list_names` returns."""
@@ -373,8 +404,29 @@ def _follow_renames(types: Iterable[str], renames: Iterable[tuple[str, str]]) ->
 registry = Registry()
 
 
+class HandlerOptions(TypedDict, total=False):
+    """The keyword arguments of `handles`."""
+
+    max_attempts: Limit
+    max_delays: Limit
+    backoff: float | timedelta | Sequence[float | timedelta] | None
+    time_limit: float | None
+    atomic: bool
+    batch_commit: bool
+    concurrency: int
+    after_death: str | None
+    celery_queue: str | None
+    coalesce: bool
+
+
+@overload
+def handles(message_type: str, **options: Unpack[HandlerOptions]) -> Callable[[HandlerFunction], HandlerFunction]: ...
+@overload
 def handles(
-    message_type: str,
+    message_type: MessageType[Payload], **options: Unpack[HandlerOptions]
+) -> Callable[[Callable[[Message[Payload]], Returned]], Callable[[Message[Payload]], Returned]]: ...
+def handles(
+    message_type: MessageType[Any] | str,
     *,
     max_attempts: Limit = UNSET,
     max_delays: Limit = UNSET,
@@ -393,7 +445,8 @@ def handles(
     handlers of different types may run at the same time. Define it in the `handlers.py` of an installed app.
 
     Args:
-        message_type: The type that was passed to `send`.
+        message_type: The type that was passed to `send`. With a `MessageType`, the payload is an instance of its class,
+            and a payload that does not fit becomes a dead letter without a call of the handler.
         max_attempts: Failed attempts after which the message is dead-lettered. None means no limit. The default is
             the MAX_ATTEMPTS setting.
         max_delays: How often the handler may raise `Delay`. None means no limit. The default is MAX_DELAYS.
@@ -433,7 +486,8 @@ def handles(
     def register(function: HandlerFunction) -> HandlerFunction:
         check_function("handler", function)
         handler = Handler(
-            type=message_type,
+            type=get_type_name(message_type),
+            declaration=message_type if isinstance(message_type, MessageType) else None,
             function=function,
             max_attempts=max_attempts,
             max_delays=max_delays,
@@ -453,7 +507,7 @@ def handles(
 
 
 def on_dead_letter(
-    message_type: str,
+    message_type: MessageType[Any] | str,
     *,
     max_attempts: Limit = UNSET,
     max_delays: Limit = UNSET,
@@ -468,7 +522,7 @@ def on_dead_letter(
     It runs again if the message fails again after a recovery, so it should be idempotent.
 
     Args:
-        message_type: The type of the messages whose dead letters the hook receives.
+        message_type: The type of the messages whose dead letters the hook receives. Their payloads are plain JSON.
         max_attempts: Failed attempts of the hook after which its own message is dead-lettered. None means no limit.
             The default is the MAX_ATTEMPTS setting.
         max_delays: How often the hook may raise `Delay`. None means no limit. The default is MAX_DELAYS.
@@ -489,19 +543,20 @@ def on_dead_letter(
             if not letter.is_recovery_scheduled:
                 Order.objects.filter(pk=letter.payload["order_id"], status="new").update(status="payment_failed")
     """
-    _check_name("type", message_type, MAX_HOOKED_TYPE_LENGTH)
+    name = get_type_name(message_type)
+    _check_name("type", name, MAX_HOOKED_TYPE_LENGTH)
 
     def register(function: HookFunction) -> HookFunction:
         check_function("hook", function)
         handler = Handler(
-            type=get_hook_type(message_type),
+            type=get_hook_type(name),
             function=function,
             max_attempts=max_attempts,
             max_delays=max_delays,
             time_limit=_to_timedelta(time_limit),
             atomic=atomic,
             concurrency=concurrency,
-            hook_for=message_type,
+            hook_for=name,
         )
         registry.add(handler)
         return function

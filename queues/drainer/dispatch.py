@@ -162,7 +162,7 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
         # `hook_for` marks an `on_dead_letter` hook, which receives a `DeadLetter` instead of a `Message`.
         argument = _prepare_hook(delivery, message) if handler.hook_for else message
         delivery.headers = get_headers(argument)
-        return _with_tracing(partial(call_with_message, handler.function, argument), message)
+        return _with_tracing(partial(call_with_message, handler.entry_point, argument), message)
     except PayloadUnreadable as error:
         return _reject(delivery, Cause.UNREADABLE, f"The payload cannot be read: {error}")
 

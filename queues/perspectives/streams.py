@@ -12,7 +12,7 @@ from django.db.models import Max
 
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage, VersionConflict
-from queues.core.messages import Message, MessageMeta, NewMessage, stream_uuid
+from queues.core.messages import Message, MessageMeta, MessageType, NewMessage, stream_uuid
 from queues.core.payloads import decode_payload, read_metadata
 from queues.core.registry import registry
 from queues.core.sources import PERSPECTIVES
@@ -108,6 +108,8 @@ def append_event(
     """
     if stream is None:
         raise InvalidMessage("an event needs a stream")
+    if isinstance(event_type, MessageType):
+        raise InvalidMessage("an event is plain JSON, so pass the name of its type")
     is_valid_version = type(expected_version) is int and 0 <= expected_version <= MAX_VERSION
     if expected_version is not None and not is_valid_version:
         raise InvalidMessage(f"the expected version must be an integer from 0 to {MAX_VERSION}")

@@ -23,9 +23,9 @@ from queues.core.calling import call_with_message
 from queues.core.exceptions import CannotReplay as CannotReplay
 from queues.core.exceptions import NoHandler as NoHandler
 from queues.core.hooks import StoredBody, get_hook_type, parse_hook_message
-from queues.core.messages import Message, MessageMeta, stream_uuid
+from queues.core.messages import Message, MessageMeta, MessageType, NewMessage, Payload, get_type_name, stream_uuid
 from queues.core.outcomes import Cause, FailureReason
-from queues.core.payloads import decode_payload, encode_payload
+from queues.core.payloads import EncodedPayload, decode_payload
 from queues.core.registry import Handler, registry
 from queues.core.sources import INBOX, PERSPECTIVES
 from queues.testing.flows import Failed as Failed
@@ -36,8 +36,8 @@ from queues.testing.replaying import prepare_replay
 
 
 def run(
-    message_type: str,
-    payload: Any,
+    message_type: MessageType[Payload] | str,
+    payload: Payload,
     *,
     headers: Mapping[str, str] | None = None,
     attempts: int = 1,
@@ -63,17 +63,20 @@ def run(
     Raises:
         NoHandler: No handler is registered for the type.
         InvalidMessage: The payload cannot be encoded.
+        PayloadMismatch: The type was passed by name, and the payload does not fit the handler's `MessageType`.
 
     Example:
         with pytest.raises(Terminal):
             testing.run("payments.ChargeCard", {"order_id": declined_order.pk})
     """
-    handler = registry.get(message_type)
+    name = get_type_name(message_type)
+    handler = registry.get(name)
     # The registry also holds dead-letter hooks, which have `hook_for` set. Those are called with `run_hook`.
     if handler is None or handler.hook_for is not None:
-        raise NoHandler(f"No handler is registered for {message_type}.")
-    message = _build_message(handler, INBOX, handler.type, payload, attempts=attempts, delays=delays)
-    return call_with_message(handler.function, message._replace(id=message_id or message.id, headers=headers or {}))
+        raise NoHandler(f"No handler is registered for {name}.")
+    encoded = _encode(message_type, payload)
+    message = _build_message(handler, INBOX, handler.type, encoded, attempts=attempts, delays=delays)
+    return call_with_message(handler.entry_point, message._replace(id=message_id or message.id, headers=headers or {}))
 
 
 def apply(
@@ -114,14 +117,14 @@ def apply(
     applied_types = registry.with_other_names(projection.event_types) if projection else {}
     if projection is None or event_type not in applied_types:
         raise NoHandler(f"No projection applies {event_type} to {perspective}.")
-    message = _build_message(projection.handler, PERSPECTIVES, applied_types[event_type], data)
+    message = _build_message(projection.handler, PERSPECTIVES, applied_types[event_type], _encode(event_type, data))
     meta = message.meta._replace(stream=str(stream), stream_id=stream_uuid(stream), version=version)
     return call_with_message(projection.handler.function, message._replace(headers=headers or {}, meta=meta))
 
 
 def run_hook(
-    message_type: str,
-    payload: Any,
+    message_type: MessageType[Payload] | str,
+    payload: Payload,
     *,
     failure: Failure | None = None,
     subjects: Sequence[Subject] = (),
@@ -162,15 +165,16 @@ def run_hook(
         order.refresh_from_db()
         assert order.status == "payment_failed"
     """
-    handler = registry.get(get_hook_type(message_type))
+    name = get_type_name(message_type)
+    handler = registry.get(get_hook_type(name))
     if handler is None or handler.hook_for is None:
-        raise NoHandler(f"No dead-letter hook is registered for {message_type}.")
+        raise NoHandler(f"No dead-letter hook is registered for {name}.")
     # In production, a hook is triggered by an inbox message that describes the dead letter. Build such a message.
     notification = {
         "dead_letter_id": str(uuid7()),
         "source": INBOX,
         "message_id": str(uuid7()),
-        "type": message_type,
+        "type": name,
         "attempts": 1,
         "generation": conf().generation,
         "cause": str(cause),
@@ -178,9 +182,11 @@ def run_hook(
         "occurrence_count": occurrence_count,
         "failure": None if failure is None else {"text": failure.text, **(failure.structure() or {})},
     }
-    message = _build_message(handler, INBOX, handler.type, notification, attempts=attempts, delays=delays)
+    message = _build_message(
+        handler, INBOX, handler.type, _encode(name, notification), attempts=attempts, delays=delays
+    )
     limits = conf().payload_limits()
-    encoded = encode_payload(payload, encoder=get_json_encoder(), limits=limits)
+    encoded = _encode(message_type, payload)
     metadata = json.dumps({"headers": dict(headers or {})})
     # The failed message's payload and headers would be read from the stored letter. Supply them through `read` instead.
     body = StoredBody(event_data=encoded.json, metadata=metadata, envelope_raw=encoded.raw)
@@ -230,12 +236,15 @@ def replay(
     ).run_in_test()
 
 
+def _encode(message_type: MessageType[Any] | str, payload: object) -> EncodedPayload:
+    return NewMessage(type=message_type, payload=payload).encode(conf().payload_limits(), encoder=get_json_encoder())
+
+
 def _build_message(
-    handler: Handler, source: str, message_type: str, payload: Any, *, attempts: int = 1, delays: int = 0
+    handler: Handler, source: str, message_type: str, encoded: EncodedPayload, *, attempts: int = 1, delays: int = 0
 ) -> Message:
-    """Build the `Message` that a drainer would pass to `handler`, with the payload encoded and decoded again."""
+    """Build the `Message` that a drainer would pass to `handler`."""
     limits = conf().payload_limits()
-    encoded = encode_payload(payload, encoder=get_json_encoder(), limits=limits)
     meta = MessageMeta(
         attempts=attempts,
         delays=delays,

@@ -80,7 +80,7 @@ def _prepare_handler(export: Export) -> Replay:
         calling.deadline_getter.set(lambda: deadline)  # An async handler is cancelled at this time.
         # `hook_for` is set for an `on_dead_letter` hook, which takes a `DeadLetter` instead of a `Message`.
         argument = hooks.parse_dead_letter(message) if handler.hook_for else message
-        return calling.call_with_message(handler.function, argument)
+        return calling.call_with_message(handler.entry_point, argument)
 
     return Replay(
         name=registered_type,

@@ -2,8 +2,9 @@
 
 import os
 import time
+from dataclasses import dataclass
 
-from queues import Terminal, handles
+from queues import MessageType, Terminal, handles
 from tests.bench import work
 
 
@@ -37,6 +38,21 @@ def ping(message):
 @handles("bench.write_batch", batch_commit=True)
 def write(message):
     work.write(message.payload)
+
+
+@dataclass
+class Write:
+    number: int
+    mark: bool
+    text: str
+
+
+WRITE_TYPED = MessageType("bench.write_typed", Write)
+
+
+@handles(WRITE_TYPED)
+def write_typed(message):
+    work.write(vars(message.payload))
 
 
 def write_and_mark(message):

@@ -69,10 +69,10 @@ def get_parameters(dead_letter_id: UUID) -> str:
 def iter_first_bytes(dead_letter_ids: Sequence[UUID], length: int) -> Iterator[tuple[DeadLetter, bytes, str]]:
     """Yield (letter, first `length` bytes of its payload, parameter names) for each of the letters that still exists.
 
-    The letters have only `source_table`, `origin` and `edited_version` loaded. See `get_parameters` for the names.
+    The letters have only the fields that a patch needs. See `get_parameters` for the names.
     """
     payload = select_payload(LETTER_PAYLOAD, length)
-    letters: Any = DeadLetter.objects.only("source_table", "origin", "edited_version").annotate(
+    letters: Any = DeadLetter.objects.only("source_table", "message_type", "origin", "edited_version").annotate(
         payload=payload, parameters=LETTER_PARAMETERS
     )
     for start in range(0, len(dead_letter_ids), PAYLOADS_PER_QUERY):

@@ -8,11 +8,13 @@ Every version is kept, and version 1 is the original. `compare` and `restore_pay
 """
 
 import json
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
 
+from django.contrib.auth.base_user import AbstractBaseUser
+from django.contrib.auth.models import AnonymousUser
 from django.core.exceptions import ValidationError
 from django.db import transaction
 from django.utils.translation import gettext as _
@@ -22,6 +24,7 @@ from deadletters.audit.log import Actor, authorize, authorize_letter
 from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange, error_message, field_error
 from deadletters.base.labels import get_label
+from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.common import typed_json
 from deadletters.common.json_text import dump_json
@@ -37,8 +40,9 @@ from deadletters.models import DeadLetter, DeadLetterPayload
 from deadletters.models.run_reasons import ItemReason
 from deadletters.subjects import scan
 from queues.conf import conf
-from queues.core.exceptions import InvalidMessage
-from queues.core.payloads import EncodedPayload, encode_bytes
+from queues.core.exceptions import InvalidMessage, PayloadMismatch
+from queues.core.payloads import EncodedPayload, decode_payload, encode_bytes
+from queues.core.registry import registry
 from queues.db import fetch_value
 from queues.models import Source
 
@@ -132,7 +136,7 @@ def preview(
     if editable_json.has_too_many_values(text):
         message = _("has more than %(limit)s values; edit it from the command line")
         raise field_error("payload", message % {"limit": f"{editable_json.MAX_VALUES:,}"}, code="too_large")
-    value, _payload = _validate_edit(dead_letter_id, draft, text, row_version)
+    value, _payload = _validate_edit(dead_letter_id, draft, text, row_version, user)
     edited = editable_json.dump_indented(editable_json.mask_new_secrets(value, draft.parameters))
     try:
         original, _secrets, _is_json = _load_masked(dead_letter_id, 1, max_bytes, draft.parameters)
@@ -165,7 +169,7 @@ def edit_payload(*, user: Any, dead_letter_id: UUID, text: str, reason: str, row
     actor = authorize_letter(user, EDIT.permission, dead_letter_id)
     reason = require_reason(reason)
     draft = get_draft(dead_letter_id=dead_letter_id, user=user, needs_text=False)
-    _value, payload = _validate_edit(dead_letter_id, draft, text, row_version)
+    _value, payload = _validate_edit(dead_letter_id, draft, text, row_version, user)
     return save_version(dead_letter_id, actor, reason, row_version, payload=payload)
 
 
@@ -176,7 +180,12 @@ def restore_payload(*, user: Any, dead_letter_id: UUID, version: int, reason: st
     Raises `DeadLetterPayload.DoesNotExist` for an unknown version, in addition to the errors of `edit_payload`.
     """
     actor = authorize_letter(user, EDIT.permission, dead_letter_id)
-    return save_version(dead_letter_id, actor, require_reason(reason), row_version, restore=version)
+    number = save_version(dead_letter_id, actor, require_reason(reason), row_version, restore=version)
+    letter = DeadLetter.objects.only("source_table", "message_type").get(pk=dead_letter_id)
+    if version > 1 and registry.get_declaration(letter.message_type):  # An edit can always be undone.
+        _text, secrets, _is_json = _load_masked(letter.pk, None, MAX_PAYLOAD_BYTES, versions.get_parameters(letter.pk))
+        _check_declaration(letter, versions.get_text(letter.pk), user, has_secrets=bool(secrets))
+    return number
 
 
 def compare(*, dead_letter_id: UUID, version: int, with_version: int, user: Any, max_bytes: int) -> Sequence[DiffLine]:
@@ -271,9 +280,11 @@ def _load_masked(
     return editable_json.dump_indented(value), secrets, True
 
 
-def _validate_edit(dead_letter_id: UUID, draft: Draft, text: str, row_version: int) -> tuple[Any, EncodedPayload]:
+def _validate_edit(
+    dead_letter_id: UUID, draft: Draft, text: str, row_version: int, user: AbstractBaseUser | AnonymousUser
+) -> tuple[Any, EncodedPayload]:
     """Validate the edited `text`. Return its parsed value, and the payload to store, with the secrets put back."""
-    fields = ("source_table", "origin", "recovery_status", "row_version")
+    fields = ("source_table", "message_type", "origin", "recovery_status", "row_version")
     letter = DeadLetter.objects.only(*fields).get(pk=dead_letter_id)
     _check_editable(letter)
     if letter.row_version != row_version:
@@ -294,11 +305,47 @@ def _validate_edit(dead_letter_id: UUID, draft: Draft, text: str, row_version: i
     check_task_edit(letter, masked, text)
     try:
         # `keep_bytes` also stores the exact text, which preserves the order of keys. jsonb would reorder them.
-        return value, encode_bytes(unmasked.encode(), limits=limits, keep_bytes=bool(draft.secrets))
+        payload = encode_bytes(unmasked.encode(), limits=limits, keep_bytes=bool(draft.secrets))
     except InvalidMessage as error:
         raise field_error(
             "payload", _("cannot be sent: %(error)s") % {"error": error}, code="invalid_message"
         ) from error
+    _check_declaration(letter, unmasked, user, has_secrets=unmasked != dump_json(value))
+    return value, payload
+
+
+def _check_declaration(
+    letter: DeadLetter, text: str, user: AbstractBaseUser | AnonymousUser, *, has_secrets: bool
+) -> None:
+    if problems := find_mismatch(
+        letter, text, has_secrets=has_secrets, can_reveal=can_reveal(user, [letter.source_table])
+    ):
+        message = _("does not fit its declared class: %(problems)s") % {"problems": problems}
+        raise field_error("payload", message, code=ItemReason.PAYLOAD_MISMATCH)
+
+
+def can_reveal(user: AbstractBaseUser | AnonymousUser, sources: Iterable[str] | None) -> bool:
+    return get_allowed_sources(user, permissions.REVEAL).covers(sources)
+
+
+def find_mismatch(letter: DeadLetter, text: str, *, has_secrets: bool, can_reveal: bool) -> str:
+    """Return the fields for which the `MessageType` of a letter would reject the unmasked JSON `text`, or "".
+
+    A validator could compare a masked value with one that the user has entered, and so confirm a guess. A payload that
+    `has_secrets` is therefore checked only for a user who could reveal them anyway.
+    """
+    is_message = letter.source_table in (Source.INBOX, Source.OUTBOX, Source.BROKER)
+    declaration = registry.get_declaration(letter.message_type) if is_message else None
+    if declaration is None or (has_secrets and not can_reveal):
+        return ""
+    try:
+        with transaction.atomic():  # A validator can make a query that fails.
+            declaration.adapter.load(decode_payload(text, None, limits=conf().payload_limits()))
+    except PayloadMismatch as error:
+        return error.problems
+    except Exception as error:  # The handler would fail too. The error's text can quote the payload.
+        return f"payload ({type(error).__name__})"
+    return ""
 
 
 def save_version(

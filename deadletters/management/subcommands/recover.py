@@ -27,7 +27,7 @@ from deadletters.contents.payloads.secrets import get_masked_warnings
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.calls import CallChoice
 from deadletters.letters.services import recover
-from deadletters.letters.services.edit import get_draft
+from deadletters.letters.services.edit import can_reveal, get_draft
 from deadletters.management.subcommands.base import (
     FAILURE,
     SUCCESS,
@@ -193,7 +193,8 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
             if refusal := explain_refusal(context.user, permissions.EDIT_PAYLOAD, run.sources):
                 services.stop(user=context.user, run_id=run_id, reason="not permitted to edit")
                 raise SourceDenied(refusal)
-            context.write_message("\n".join(_format_patch_dry_run(patching.dry_run(run, patch))))
+            result = patching.dry_run(run, patch, can_reveal=can_reveal(context.user, run.sources))
+            context.write_message("\n".join(_format_patch_dry_run(result)))
     if options.dry_run:
         services.stop(user=context.user, run_id=run_id, reason="dry run")
         if options.json:

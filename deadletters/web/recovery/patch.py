@@ -15,6 +15,7 @@ from deadletters.audit.descriptions import FieldChange
 from deadletters.audit.log import authorize
 from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange
+from deadletters.letters.services.edit import can_reveal
 from deadletters.models import RecoveryRun
 from deadletters.recovery import patching, services
 from deadletters.recovery.queries.runs import get_groups
@@ -52,7 +53,8 @@ def edit_patch(request: HttpRequest, run_id: UUID) -> HttpResponse:
         return _render_patch(request, run, form)
     patch = form.cleaned_data["patch"]
     if patch and step != "save":
-        return _render_patch(request, run, form, dry_run=patching.dry_run(run, patch))
+        dry_run = patching.dry_run(run, patch, can_reveal=can_reveal(request.user, run.sources))
+        return _render_patch(request, run, form, dry_run=dry_run)
     try:
         services.set_patch(user=request.user, run_id=run_id, patch=patch, row_version=form.cleaned_data["row_version"])
     except StaleChange:

@@ -79,7 +79,7 @@ def get_review_context(
     if with_preview or letter_count <= MAX_INLINE_PREVIEW:
         context |= get_preview_context(run)
     if run.patch:
-        context["dry_run"] = patching.dry_run(run, Patch(run.patch))
+        context["dry_run"] = patching.dry_run(run, Patch(run.patch), can_reveal=run.patcher_can_reveal)
     return context
 
 

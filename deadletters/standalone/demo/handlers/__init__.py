@@ -10,6 +10,7 @@ Start with `orders`. An order then passes through `fraud` and `payments`. After 
 """
 
 from deadletters.standalone.demo.handlers import (
+    carts,
     customs,
     fraud,
     invoices,
@@ -23,6 +24,7 @@ from deadletters.standalone.demo.handlers import (
 )
 
 __all__ = [
+    "carts",
     "customs",
     "fraud",
     "invoices",
