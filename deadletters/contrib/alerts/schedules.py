@@ -20,7 +20,7 @@ from deadletters.contrib.alerts.conditions import matches_type
 from deadletters.contrib.alerts.findings import ACTION_NEEDED, RESOLVED, Finding, build_path, format_time, mask_name
 from deadletters.contrib.alerts.incidents.check import BEAT
 from deadletters.contrib.alerts.models import Alert, AlertKind, AlertRule, Incident, IncidentCategory, Severity
-from deadletters.monitoring.schedules.entries import list_capturing_sources
+from deadletters.monitoring.schedules.entries import get_capturing_connectors
 from deadletters.monitoring.schedules.status import State, Status, list_statuses
 from deadletters.monitoring.schedules.timing import MAX_GRACE, MIN_GRACE
 from queues.core.sources import INBOX
@@ -100,7 +100,7 @@ def _track_outages(rule: AlertRule, now: datetime) -> dict[str, datetime]:
     keys = []
     if alerts.filter(Q(key=BEAT) | Q(rule__kind=AlertKind.WORKER_SILENT, rule__source__in=["", INBOX])).exists():
         keys.append("outage::")
-    for source in list_capturing_sources():
+    for source in get_capturing_connectors():
         is_silent = Q(rule__kind__in=[AlertKind.WORKER_SILENT, AlertKind.CONNECTOR_SILENT], key__endswith=f":{source}")
         if alerts.filter(is_silent).exists():
             keys.append(f"outage:{source}:")

@@ -181,14 +181,14 @@ def _replace(current: Sequence[Schedule], *, keep_others: bool = False) -> None:
         Schedule.objects.filter(name__in=gone).delete()
 
 
-def list_capturing_sources() -> list[str]:
-    """Return the names of the connectors that capture this project's own Celery tasks."""
-    return [name for name, connector in get_connectors().items() if isinstance(connector, CeleryConnector)]
+def get_capturing_connectors() -> dict[str, CeleryConnector]:
+    """Return the connectors that capture this project's own Celery tasks, by name."""
+    return {name: each for name, each in get_connectors().items() if isinstance(each, CeleryConnector)}
 
 
 def _find_sources(tasks: set[str]) -> dict[str, str]:
     """Return the connector of each task that a capturing worker has registered, or has ever counted."""
-    if not (sources := list_capturing_sources()):
+    if not (sources := get_capturing_connectors()):
         return {}
     counted = TaskCount.objects.filter(source__in=sources, task__in=tasks).values_list("source", "task").distinct()
     return {task: source for source, task in (*counted, *load_routes(sources, tasks))}

@@ -4,7 +4,7 @@ No due time is stored. An entry is next due after its latest outcome, so it is m
 passed. A failure therefore accounts only for the due times before it.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import NamedTuple
@@ -17,11 +17,12 @@ from django.utils.translation import gettext_lazy as _
 from deadletters.base.labels import display_name
 from deadletters.client.messaging.routes import list_routes
 from deadletters.connectors.celery import task_queues
+from deadletters.connectors.celery.connector import CeleryConnector
 from deadletters.connectors.celery.task_counts import get_task_name, read_latest
 from deadletters.live_queues.queries import handlers, pauses, workers
 from deadletters.models import TaskDelivery
 from deadletters.models.letters import TYPE_PREFIX
-from deadletters.monitoring.schedules.entries import Entry, list_capturing_sources, list_entries
+from deadletters.monitoring.schedules.entries import Entry, get_capturing_connectors, list_entries
 from queues.core.sources import INBOX
 from queues.db import fetch_all
 from queues.maintenance import beat_watch
@@ -88,13 +89,14 @@ class Status:
         if not timing.seconds:
             return timing.get_due_time(now)
         last_run_at = self.entry.last_sent_at or self.last_success_at or schedule.counts_from
-        due_at = timing.get_due_time(last_run_at) or now
-        return due_at if due_at > now else now + (due_at - now) % timedelta(seconds=timing.seconds)
+        due_at = timing.get_due_time(last_run_at)
+        return due_at if due_at is None or due_at > now else now + (due_at - now) % timedelta(seconds=timing.seconds)
 
 
 def list_statuses(now: datetime) -> list[Status]:
     """Return the status of every entry, faults first, in a fixed number of queries."""
-    statuses = [_start_status(entry) for entry in list_entries(now)]
+    connectors = get_capturing_connectors()
+    statuses = [_start_status(entry, connectors) for entry in list_entries(now)]
     if not statuses:
         return []
     latest = read_latest({status.job for status in statuses})
@@ -111,22 +113,32 @@ def list_statuses(now: datetime) -> list[Status]:
     return sorted(statuses, key=lambda status: (ranks[status.state], status.entry.schedule.name))
 
 
-def _start_status(entry: Entry) -> Status:
+def _start_status(entry: Entry, connectors: Mapping[str, CeleryConnector]) -> Status:
     """Return a status that is disabled or not watched, or else still to be judged (`NOT_DUE`)."""
     schedule = entry.schedule
     name = schedule.message_type if schedule.source == INBOX else get_task_name(schedule.task)
-    status = Status(entry=entry, job=Job(schedule.source, name), state=State.NOT_WATCHED)
+    status = Status(entry=entry, job=Job(schedule.source, name))
     if not schedule.is_enabled:
         status.state = State.DISABLED
-    elif not entry.timing.is_known:
-        status.cause = gettext("Its times cannot be predicted. Use an interval, or a plain crontab that has a match.")
-    elif schedule.source == INBOX or schedule.source in list_capturing_sources():
-        status.state = State.NOT_DUE
-    elif list_capturing_sources():
-        status.cause = gettext("No capturing worker has registered this task. Check its name, and start such a worker.")
-    else:
-        status.cause = gettext("Its successes are not recorded. Turn on the capture of Celery tasks.")
+    elif remedy := _explain_not_watched(entry, connectors):
+        status.state, status.cause = State.NOT_WATCHED, remedy
     return status
+
+
+def _explain_not_watched(entry: Entry, connectors: Mapping[str, CeleryConnector]) -> str:
+    """Return why an entry cannot be watched, or "" if it can."""
+    schedule = entry.schedule
+    if not entry.timing.is_known:
+        return gettext("Its times cannot be predicted. Use an interval, or a plain crontab that has a match.")
+    if schedule.source == INBOX:
+        return ""
+    if not connectors:
+        return gettext("Its successes are not recorded. Turn on the capture of Celery tasks.")
+    if schedule.source not in connectors:
+        return gettext("No capturing worker has registered this task. Check its name, and start such a worker.")
+    if connectors[schedule.source].capture.is_excluded(schedule.task):
+        return gettext("Its successes are not recorded. Remove it from the connector's option “exclude”.")
+    return ""
 
 
 def _find_letters(statuses: Sequence[Status]) -> dict[Job, datetime | None]:
@@ -153,7 +165,7 @@ def _judge(status: Status, failed_at: datetime | None, now: datetime) -> None:
         status.state = State.MISSED
     elif has_outcome and outcome_at != status.last_success_at:
         status.state = State.FAILED
-    elif status.due_at and status.due_at + CLOCK_SKEW <= now:
+    elif status.due_at and status.due_at <= now - CLOCK_SKEW:
         status.state = State.DUE
     elif has_outcome:
         status.state = State.ON_TIME
@@ -189,7 +201,7 @@ def _explain(missed: Sequence[Status]) -> None:
     queued = handlers.find_queued({status.job.name for status in missed if status.job.source == INBOX})
     unserved = workers.find_unserved(all_workers, INBOX, queued)
     queues = _find_queues(missed)
-    captured = task_queues.find_consumed(list_capturing_sources(), set(queues.values()))
+    captured = task_queues.find_consumed(get_capturing_connectors(), set(queues.values()))
     consumed = workers.list_consumed_queues(all_workers) | {queue for _source, queue in captured}
     has_beat = beat_watch.get_last_tick() is not None
 
@@ -221,6 +233,6 @@ def _name_queue(queue: str) -> str:
 def _find_queues(statuses: Sequence[Status]) -> dict[str, str]:
     """Return the Celery queue to which beat sends each entry, by name, where it is known."""
     schedules = [status.entry.schedule for status in statuses]
-    reported = task_queues.load_routes(list_capturing_sources(), {schedule.task for schedule in schedules})
+    reported = task_queues.load_routes(get_capturing_connectors(), {schedule.task for schedule in schedules})
     routes = list_routes(app_or_default()) | {task: queue for (_source, task), queue in reported.items()}
     return {each.name: each.queue or routes.get(each.task, "") for each in schedules if each.queue is not None}

@@ -53,10 +53,13 @@ class Timing:
     def get_due_time(self, after: datetime) -> datetime | None:
         """Return the first time after `after` at which beat sends the entry, if it has last sent it at `after`."""
         start = datetime.fromisoformat(self.starts_at) if self.starts_at else after
-        if self.seconds is not None:
-            return start if start > after else after + timedelta(seconds=self.seconds)
-        if self.crontab and (crontab := _load_crontab(self.crontab, self.zone)):
-            return _get_next_match(crontab, max(start, after))
+        try:
+            if self.seconds is not None:
+                return start if start > after else after + timedelta(seconds=self.seconds)
+            if self.crontab and (crontab := _load_crontab(self.crontab, self.zone)):
+                return _get_next_match(crontab, max(start, after))
+        except (OverflowError, ValueError):  # After the year 9999, which some projects use for "never".
+            return None
         return start if start > after and not self.other else None
 
     def get_grace(self, due_at: datetime) -> timedelta:
@@ -69,7 +72,7 @@ class Timing:
         if self.seconds is not None:
             words = _("Every %(interval)s") % {"interval": format_exact_duration(max(round(self.seconds), 1))}
         elif self.crontab:
-            words = f"{_describe_crontab(self.crontab)} ({self.zone})"
+            words = f"{_describe_crontab(self.crontab) if self.is_known else self.crontab} ({self.zone})"
         elif self.other:
             words = self.other
         else:

@@ -273,6 +273,14 @@ def test_task_is_watched_from_when_a_worker_registers_it_and_stays_watched(captu
     assert get_status().state == "on_time"
 
 
+def test_excluded_task_is_not_watched(settings):
+    settings.DEADLETTERS = {"CONNECTORS": {"celery": CAPTURE["celery"] | {"OPTIONS": {"exclude": ["shop.*"]}}}}
+    start_beat({"report": {"task": REPORT, "schedule": 3600}})
+    start_capturing_worker()
+
+    assert get_status(from_now(hours=3)).state == "not_watched"
+
+
 def test_task_of_another_service_is_neither_watched_nor_counted():
     start_beat({"report": {"task": REPORT, "schedule": 3600}})
     save_heartbeat("billing", worker_id=uuid4(), routes={REPORT: "reports"})

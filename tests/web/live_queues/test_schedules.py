@@ -1,11 +1,13 @@
 """The Schedules tab, each type's health on Queues, and their gauges."""
 
 import secrets
+from datetime import UTC, datetime
 
 import pytest
 from celery.schedules import crontab
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
+from django_celery_beat.models import ClockedSchedule, CrontabSchedule, IntervalSchedule, SolarSchedule
 
 from deadletters.connectors.celery.task_counts import add_counts
 from deadletters.models import TaskCount
@@ -71,6 +73,20 @@ def test_row_links_to_the_admin_for_users_who_may_edit_it(client, admin_client):
 
     client.force_login(create_user("vera", "Viewers", is_staff=True))
     assert url not in get_links(client.get(URL))
+
+
+def test_rows_that_are_never_due_are_listed(page):
+    never = datetime(9999, 12, 31, 23, 59, 30, tzinfo=UTC)
+    create_row("starts never", start_time=never, crontab=CrontabSchedule.objects.create(minute="0"))
+    create_row("clocked", one_off=True, clocked=ClockedSchedule.objects.create(clocked_time=never))
+    create_row("long interval", interval=IntervalSchedule.objects.create(every=2_000_000_000, period="days"))
+    create_row("30 February", crontab=CrontabSchedule.objects.create(day_of_month="30", month_of_year="2"))
+    create_row("sunrise", solar=SolarSchedule.objects.create(event="sunrise", latitude=1, longitude=2))
+    create_row("bad arguments", kwargs="{not JSON")
+
+    chips = [get_text(chip) for chip in select(page.get(URL), ".schedules .chip")]
+
+    assert chips == ["Not watched"] * 2 + ["Not due yet"] * 4
 
 
 def test_names_are_masked_and_stay_text(page):
