@@ -3,7 +3,7 @@
 Start with `services`, which changes a group's triage. The other modules are:
 
 - `rollup` keeps the counts up to date and creates new groups. `recount` repairs the counts.
-- `merging` merges groups at a user's request, and undoes a merge.
+- `merging` merges groups at a user's request, and undoes a merge. `snapshots` records what a merge has changed.
 - `refingerprint` moves letters to their current fingerprints, and `inheritance` chooses their new groups.
 - `regrouping` has the locks and the steps that merging and refingerprinting have in common.
 - `shared_holds` keeps an error held when its failing line is edited.

@@ -129,7 +129,7 @@ def _absorb(existing: FailureGroup, target: FailureGroup, key: FingerprintKey, *
     if is_provisional and existing.state == GroupState.NEW:
         existing.state, existing.state_at = target.state, target.state_at
         existing.fixed_in_generation = target.fixed_in_generation
-        _queue_regression_check(key)
+        queue_regression_check(key)
     _copy_triage(existing, target)
     replace_group(existing, target)
 
@@ -166,7 +166,7 @@ def _copy_triage(previous: FailureGroup, target: FailureGroup) -> None:
     group_inherited.send(FailureGroup, previous=previous, target=target)
 
 
-def _queue_regression_check(key: FingerprintKey) -> None:
+def queue_regression_check(key: FingerprintKey) -> None:
     """Make the next roll-up check whether the newest failure of a fingerprint is a regression of its new group.
 
     The roll-up detects regressions while it applies deltas. This function therefore inserts two deltas for the failure,

@@ -6,14 +6,13 @@ stores a snapshot from which the group can be restored. Letters keep their finge
 
 from collections.abc import Collection, Iterable, Mapping
 from copy import copy
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any
-from uuid import UUID
+from uuid import UUID, uuid4
 
-from django.core import serializers
 from django.core.exceptions import ValidationError
 from django.db import transaction
-from django.db.models import OuterRef, Q, Subquery
+from django.db.models import Max, Min, Q
 from django.utils import timezone
 from django.utils.translation import gettext as _
 
@@ -21,13 +20,14 @@ from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange
 from deadletters.contents.errors.fingerprints import VERSIONS_IN_USE
-from deadletters.groups import regrouping, rollup
+from deadletters.groups import inheritance, regrouping, rollup, snapshots
 from deadletters.groups.queries.lookup import MAX_FINGERPRINTS
 from deadletters.groups.queries.mutes import has_mute
 from deadletters.groups.services import authorize_groups
+from deadletters.groups.snapshots import Snapshot
 from deadletters.letters.services.changes import ChangeSet
 from deadletters.lifecycle import policy_updates
-from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, GroupState
+from deadletters.models import DeadLetter, FailureGroup, FingerprintSource, GroupAlias, GroupFingerprint, GroupState
 from deadletters.signals import group_inherited
 from queues.store.controls import database_now
 
@@ -86,20 +86,13 @@ def merge_groups(
         # release from before the merge does not exempt a letter of the merged groups.
         target.held_at = database_now()
     for merged in groups.values():
-        snapshot = {
-            "group": serializers.serialize("json", [merged]),
-            "fingerprints": list(merged.fingerprints.values_list("fingerprint", "version")),
-            "notes": list(merged.notes.values_list("pk", flat=True)),
-            "aliases": [str(alias_id) for alias_id in merged.aliases.values_list("pk", flat=True)],
-        }
-        GroupAlias.objects.create(alias=merged.pk, group=target, merged_by=actor.name, snapshot=snapshot)
+        snapshot = Snapshot.take(merged, target, actor.name)
+        snapshot.apply(target)
+        snapshot.save()
         merged.fingerprints.update(group=target)
         merged.notes.update(group=target)
         merged.aliases.update(group=target)
-        target.first_seen_at = min(target.first_seen_at, merged.first_seen_at)
         target.last_seen_at = max(target.last_seen_at, merged.last_seen_at)
-        if target.is_closed and not merged.is_closed:
-            target.state, target.state_at = GroupState.ONGOING, timezone.now()
         regrouping.inherit_triage(merged, target)
         merged.delete()
     regrouping.save_regrouped(target)
@@ -123,8 +116,8 @@ def merge_groups(
 def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: int | None = None) -> FailureGroup:
     """Restore a merged group with its ID, fingerprints, notes and triage, and return it.
 
-    Holds and mutes are not reverted: the restored group is held or muted if the combined group is, and gets copies of
-    its legal holds. Notes written after the merge stay with the combined group.
+    The combined group loses what it took from the restored group. Both keep the hold and the legal holds, and a mute
+    that an operator has set or ended since the merge. Later notes and other changes stay with the combined group.
 
     Args:
         group_id: The ID that the group had before it was merged.
@@ -155,39 +148,38 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
         message = _("These groups have the same fingerprint and cannot be separated.")
         raise ValidationError(message, code="not_separable")
 
+    all_snapshots = snapshots.list_snapshots(combined)
+    removed = next(each for each in all_snapshots if each.alias == alias)
+    changed_facts = snapshots.subtract(combined, removed, all_snapshots)
     alias.delete()
-    next(serializers.deserialize("json", snapshot["group"], ignorenonexistent=True)).save()
-    group = FailureGroup.objects.get(pk=group_id)
+    group = removed.group
+    group.save()
     combined.fingerprints.filter(pk__in=restored_keys).update(group=group)
     combined.notes.filter(pk__in=snapshot["notes"]).update(group=group)
     combined.aliases.filter(pk__in=snapshot["aliases"]).update(group=group)
     regrouping.copy_legal_holds(combined, group)
+    regrouping.copy_legal_holds(group, combined)
     group_inherited.send(FailureGroup, previous=combined, target=group)
 
-    for changed_group in (group, combined):
-        changed_group.last_seen_at = _find_last_seen(changed_group)
-    # The restored group gets the current hold and mute of the combined group, not those in the snapshot.
-    group.operator_disposition, group.held_at = combined.operator_disposition, combined.held_at
-    state_contradicts_hold = bool(group.held_at) != (group.state == GroupState.HELD)
-    if state_contradicts_hold:
-        group.state = GroupState.HELD if group.held_at else GroupState.ONGOING
-        group.state_at = timezone.now()
-    elif group.state == GroupState.RESOLVED and group.last_seen_at > group.state_at:
-        # The error has recurred since the group was resolved.
-        group.state, group.state_at = GroupState.REGRESSED, group.last_seen_at
-    group.muted_until = combined.muted_until
-    group.held_with = []  # Any hold is now the group's own, and does not end with a sibling's (see `shared_holds`).
-    group.held_sources, group.muted_sources = combined.held_sources, combined.muted_sources
+    if "mute" in changed_facts:
+        group.muted_until, group.muted_sources = combined.muted_until, combined.muted_sources
+    elif "changes" not in snapshot and _is_same_time(combined.muted_until, group.muted_until):
+        combined.muted_until = None
+    _copy_hold(combined, group)
+    _update_failure_times(group, is_first_seen_known=True)
+    _update_failure_times(combined, is_first_seen_known=not _is_same_time(combined.first_seen_at, group.first_seen_at))
+    in_group = Q()
+    for fingerprint, version in restored_keys:
+        in_group |= Q(error_fingerprint=fingerprint, error_fingerprint_version=version)
+    if DeadLetter.objects.filter(in_group, pk=combined.sample_letter_id).exists():
+        combined.sample_letter_id = uuid4()  # `replace_samples` replaces a sample that does not exist.
     regrouping.save_regrouped(group)
     regrouping.save_regrouped(combined)
-    rollup.replace_samples([group.pk])  # The sample letter may have been deleted since the snapshot.
+    rollup.replace_samples([group.pk, combined.pk])  # A sample letter may have been deleted since the merge.
     group.refresh_from_db()
     rollup.describe_group(group)  # The masking rules may have changed since the snapshot.
 
     # The restored group takes over the holds that the combined group has placed on the restored group's letters.
-    in_group = Q()
-    for fingerprint, version in restored_keys:
-        in_group |= Q(error_fingerprint=fingerprint, error_fingerprint_version=version)
     held_letters = DeadLetter.objects.filter(in_group, held_by_group=combined.pk)
     regrouping.transfer_letter_holds(held_letters, group)
     policy_updates.enqueue_group_update(group_id)
@@ -202,12 +194,15 @@ def get_merged_groups(group: FailureGroup) -> list[FailureGroup]:
     copies, so they show each group as it was when merged. Do not save them.
     """
     aliases = group.aliases.filter(snapshot__isnull=False).order_by("-merged_at")[:MAX_FINGERPRINTS]
-    snapshots: Any = aliases.values_list("snapshot", flat=True)
-    merged_groups = []
-    for snapshot in snapshots:
-        deserialized: Any = serializers.deserialize("json", snapshot["group"], ignorenonexistent=True)
-        merged_groups.append(next(deserialized).object)
-    return merged_groups
+    return [Snapshot(alias).group for alias in aliases]
+
+
+def preview_merge(target: FailureGroup, groups: Iterable[FailureGroup]) -> FailureGroup:
+    """Return an unsaved copy of `target` with the owner, links and mute that merging `groups` into it would give."""
+    combined = copy(target)
+    for group in sorted(groups, key=lambda group: group.pk):
+        regrouping.combine_triage(group, combined)
+    return combined
 
 
 def _authorize_holds_and_mutes(user: Any, groups: Iterable[FailureGroup]) -> None:
@@ -225,10 +220,39 @@ def _authorize_holds_and_mutes(user: Any, groups: Iterable[FailureGroup]) -> Non
             log.authorize(user, permissions.TRIAGE, sources=group.muted_sources)
 
 
-def _find_last_seen(group: FailureGroup) -> datetime:
-    """Return when the group's newest letter failed, with one index lookup per fingerprint."""
-    newest = DeadLetter.objects.filter(
-        error_fingerprint=OuterRef("fingerprint"), error_fingerprint_version=OuterRef("version")
-    ).order_by("-dead_lettered_at")
-    timestamps = group.fingerprints.values_list(Subquery(newest.values("dead_lettered_at")[:1]), flat=True)
-    return max(filter(None, timestamps), default=group.last_seen_at)
+def _is_same_time(first: datetime | None, second: datetime | None) -> bool:
+    """Compare two times. A snapshot may have cut one of them to milliseconds."""
+    return first is not None and second is not None and abs(first - second) < timedelta(milliseconds=1)
+
+
+def _copy_hold(combined: FailureGroup, group: FailureGroup) -> None:
+    """Give the restored `group` the current hold of `combined`, instead of the hold in its snapshot."""
+    if combined.is_held and not group.is_held:
+        group.state, group.state_at = GroupState.HELD, timezone.now()
+    elif group.state == GroupState.HELD and not combined.is_held:
+        group.state, group.state_at = GroupState.ONGOING, timezone.now()
+    group.operator_disposition, group.held_at = combined.operator_disposition, combined.held_at
+    group.held_sources = combined.held_sources
+    group.held_with = []  # Any hold is now the group's own, and does not end with a sibling's (see `shared_holds`).
+
+
+def _update_failure_times(group: FailureGroup, *, is_first_seen_known: bool) -> None:
+    """Set a group's first and last failure, and whether it has regressed, from the failures of its own fingerprints."""
+    keys = list(group.fingerprints.values_list("fingerprint", "version"))
+    in_group = Q()
+    for fingerprint, version in keys:
+        in_group |= Q(fingerprint=fingerprint, version=version)
+    seen = FingerprintSource.objects.filter(in_group).aggregate(first=Min("first_seen_at"), last=Max("last_seen_at"))
+    if seen["first"]:
+        group.first_seen_at = min(group.first_seen_at, seen["first"]) if is_first_seen_known else seen["first"]
+        group.last_seen_at = seen["last"]
+
+    if group.state == GroupState.REGRESSED and group.regressed_after and group.last_seen_at <= group.regressed_after:
+        # Only the error of the other group has recurred.
+        group.state = GroupState.FIXED if group.fixed_in_generation else GroupState.RESOLVED
+        group.state_at, group.regressed_after = group.regressed_after, None
+    elif group.state == GroupState.RESOLVED and group.last_seen_at > group.state_at:
+        group.state, group.regressed_after, group.state_at = GroupState.REGRESSED, group.state_at, group.last_seen_at
+    elif group.state == GroupState.FIXED:  # The roll-up knows which builds include the fix.
+        for key in keys:
+            inheritance.queue_regression_check(key)

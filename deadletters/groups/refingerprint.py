@@ -89,7 +89,7 @@ def update_groups() -> None:
     finally:
         # Create no groups for rough fingerprints, which are about to be replaced.
         rollup.roll_up(min_version=SQL_VERSION + 1)
-    # The check can insert deltas (see `inheritance._queue_regression_check`), so roll up again.
+    # The check can insert deltas (see `inheritance.queue_regression_check`), so roll up again.
     if check_new_fingerprints() and GroupDelta.objects.exists():
         rollup.roll_up(min_version=SQL_VERSION + 1)
 

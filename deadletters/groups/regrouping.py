@@ -36,12 +36,10 @@ def lock_grouping() -> None:
     execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_roll_up_groups'))")
 
 
-def inherit_triage(previous: FailureGroup, target: FailureGroup) -> None:
-    """Combine the triage of `previous` with that of `target`, and save `target`.
+def combine_triage(previous: FailureGroup, target: FailureGroup) -> None:
+    """Give `target` the mute of `previous`, and the owner, ticket and runbook that it lacks. Saves nothing.
 
-    `target` keeps its own owner, ticket and runbook, and takes only those that it lacks. If `previous` is held or
-    muted, `target` becomes held or muted too. Two holds are combined into one that covers the sources of both. Two
-    mutes are combined in the same way, and the later end time applies.
+    Two mutes are combined into one that covers the sources of both, and the later end time applies.
     """
     target.owner = target.owner or previous.owner
     target.ticket = target.ticket or previous.ticket
@@ -50,12 +48,17 @@ def inherit_triage(previous: FailureGroup, target: FailureGroup) -> None:
     if has_mute(previous, now):
         already_muted = target.muted_sources if has_mute(target, now) else []
         target.muted_sources = combine_sources(previous.muted_sources, already_muted)
+    target.muted_until = max(filter(None, [target.muted_until, previous.muted_until]), default=None)
+
+
+def inherit_triage(previous: FailureGroup, target: FailureGroup) -> None:
+    """Apply `combine_triage`, hold `target` for the sources that either group holds, and save `target`."""
+    combine_triage(previous, target)
     if previous.held_at:
         # `held_with` lists the groups whose release also releases `target`. The combined hold must not end that way.
         target.held_with = []
         already_held = target.held_sources if target.held_at else []
         target.held_sources = combine_sources(previous.held_sources, already_held)
-    target.muted_until = max(filter(None, [target.muted_until, previous.muted_until]), default=None)
     if previous.held_at and not target.held_at:
         # A group's hold skips a letter that an operator has released since `held_at`. So start the hold now, instead of
         # copying the time from `previous`.

@@ -141,4 +141,7 @@ def cleanup() -> None:
     for by_minute in (GroupMinute, MinuteTotal):
         by_minute.objects.filter(minute__lt=Now() - MINUTE_RETENTION).delete()
     groups = FailureGroup.objects.filter(state=GroupState.NEW, first_seen_at__lt=Now() - NEW_GROUP_PERIOD)
+    # A merged group's `first_seen_at` may come from an older group, which an unmerge would take back.
+    merges = GroupAlias.objects.filter(group=OuterRef("pk"), snapshot__isnull=False)
+    groups = groups.exclude(Exists(merges), state_at__gte=Now() - NEW_GROUP_PERIOD)
     groups.update(state=GroupState.ONGOING, state_at=Now())

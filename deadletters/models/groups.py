@@ -182,7 +182,7 @@ class GroupAlias(models.Model):
     group = models.ForeignKey(FailureGroup, models.CASCADE, db_index=False, related_name="aliases")
     merged_by = models.TextField()
     merged_at = models.DateTimeField(db_default=Now())
-    # The data needed to undo the merge (see `groups.merging`).
+    # The data needed to undo the merge (see `groups.snapshots`).
     # NULL if the groups were merged automatically, when their fingerprints were recomputed.
     snapshot = models.JSONField(null=True, editable=False)
 

@@ -311,14 +311,19 @@ def get_decisions(errors):
 
 
 @pytest.mark.parametrize("muted", [0, 1], ids=["target", "source"])
-def test_mute_survives_merging_and_unmerging(groups, operator, muted):
+def test_mute_covers_the_merged_group_and_returns_to_its_own(groups, operator, muted):
     until = timezone.now() + timedelta(days=7)
     change_group(group_id=groups[muted].pk, user=operator, changes={"muted_until": until})
 
     merged = merge_groups(target_id=groups[0].pk, merged_ids=[groups[1].pk, groups[2].pk], user=operator)
 
     assert merged.muted_until == until
-    assert unmerge_group(group_id=groups[2].pk, user=operator).muted_until == until
+    assert unmerge_group(group_id=groups[2].pk, user=operator).muted_until is None
+    assert FailureGroup.objects.get(pk=merged.pk).muted_until == until
+    unmerge_group(group_id=groups[1].pk, user=operator)
+    assert dict(FailureGroup.objects.exclude(muted_until=None).values_list("pk", "muted_until")) == {
+        groups[muted].pk: until
+    }
 
 
 def test_merge_keeps_the_later_mute(groups, operator):
