@@ -9,19 +9,23 @@ from urllib.parse import urlencode
 
 from django import template
 
-from deadletters.base.filters import ListFilter, get_source_table, search
+from deadletters.base.filters import LetterFilter, ListFilter, SubjectFilter, get_source_table, search
 from deadletters.base.filters.base import Chip
+from deadletters.base.filters.fields import UNASSIGNED
 from deadletters.base.labels import display_name, source_label
 from deadletters.common.text import escape_controls
 from deadletters.groups.queries.filter_objects import FilterObject
 from deadletters.letters.descriptions import group_title
+from deadletters.letters.queries.autocomplete import find_nearest
 from deadletters.letters.queries.sources import get_filter_value
 from deadletters.models import FailureGroup, RecoveryRun
+from deadletters.subjects.listing import find_exact
 from deadletters.templatetags.deadletters import shorten
 from deadletters.templatetags.deadletters_runs import run_title
 
 MAX_TITLE_LENGTH = 80
 MAX_SOURCE_NAMES = 3
+NAME_TERMS = ("type", "owner", "generation", "destination", "perspective")
 
 register = template.Library()
 register.filter("suggest_correction", search.suggest_correction)
@@ -69,6 +73,19 @@ def filter_chips(
         **display_values: The text to show instead of a parameter's value, by parameter name.
     """
     return filters.chips(_get_titles(filters, objects) | display_values)
+
+
+@register.inclusion_tag("deadletters/components/nearest_names.html")
+def nearest_names(filters: ListFilter) -> dict[str, object]:
+    """For a list without rows, link to the same list with a known name in place of each unknown one."""
+    links = []
+    for name, value in filters.terms.items():
+        if name in NAME_TERMS and value != UNASSIGNED and (nearest := find_nearest(name, value)):
+            links.append((nearest, filters.query(**{name: nearest})))
+    if isinstance(filters, LetterFilter) and filters.q:  # A row is named after its subject, which is not in its text.
+        for subject in find_exact(SubjectFilter(q=filters.q)):
+            links.append((f"{subject.type} {subject.id}", filters.query(q="", subject=f"{subject.type}:{subject.id}")))
+    return {"links": links}
 
 
 @register.filter

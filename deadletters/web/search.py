@@ -22,11 +22,13 @@ from deadletters.base.exceptions import error_message
 from deadletters.base.fields import parse_iso_time
 from deadletters.base.filters import CursorPage, LetterFilter, SubjectFilter
 from deadletters.base.filters.fields import MAX_TEXT
+from deadletters.base.filters.search import MAX_SEARCH, parse_search, starts_with_filter
 from deadletters.connectors.importing.matching import get_source_id
 from deadletters.letters.queries import listing
 from deadletters.letters.queries.rows import LetterRow
 from deadletters.live_queues.queries.lookup import find_messages
 from deadletters.live_queues.queries.messages import MessagePage, QueuedMessage
+from deadletters.models import DeadLetterSubject
 from deadletters.notes.queries import search_notes
 from deadletters.subjects import listing as subject_listing
 from deadletters.subjects.listing import SubjectRow
@@ -51,6 +53,7 @@ def search(request: HttpRequest) -> HttpResponse:
     The view shows a results page, except in these cases:
 
     - The text is a subject's type and ID, such as "order 42". That subject opens, even if there are other results.
+    - The text starts with a filter, such as "status:held", or has one and finds nothing else. The letter list opens.
     - The text identifies one subject, letter or message, and nothing else matches. That result opens.
     - The text occurs in letters, and nothing else matches. The letter list opens, filtered by the text.
     - There is no text, or `before` selects a later page of the notes. The page then has only notes.
@@ -66,7 +69,20 @@ def search(request: HttpRequest) -> HttpResponse:
     subjects = subject_listing.get_page(SubjectFilter(q=filters.q, size=MAX_ROWS))
     if subject := _find_subject_by_type_and_id(text, subjects.rows):
         return redirect(_get_subject_url(subject))
+    if starts_with_filter(text):
+        return _redirect_to_list(text)
     return _search_everything_else(request, text, filters, subjects)
+
+
+def _redirect_to_list(search: str) -> HttpResponse:
+    return redirect(reverse("deadletters:letter_list", query={"search": search[: MAX_SEARCH + 1]}))
+
+
+def _has_filter(text: str) -> bool:
+    try:
+        return bool(parse_search(text).terms.keys() - {"q"})
+    except ValidationError:
+        return False
 
 
 def _render_notes(request: HttpRequest, text: str) -> HttpResponse:
@@ -103,7 +119,9 @@ def _search_everything_else(
         filters = LetterFilter(q=filters.q[1:])
         letters = listing.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
     rows_by_letter = {row.letter.pk: row for row in (*id_matches, *letters.rows)}  # Removes duplicates.
-    rows = list(rows_by_letter.values())
+    rows = _exclude_letters_of(subjects.rows, list(rows_by_letter.values()), keep=id_matches)
+    if not (rows or subjects.rows or notes.notes) and _has_filter(text):
+        return _redirect_to_list(text)
 
     # `letters_url` is the redirect target if only letters match. A text leads to the letter list, and the ID of one
     # letter leads to that letter. It is None, which shows the results page, for an unknown ID or one with several rows.
@@ -114,12 +132,14 @@ def _search_everything_else(
     # An incomplete search may have missed results, so redirect only after a complete one.
     lookup = queued.value
     if lookup and not (lookup.is_timed_out or lookup.unexamined or notes.is_indexing or notes.notes):
-        messages = _exclude_recoveries(lookup.pages, rows)
-        if url := _get_redirect_url(subjects.rows, messages, has_letters=bool(rows), letters_url=letters_url):
+        messages = _exclude_recoveries(lookup.pages, list(rows_by_letter.values()))
+        has_letters = bool(rows or (rows_by_letter and letters.next))
+        if url := _get_redirect_url(subjects.rows, messages, has_letters=has_letters, letters_url=letters_url):
             return redirect(url)
 
     context = {
         "site_query": text[:MAX_TEXT],
+        "filters": filters,
         # A search that was cut short must not claim that nothing matches.
         "may_have_results": not lookup or any([lookup.is_timed_out, lookup.pages, letters.next]),
         "subjects": replace(subjects, rows=affected_queries.add_latest_letters(subjects.rows)),
@@ -146,6 +166,17 @@ def _find_subject_by_type_and_id(text: str, subjects: Sequence[SubjectRow]) -> S
     subject = exact_matches[0]
     is_bare_id = subject.id in (text, text.removeprefix("#"))
     return None if is_bare_id else subject
+
+
+def _exclude_letters_of(
+    subjects: Sequence[SubjectRow], rows: list[LetterRow], *, keep: Sequence[LetterRow]
+) -> list[LetterRow]:
+    """Leave out the letters of a subject whose whole ID was typed, because that subject's row stands for them."""
+    keys = [subject.key for subject in subjects if subject.is_exact]
+    letter_ids = {row.letter.pk for row in rows} - {row.letter.pk for row in keep}
+    links = DeadLetterSubject.objects.filter(subject_key__in=keys, dead_letter__in=letter_ids)
+    excluded = set(links.values_list("dead_letter_id", flat=True))
+    return [row for row in rows if row.letter.pk not in excluded]
 
 
 def _exclude_recoveries(pages: Sequence[MessagePage], rows: Sequence[LetterRow]) -> list[QueuedMessage]:

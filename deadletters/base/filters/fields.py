@@ -6,7 +6,8 @@ Every field cleans to a string, so that a filter can be written back to a URL, a
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from datetime import MAXYEAR, MINYEAR, date, datetime, timedelta
+from datetime import MAXYEAR, MINYEAR, date, datetime, time, timedelta
+from datetime import timezone as fixed_offset
 from typing import Any
 from uuid import UUID
 
@@ -31,6 +32,13 @@ UNASSIGNED = "-"
 """The `owner` value that selects unassigned rows."""
 
 _RELATIVE_TIME = re.compile(r"(?P<count>\d{1,4})(?P<unit>[mhd])")
+_PRINTED_AGE = re.compile(r"(?P<count>\d{1,4}) (?P<unit>min|minutes?|h|hours?|d|days?) ago(?: \([^()]{1,40}\))?")
+_PRINTED_TIME = re.compile(
+    r"(?P<day>[\w ,-]{8,13}?),? (?P<time>\d?\d:\d\d(?::\d\d(?:\.\d{1,6})?)?)"
+    r"(?: (?P<zone>[\w:+-]{2,9}))?(?: \(\d\d:\d\d UTC\))?"
+)
+_PRINTED_DAYS = ("%Y-%m-%d", "%b %d, %Y", "%d %b %Y")  # The server's format, and those of English browsers.
+_PRINTED_OFFSET = re.compile(r"(?:UTC|GMT)(?:(?P<sign>[+-])(?P<hours>\d\d?)(?::(?P<minutes>\d\d))?)?")
 _TIME_UNITS = {"m": timedelta(minutes=1), "h": timedelta(hours=1), "d": timedelta(days=1)}
 
 
@@ -58,6 +66,29 @@ def parse_time(text: str, now: datetime) -> datetime:
     raise ValidationError(_("Enter a time such as 24h, 7d or 2026-01-31T12:00."), code="invalid")
 
 
+def _normalize_choice(text: str) -> str:
+    return text.lower().replace(" ", "_")
+
+
+def _read_printed_time(text: str) -> str | None:
+    """Convert a time as pages print it, such as "2027-01-05 06:00 UTC" or "3 h ago", to a value for `parse_time`."""
+    if age := _PRINTED_AGE.fullmatch(text):
+        return age["count"] + age["unit"][0]
+    match = _PRINTED_TIME.fullmatch(text)
+    if not match:
+        return None
+    for day_format in _PRINTED_DAYS:
+        with suppress(ValueError, OverflowError):
+            day = datetime.strptime(match["day"], day_format).date()  # noqa: DTZ007 - only the date is used
+            local = timezone.make_aware(datetime.combine(day, time.fromisoformat(match["time"].zfill(5))))
+            if offset := _PRINTED_OFFSET.fullmatch(match["zone"] or ""):
+                shift = timedelta(hours=int(offset["hours"] or 0), minutes=int(offset["minutes"] or 0))
+                return local.replace(tzinfo=fixed_offset(-shift if offset["sign"] == "-" else shift)).isoformat()
+            if match["zone"] in (None, local.tzname()):
+                return local.isoformat()
+    return None
+
+
 class TextField(forms.CharField):
     """Optional free text, and the base class of all filter fields.
 
@@ -77,6 +108,10 @@ class TextField(forms.CharField):
         """Return the human-readable form of a valid value."""
         return value
 
+    def read_displayed(self, text: str) -> str | None:  # noqa: ARG002
+        """Return the value that pages print as `text`, which may have several words, or None if there is none."""
+        return None
+
 
 class PatternField(TextField):
     """Text that must match a regular expression in full."""
@@ -91,7 +126,7 @@ class PatternField(TextField):
 
 
 class ChoiceField(TextField):
-    """A choice from a `{value: label}` mapping. Case and spaces are normalized, so "Given up" means `given_up`."""
+    """A choice from a `{value: label}` mapping. A label stands for its value, in any case: "Given up" is `given_up`."""
 
     def __init__(self, choices: Mapping[str, Any], **kwargs: Any) -> None:
         super().__init__(widget=forms.Select(choices=[("", _("Any")), *choices.items()]), **kwargs)
@@ -99,7 +134,14 @@ class ChoiceField(TextField):
         self.suggestions = tuple(choices)
 
     def to_python(self, value: Any) -> str:
-        return (super().to_python(value) or "").lower().replace(" ", "_")
+        text = super().to_python(value) or ""
+        return self.read_displayed(text) or _normalize_choice(text)
+
+    def read_displayed(self, text: str) -> str | None:
+        name = _normalize_choice(text)
+        if not name or name in self.choices:
+            return name or None
+        return next((value for value, label in self.choices.items() if _normalize_choice(str(label)) == name), None)
 
     def validate(self, value: str) -> None:
         if value and value not in self.choices:
@@ -120,6 +162,10 @@ class SubjectField(PatternField):
         errors = {"invalid": _("Enter a subject as type:id, for example order:42.")}
         super().__init__(r"[^:]*:.*", max_length=2 * MAX_NAME + 1, error_messages=errors, **kwargs)
 
+    def read_displayed(self, text: str) -> str | None:
+        match = re.fullmatch(r"([^\s:]{2,}) #?(\S+)", text)
+        return f"{match[1]}:{match[2]}" if match else None
+
 
 class StreamField(TextField):
     """The name or ID of a stream.
@@ -129,6 +175,9 @@ class StreamField(TextField):
 
     def display(self, value: str) -> str:
         return str(_("All streams")) if value == str(ALL_STREAMS) else super().display(value)
+
+    def read_displayed(self, text: str) -> str | None:
+        return str(ALL_STREAMS) if text == self.display(str(ALL_STREAMS)) else None
 
 
 class IdField(TextField):
@@ -147,6 +196,9 @@ class OwnerField(TextField):
     def display(self, value: str) -> str:
         return str(_("Unassigned")) if value == UNASSIGNED else value
 
+    def read_displayed(self, text: str) -> str | None:
+        return UNASSIGNED if text == self.display(UNASSIGNED) else None
+
 
 class TimeField(TextField):
     """An ISO 8601 date or time, or an age such as "24h". See `parse_time()`.
@@ -159,10 +211,14 @@ class TimeField(TextField):
 
     def to_python(self, value: Any) -> str:
         text = super().to_python(value) or ""
+        text = self.read_displayed(text) or text
         with suppress(ValueError):  # `validate()` rejects the value.
             if (timestamp := parse_datetime(text)) and timezone.is_naive(timestamp):
                 return timezone.make_aware(timestamp).isoformat()
         return text
+
+    def read_displayed(self, text: str) -> str | None:
+        return _read_printed_time(text)
 
     def validate(self, value: str) -> None:
         if value:

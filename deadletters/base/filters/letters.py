@@ -88,6 +88,9 @@ class LetterSubjectField(SubjectField):
     def display(self, value: str) -> str:
         return str(_("None")) if value == NO_SUBJECT else super().display(value)
 
+    def read_displayed(self, text: str) -> str | None:
+        return NO_SUBJECT if text == self.display(NO_SUBJECT) else super().read_displayed(text)
+
 
 class FailureReasonField(ChoiceField):
     """A failure reason, given by its name, such as "lease_expired". A reason without a name is given by number."""
@@ -122,6 +125,9 @@ class SourceField(TextField):
 
     def display(self, value: str) -> str:
         return str(capfirst(get_label(value))) if value in self.suggestions else value
+
+    def read_displayed(self, text: str) -> str | None:
+        return next((name for name in self.suggestions if self.display(name) == text), None)
 
 
 class SingleSourceField(SourceField):

@@ -2,13 +2,14 @@
 
 A search is a `LetterFilter` written as one line. Each `key:value` token sets the filter parameter of that name, and the
 words without a key become the search text (`q`). A value with spaces goes in double quotes, where a backslash escapes
-the next character.
+the next character. A value that is written as pages print it, such as a status or a time, needs no quotes.
 """
 
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from difflib import get_close_matches
+from itertools import takewhile
 
 from django.core.exceptions import ValidationError
 from django.utils.datastructures import MultiValueDict
@@ -18,6 +19,8 @@ from deadletters.base.filters.letters import LetterFilter
 
 MAX_SEARCH = 8_000
 """Maximum length of a search; enough to use every key at once."""
+MAX_VALUE_WORDS = 8
+"""How many of the words after a filter can belong to its value, as in `since:Jan 5, 2027, 06:00:00 UTC`."""
 
 SEARCH_FIELDS = {name: field for name, field in LetterFilter.get_term_fields().items() if name != "q"}
 """The form field of each filter parameter that can be written as `key:value`."""
@@ -63,7 +66,7 @@ def parse_search(search: str) -> LetterFilter:
 
     params: MultiValueDict[str, str] = MultiValueDict()
     words = []
-    for key, value in tokenize(search):
+    for key, value in _join_displayed_values(list(tokenize(search))):
         if not key:
             words.append(value)
         elif key not in KEYS:
@@ -77,13 +80,40 @@ def parse_search(search: str) -> LetterFilter:
     return LetterFilter.parse(params)
 
 
+def _join_displayed_values(tokens: list[tuple[str, str]]) -> Iterator[tuple[str, str]]:
+    """Convert each value that is written as pages print it, which may take the following words too.
+
+    For example, `status:given up` becomes `status:given_up`, and `since:2027-01-05 06:00` becomes one time.
+    """
+    position = 0
+    while position < len(tokens):
+        key, value = tokens[position]
+        position += 1
+        if key in KEYS:
+            following = takewhile(lambda token: not token[0], tokens[position : position + MAX_VALUE_WORDS])
+            words = [word for _key, word in following]
+            for count in range(len(words), -1, -1):
+                if displayed := SEARCH_FIELDS[KEYS[key]].read_displayed(" ".join([value, *words[:count]]).strip()):
+                    value = displayed
+                    position += count
+                    break
+        yield key, value
+
+
+def starts_with_filter(text: str) -> bool:
+    """Return True if a text begins with a search key and its value, as in `status:held`."""
+    match = _TOKEN.match(text)
+    return bool(match and match["key"] in KEYS and (match["bare"] or match["quoted"]))
+
+
 def format_search(params: Mapping[str, str]) -> str:
     """Convert filter parameters, such as `LetterFilter.terms`, to the text of the search box.
 
     Invalid values are kept so that the user can correct them. Parameters without a search key, such as the page size,
     are omitted.
     """
-    tokens = [format_term(name, value) for name in SEARCH_FIELDS if (value := params.get(name, "").strip())]
+    values = {OFFERED_KEYS.get(name, name): params.get(name, "").strip() for name in SEARCH_FIELDS}
+    tokens = [format_term(key, value) for key, value in values.items() if value]
     if text := params.get("q", "").strip():
         # Text such as `status:open` must be quoted, or it would be read as a filter when the search is submitted.
         try:
@@ -125,6 +155,9 @@ def suggest_correction(text: str) -> str:
 
     Return "" if there is nothing to correct, or if the corrected search would be invalid.
     """
+    for name, field in SEARCH_FIELDS.items():  # A filter as its chip prints it, such as "Failed again: Yes".
+        if " " in str(field.label):
+            text = text.replace(f"{field.label}: ", f"{name}: ")
     for match in _MISTYPED_TERM.finditer(text):
         if keys := get_close_matches(match["key"].lower(), KEYS, n=1, cutoff=0.75):
             corrected = f"{text[: match.start()]}{KEYS[keys[0]]}:{match['value']}{text[match.end() :]}"

@@ -25,6 +25,7 @@ from deadletters.base.filters.pagination import Cursor
 from deadletters.base.filters.search import MAX_SEARCH, OFFERED_KEYS, SEARCH_FIELDS, format_search, parse_search
 from deadletters.groups.queries.filter_objects import get_filter_objects
 from deadletters.letters.queries import counts, listing
+from deadletters.letters.queries.autocomplete import expand_build
 from deadletters.letters.queries.rows import get_newest_rows
 from deadletters.letters.queries.sources import check_source
 from deadletters.models import DeadLetter, RecoveryStatus
@@ -143,6 +144,8 @@ def parse_filters(params: QueryDict) -> LetterFilter:
 def _add_search(filters: LetterFilter, search: str) -> LetterFilter:
     """Add a search's terms to a filter, replacing terms with the same key. Raises ValidationError."""
     added = parse_search(search)
+    if added.generation:
+        added = replace(added, generation=expand_build(added.generation))
     # A pasted ID should find its letter whatever the list was showing.
     base = LetterFilter(size=filters.size) if added.exact_id else filters
     return parse_filters(QueryDict(base.query(**added.terms)))

@@ -17,6 +17,7 @@ from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.base import permissions
 from deadletters.base.filters import LetterFilter
+from deadletters.base.filters.search import MAX_SEARCH, format_search, parse_search
 from deadletters.groups.queries.filter_objects import get_filter_objects
 from deadletters.letters import saved_views
 from deadletters.letters.saved_views import SavedViewRow
@@ -29,20 +30,36 @@ from deadletters.web.common.params import allow_params
 
 class SavedViewForm(ActionForm):
     name = forms.CharField(label=_("Name"), max_length=saved_views.MAX_NAME)
+    search = forms.CharField(
+        label=_("Filter"),
+        help_text=_("Written as in the list’s search box, such as status:held owner:ann."),
+        max_length=MAX_SEARCH,
+        required=False,
+    )
     query = forms.CharField(
         label=_("Filter"), help_text=_("The query string of the list, such as status=held&owner=ann."), required=False
     )
     is_shared = forms.BooleanField(label=_("Share with all users"), required=False)
 
     def __init__(self, request: HttpRequest, *, initial: dict[str, Any] | None = None) -> None:
+        """Use the field `search` if it is given. A list submits `query`, which also shows an invalid view."""
         super().__init__(request.POST if request.method == "POST" else None, initial=initial)
+        self.filter_field = "search" if "search" in (self.data or self.initial) else "query"
+        del self.fields["query" if self.filter_field == "search" else "search"]
         if not request.user.has_perm(permissions.TRIAGE):
             self.fields["is_shared"].widget = forms.HiddenInput()
+
+    def clean(self) -> None:
+        if "search" in self.cleaned_data:
+            try:
+                self.cleaned_data["query"] = parse_search(self.cleaned_data.pop("search")).query()
+            except ValidationError as error:
+                self.add_error("search", error.messages)
 
     def add_service_error(self, error: ValidationError) -> None:
         """Show a service's error at the field that it concerns."""
         # "invalid_view" means that the name is invalid or taken, or that the user has too many views.
-        field = "name" if getattr(error, "code", "") == "invalid_view" else "query"
+        field = "name" if getattr(error, "code", "") == "invalid_view" else self.filter_field
         self.add_error(field, error.messages)
 
 
@@ -75,7 +92,10 @@ def get_views_context(request: HttpRequest, filters: LetterFilter) -> dict[str, 
 def detail(request: HttpRequest, view_id: int) -> HttpResponse:
     """Show a saved view. Its owner can edit it here, even if its filter is no longer valid."""
     view = _get_view(request, view_id)
-    form = SavedViewForm(request, initial=model_to_dict(view.saved))
+    initial = model_to_dict(view.saved)
+    if view.filters:
+        initial["search"] = format_search(view.filters.terms)
+    form = SavedViewForm(request, initial=initial)
     return _render_form(request, form, view)
 
 
@@ -126,6 +146,8 @@ def _redirect_after_save(request: HttpRequest, view: SavedViewRow) -> HttpRespon
 
 
 def _render_form(request: HttpRequest, form: SavedViewForm, view: SavedViewRow | None) -> HttpResponse:
+    if view is None and form.filter_field == "query" and "query" not in form.errors:
+        form.fields["query"].widget = forms.HiddenInput()
     objects = get_filter_objects(view.filters) if view and view.filters else None
     context = {"form": form, "view": view, "filter_objects": objects}
     return render(request, "deadletters/letters/saved_view.html", context, status=form.status_code)

@@ -148,3 +148,16 @@ def test_view_is_not_saved_if_auditing_fails(page, monkeypatch):
         save(page)
 
     assert not SavedView.objects.exists()
+
+
+def test_view_is_edited_in_the_syntax_of_the_search_box(page):
+    (edit_url,) = get_links(page.get(save(page, query="type=shop.Pay&q=no+funds").url), "a[href^='/letters/views/']")
+    data = get_form_data(page.get(edit_url))
+    assert data["search"] == ["task:shop.Pay no funds"]
+    assert "query" not in data
+
+    rejected = page.post(get_url("saved_view_update"), data | {"search": "stauts:open"})
+    assert get_invalid_fields(rejected) == {"search"}
+
+    page.post(get_url("saved_view_update"), data | {"search": "status:given up"})
+    assert SavedView.objects.get().query == "status=given_up"
