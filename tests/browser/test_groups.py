@@ -114,3 +114,14 @@ def test_nine_groups_with_long_texts_and_short_notes_fit_the_first_screen(open_p
     sign_in(page, "olga", "/groups/")
 
     expect(page.locator("[data-row]").nth(8)).to_be_in_viewport(ratio=1)
+
+
+def test_actions_on_the_selection_stay_in_view(open_page):
+    for _ in range(12):
+        create_group()
+    page = open_page(viewport={"width": 1280, "height": 400})
+    sign_in(page, "olga", "/groups/")
+
+    page.get_by_role("checkbox").last.check()
+
+    expect(page.get_by_role("button", name="Merge")).to_be_in_viewport()

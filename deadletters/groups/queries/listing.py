@@ -16,7 +16,8 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from django.db.models import Q, QuerySet
+from django.contrib.postgres.expressions import ArraySubquery
+from django.db.models import F, OuterRef, Q, QuerySet, Subquery
 from django.db.models.functions import Left
 
 from deadletters.base.filters import CountCursor, Cursor, CursorPage, GroupFilter
@@ -25,7 +26,8 @@ from deadletters.groups.queries import group_types, lookup
 from deadletters.groups.queries.group_rows import GroupRow, build_rows
 from deadletters.groups.queries.sources import SOURCE_GROUPS
 from deadletters.letters import search_index
-from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint, RecoveryStatus
+from deadletters.letters.queries.text_search import EqualsAny
+from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, RecoveryStatus
 from deadletters.models.letters import TYPE_PREFIX
 from queues.db import fetch_all
 from queues.masking.text import mask_text
@@ -266,7 +268,10 @@ def _filter_groups(filters: GroupFilter, now: datetime) -> QuerySet[FailureGroup
     if term := search_index.fold(filters.q):
         by_fingerprint = GroupFingerprint.objects.filter(fingerprint=term).values("group_id")
         # `search_text` is a masked copy of the group's texts. It counts only if the current masking rules produced it.
-        matches = Q(search_text__contains=term, rules_version=get_view_version()) | Q(pk__in=by_fingerprint)
+        # A row prints its title and message as "KeyError: no such order", but they are separate lines of that text.
+        has_term = Q(*(Q(search_text__contains=part) for part in term.split(": ", 1)))
+        matches = has_term & Q(rules_version=get_view_version()) | Q(pk__in=by_fingerprint)
+        matches |= Q(pk__in=_select_merged_with_error(term))
         # `search_text` has only the type of the group's sample letter. If the term is the exact name of a message type,
         # also match the groups in which any other letter has that type. Skip this for a term that would be masked,
         # because a match would confirm a guess at a secret.
@@ -275,3 +280,20 @@ def _filter_groups(filters: GroupFilter, now: datetime) -> QuerySet[FailureGroup
             matches |= group_types.has_type(filters.q, filters.source_table)
         groups = groups.filter(matches)
     return groups
+
+
+def _select_merged_with_error(term: str) -> QuerySet[GroupFingerprint, Any]:
+    """Select the IDs of the merged groups in which the error of any fingerprint contains the folded text `term`.
+
+    A group's own texts describe only one of its errors. This searches the masked copy of each fingerprint's oldest
+    letter, which is the most likely to be indexed.
+    """
+    letters = DeadLetter.objects.filter(
+        error_fingerprint=OuterRef(OuterRef("fingerprint")), error_fingerprint_version=OuterRef(OuterRef("version"))
+    )
+    oldest = letters.order_by("dead_lettered_at", "pk").values("pk")[:1]
+    text = search_index.get_current_entries().filter(pk=oldest).values("text")[:1]
+    targets = GroupAlias.objects.filter(snapshot__isnull=False).values("group")
+    # Passing the IDs as an array keeps PostgreSQL from reading a letter for every fingerprint of every group.
+    fingerprints = GroupFingerprint.objects.filter(EqualsAny(F("group"), ArraySubquery(targets)))
+    return fingerprints.alias(text=Subquery(text)).filter(text__contains=term).values("group")

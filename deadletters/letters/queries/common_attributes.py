@@ -113,6 +113,7 @@ class AttributeComparison:
     Attributes:
         message_type: The type of the sampled letters, which is the most common type among the matching letters.
         has_other_types: Letters of other types matched too, and were left out.
+        is_partial: The sample does not have every matching letter.
         skipped: The number of letters left out of the sample because they are too large or not indexed yet.
         is_same_type: True if the baseline letters have `message_type` too. False if they have other types.
         findings: The attributes that are significantly more frequent in the sample, largest difference first.
@@ -123,6 +124,7 @@ class AttributeComparison:
     message_type: str = ""
     has_other_types: bool = False
     sample_size: int = 0
+    is_partial: bool = False
     skipped: int = 0
     baseline_size: int = 0
     is_same_type: bool = False
@@ -149,6 +151,7 @@ def get_report(filters: LetterFilter, *, now: datetime) -> AttributeComparison:
         message_type=message_type,
         has_other_types=len(types) > 1,
         sample_size=len(sample),
+        is_partial=len(sample) < len(matches),
         skipped=len(sample_ids) - len(sample),
     )
     if report.is_too_small:

@@ -18,8 +18,8 @@ from uuid import UUID
 
 from django import forms
 from django.core.exceptions import ValidationError
+from django.template.loader import render_to_string
 from django.utils import timezone
-from django.utils.html import format_html
 from django.utils.text import Truncator
 from django.utils.translation import gettext_lazy as _
 
@@ -27,12 +27,14 @@ from deadletters.audit.descriptions import FieldChange
 from deadletters.base.display import dates
 from deadletters.base.fields import ReasonField
 from deadletters.base.filters import SIZES
-from deadletters.base.labels import letter_count
 from deadletters.groups import merging, services
+from deadletters.groups.queries import counts
+from deadletters.groups.queries.mutes import has_mute
+from deadletters.groups.snapshots import TEXT_FIELDS
 from deadletters.letters.descriptions import described, group_title
 from deadletters.letters.forms import GroupTriageForm
 from deadletters.lifecycle.transitions import Cancellation
-from deadletters.models import Disposition, FailureGroup, GroupState
+from deadletters.models import Disposition, FailureGroup, GroupState, LegalHold
 from deadletters.web.common.forms import ActionForm, SeenField, VersionedActionForm
 from queues.masking.text import mask_text
 
@@ -94,7 +96,7 @@ class GroupActionForm(VersionedActionForm):
     """
 
     name: ClassVar[str]
-    success_message: ClassVar[Any]
+    success_message: Any
     fixed_changes: ClassVar[Mapping[str, object]]
     """The new values of the group's fields, if they do not depend on the user's input."""
 
@@ -260,7 +262,6 @@ class LinksForm(GroupActionForm):
 
 class UnmergeForm(GroupActionForm):
     name = "unmerge"
-    success_message = _("Group unmerged.")
 
     merged_id = forms.TypedChoiceField(
         label=_("Restore as a separate group"), coerce=UUID, widget=forms.RadioSelect(attrs={"autocomplete": "off"})
@@ -274,7 +275,13 @@ class UnmergeForm(GroupActionForm):
 
     def save(self) -> bool:
         data = self.cleaned_data
-        merging.unmerge_group(group_id=data["merged_id"], user=self.user, row_version=data["row_version"])
+        group = merging.unmerge_group(group_id=data["merged_id"], user=self.user, row_version=data["row_version"])
+        sentences = [_("Group unmerged.")]
+        if group.is_held:
+            sentences.append(_("Both groups stay held, until you release each."))
+        if LegalHold.objects.filter(group_id=group.pk, lifted_at=None).exists():
+            sentences.append(_("Both groups stay under a legal hold."))
+        self.success_message = " ".join(map(str, sentences))
         return True
 
 
@@ -344,7 +351,24 @@ class MergeForm(ActionForm):
         seen = [f"{group.pk}:{group.row_version}:{group.open_letters}" for group in groups]
         super().__init__(data, initial={"groups": seen, "target": groups[0].pk if groups else None})
         field: Any = self.fields["target"]
-        row = '<span class="field-choice"><bdi>{}</bdi> <span class="quiet">{}</span></span>'
-        field.choices = [
-            (group.pk, format_html(row, describe_group(group), letter_count(group.letters))) for group in groups
-        ]
+        totals = counts.count_by_group([group.pk for group in groups])
+        field.choices = [(group.pk, _render_choice(group, groups, totals[group.pk].total)) for group in groups]
+
+
+def _render_choice(group: FailureGroup, groups: Sequence[FailureGroup], total: int) -> str:
+    """Return the label of a group in `MergeForm`: its own triage, and what keeping it would lose of the others'."""
+    now = timezone.now()
+    combined = merging.preview_merge(group, groups)
+    lost = {
+        _FIELD_LABELS[name]: sorted({getattr(other, name) or "" for other in groups} - {getattr(combined, name), ""})
+        for name in TEXT_FIELDS
+    }
+    context = {
+        "description": describe_group(group),
+        "group": group,
+        "total": total,
+        "is_muted": has_mute(group, now),
+        "combined": combined,
+        "lost": [(label, value) for label, values in lost.items() for value in values],
+    }
+    return render_to_string("deadletters/groups/_merge_choice.html", context)

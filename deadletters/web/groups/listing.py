@@ -34,6 +34,7 @@ from deadletters.base.filters import SIZES, GroupFilter
 from deadletters.base.filters.groups import GROUP_SORTS, GROUP_STATES, GROUPED_BY, TYPE_SORTS
 from deadletters.groups import merging, regrouping, services
 from deadletters.groups.queries import group_rows, listing, lookup, message_types
+from deadletters.groups.queries.mutes import has_mute
 from deadletters.letters.queries.sources import check_source, list_sources
 from deadletters.lifecycle.transitions import Cancellation
 from deadletters.models import FailureGroup
@@ -220,7 +221,14 @@ def merge(request: HttpRequest) -> HttpResponse:
         return _reject_stale(request, _find_stale_ids(selection), request.get_full_path())
     except ValidationError as error:
         form.add_service_error(error)
-    return render(request, "deadletters/groups/merge.html", {"form": form, "groups": groups}, status=form.status_code)
+    mute_ends = [group.muted_until for group in groups if has_mute(group, timezone.now())]
+    context = {
+        "form": form,
+        "groups": groups,
+        "muted_until": max(filter(None, mute_ends), default=None),
+        "is_held": any(group.is_held for group in groups),
+    }
+    return render(request, "deadletters/groups/merge.html", context, status=form.status_code)
 
 
 def _find_stale_ids(selection: list[SeenGroup]) -> list[UUID]:

@@ -157,3 +157,16 @@ def test_value_of_both_a_subject_and_a_field_is_shown_once(page, subject_id, lab
     group = create_letters(12, "Tax", {"country": "CH"}, subjects=[("country", subject_id)])
 
     assert sorted(get_text(link) for link in select(get_report(page, group), ".findings a")) == sorted(labels)
+
+
+@pytest.mark.parametrize("other_letters", [0, 3])
+def test_share_of_a_sample_says_so_beside_the_figure(page, other_letters):
+    group = create_letters(6, "Declined")
+    if other_letters:
+        create_letters(other_letters, "Declined", {"country": "CH"}, message_type="shop.Refund")
+
+    report = get_report(page, group)
+
+    assert select(report, ".finding-share")
+    samples = {get_text(sample) for sample in select(report, ".finding-share + [data-sample]")}
+    assert samples == ({"of 6 sampled"} if other_letters else set())

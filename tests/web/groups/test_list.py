@@ -4,6 +4,7 @@ from datetime import timedelta
 from uuid import uuid4
 
 import pytest
+from django.contrib.messages import get_messages
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
@@ -12,7 +13,7 @@ from deadletters.groups import refingerprint, rollup
 from deadletters.groups.queries import group_rows, listing
 from deadletters.groups.services import change_group
 from deadletters.letters import search_index
-from deadletters.models import FailureGroup, OperatorAction, RecoveryStatus
+from deadletters.models import FailureGroup, LegalHold, OperatorAction, RecoveryStatus
 from deadletters.notes import services as note_services
 from tests.support.factories import create_letter
 from tests.support.grouping import add_letter, create_group, get_row_titles, submit_action
@@ -304,3 +305,61 @@ def test_unmerge_restores_the_group(page, merge_form):
     submit_action(page, largest, "unmerge", merged_id=merged.pk)
 
     assert dict(FailureGroup.objects.values_list("pk", "letters")) == {largest.pk: 2, merged.pk: 1}
+
+
+def test_merge_confirmation_shows_the_owners_and_the_mute_and_what_is_not_kept(page):
+    until = timezone.now() + timedelta(days=1)
+    create_group(2, owner="ann")
+    create_group(owner="bob", muted_until=until)
+
+    response = page.get(submit_selection(page, "merge", get_selection(page)).url)
+
+    first, second = select(response, ".field-choice")
+    assert "bob" in get_text(first, "[data-lost]")
+    assert "ann" in get_text(second, "[data-lost]")
+    assert not select(first, "time")
+    assert select_one(second, "time")["datetime"] == until.isoformat()
+    assert select_one(response, ".status time")["datetime"] == until.isoformat()
+
+
+def test_filter_finds_a_merged_group_by_each_of_its_errors(page, merge_form):
+    largest, merged = FailureGroup.objects.order_by("-letters")
+    other = create_group()
+    page.post(*merge_form)
+    search_index.update_index()
+
+    for text in (largest.title, merged.title, f"{largest.title}: gone", f"{merged.title}: gone"):
+        assert get_row_titles(page.get("/groups/", {"q": text})) == [largest.title]
+    assert get_row_titles(page.get("/groups/", {"q": other.title})) == [other.title]
+
+    submit_action(page, largest, "unmerge", merged_id=merged.pk)
+    search_index.update_index()
+    assert get_row_titles(page.get("/groups/", {"q": merged.title})) == [merged.title]
+
+
+@pytest.mark.parametrize("is_held", [True, False])
+def test_unmerge_says_which_holds_stay(page, merge_form, is_held):
+    largest, merged = FailureGroup.objects.order_by("-letters")
+    page.post(*merge_form)
+    if is_held:
+        submit_action(page, largest, "hold")
+        LegalHold.objects.create(group_id=merged.pk, reason="Audit", placed_by="ann")
+    page.get(largest.get_absolute_url())
+
+    response = submit_action(page, largest, "unmerge", merged_id=merged.pk)
+
+    (message,) = map(str, get_messages(response.wsgi_request))
+    assert ("held" in message) is is_held
+    assert ("legal hold" in message) is is_held
+
+
+def test_list_by_task_has_visible_column_headings(page):
+    create_group()
+
+    assert select(page.get("/groups/?by=type"), ".group-table thead:not(.visually-hidden) th")
+
+
+def test_unknown_task_suggests_the_nearest(page):
+    create_group()
+
+    assert get_links(page.get("/groups/?type=PlaceOrder"), "[data-nearest] a") == ["?type=shop.PlaceOrder"]
