@@ -64,7 +64,7 @@ RUN = Shape(
     scope=Masked("scope_label"),
     by=Text("actor"),
     comment=Masked("reason"),
-    letters=Integer("snapshot_size", null=True, help_text="Null until the letters have been selected."),
+    letters=Integer("snapshot_size", null=True, help_text="The letters to send. Null until they are selected."),
     totals=Dict(Integer(), help_text="Item counts by state."),
     warnings=List(Masked(), help_text="The distinct warnings of its letters. Empty after the end."),
     warned_letters=Integer("warned_count", help_text="The letters whose warnings must be acknowledged."),

@@ -253,6 +253,7 @@ class RecoveryRun(models.Model):
     confirmed_at = models.DateTimeField(null=True)
     starts_at = models.DateTimeField(null=True)
     snapshot_at = models.DateTimeField(null=True)
+    # The number of letters to send, without those that the run is expected to skip. Starting the run counts them again.
     snapshot_size = models.IntegerField(null=True)
     fingerprints = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
     sources = ArrayField(models.TextField(), null=True)
@@ -416,6 +417,11 @@ class RecoveryRun(models.Model):
         Call this only while `is_gate_closed` is True.
         """
         return self.items.filter(NOT_RETURNED_TO_SCHEDULER, sent_at__gte=self.waiting_since)
+
+    @property
+    def selects_held_letters(self) -> bool:
+        """True if the run's filter asks for held letters, so that it would send nothing without `include_held`."""
+        return bool(self.scope.get("filter", {}).get("status") == "held")
 
     @property
     def stop_message(self) -> str:

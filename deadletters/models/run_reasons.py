@@ -48,10 +48,10 @@ class ItemReason(models.TextChoices):
 
     RUN_STOPPED = "run_stopped", _("not sent because the run was stopped")
     WITHDRAWN = "withdrawn", _("cancelled before it left its queue")
-    RECOVERING = "recovering", _("already being recovered by %(user)s")
+    RECOVERING = "recovering", _("already sent by %(user)s")
     RECOVERED = "recovered", _("already recovered by %(user)s")
     RECOVERED_EARLIER = "recovered_earlier", _("an earlier delivery returned without an error")
-    REDELIVERED = "redelivered", _("already sent, and unconfirmed")
+    REDELIVERED = "redelivered", _("already sent without a confirmation")
     CHANGED = "changed", _("changed after it was selected")
     TOO_MANY_WARNINGS = "too_many_warnings", _("the review had no room for its warning; recover it in a smaller run")
     HAS_NOTE = "has_note", _("the letter or its subject has a note")
@@ -89,6 +89,10 @@ class ItemReason(models.TextChoices):
     TOO_MANY_VERSIONS = "too_many_versions", _("the payload has reached the maximum number of versions")
 
 
+# The sentences of these decisions say what automatic recovery does next, and not why a run skipped the letter.
+_SKIPPED_DECISIONS = {"held": _("the letter or its group was held"), "given_up": _("the letter had been given up")}
+
+
 def format_reason(choices: type[models.TextChoices], code: str, params: object) -> str:
     """Return the translated label of `code` in `choices`, with its placeholders filled in from the dict `params`.
 
@@ -109,6 +113,8 @@ def format_item_reason(code: str, params: object) -> str:
     The sentence of a `Decision` loses its initial capital and its full stop, to match the style of the `ItemReason`
     labels.
     """
+    if code in _SKIPPED_DECISIONS:
+        return str(_SKIPPED_DECISIONS[code])
     if code in ItemReason.values or code not in list(Decision):
         return format_reason(ItemReason, code, params)
     sentence = str(Decision(code).general_sentence)

@@ -7,7 +7,7 @@ letters that the run never sends stay as they are. A letter that the patch does 
 
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from uuid import UUID
 
@@ -55,6 +55,7 @@ class DryRun:
         changed: The number of letters that the patch would edit.
         unchanged: The number of letters that already have the patched content. They are sent without an edit.
         skipped: (translated reason, count) for the letters that the patch does not fit.
+        skipped_ids: The IDs of those letters.
         diffs: (letter id, masked diff) for the first few changed letters.
     """
 
@@ -63,27 +64,29 @@ class DryRun:
     changed: int
     unchanged: int
     skipped: Sequence[tuple[str, int]]
+    skipped_ids: Sequence[UUID]
     diffs: Sequence[tuple[UUID, Sequence[DiffLine]]]
 
 
-def dry_run(run: RecoveryRun, patch: Patch, *, can_reveal: bool = False) -> DryRun:
+def dry_run(run: RecoveryRun, patch: Patch, unsent_ids: Collection[UUID] = ()) -> DryRun:
     """Try a patch on up to `DRY_RUN_LETTERS` letters, or as many as fit into `DRY_RUN_SECONDS`. Changes nothing.
 
-    `can_reveal` says whether the author of the patch may reveal masked values. See `edit.find_mismatch`.
+    `unsent_ids` are letters that the run will skip anyway, and that are left out.
     """
     waiting = run.items.filter(state=ItemState.WAITING).order_by("position")
-    letter_ids = list(waiting.values_list("dead_letter_id", flat=True)[:DRY_RUN_LETTERS])
+    first_ids = waiting.values_list("dead_letter_id", flat=True)[: DRY_RUN_LETTERS + len(unsent_ids)]
+    letter_ids = [letter_id for letter_id in first_ids if letter_id not in unsent_ids][:DRY_RUN_LETTERS]
     # Read one byte more than the limit, so that `Patch.apply` can tell that a payload is too large.
     payloads = versions.iter_first_bytes(letter_ids, MAX_PAYLOAD_BYTES + 1)
     deadline = time.monotonic() + DRY_RUN_SECONDS
     changed = unchanged = 0
-    skipped: Counter[str] = Counter()
+    skipped: dict[UUID, str] = {}
     diffs: list[tuple[UUID, Sequence[DiffLine]]] = []
     for letter, payload, parameters in payloads:
         try:
-            result, _encoded = _apply(patch, letter, payload, parameters, can_reveal=can_reveal)
+            result, _encoded = _apply(patch, letter, payload, parameters, can_reveal=run.patcher_can_reveal)
         except PatchMismatch as error:
-            skipped[format_reason(ItemReason, error.reason, error.params)] += 1
+            skipped[letter.pk] = format_reason(ItemReason, error.reason, error.params)
         else:
             if result.is_changed:
                 changed += 1
@@ -95,10 +98,11 @@ def dry_run(run: RecoveryRun, patch: Patch, *, can_reveal: bool = False) -> DryR
             break
     return DryRun(
         operations=patch.describe(),
-        checked=changed + unchanged + skipped.total(),
+        checked=changed + unchanged + len(skipped),
         changed=changed,
         unchanged=unchanged,
-        skipped=skipped.most_common(),
+        skipped=Counter(skipped.values()).most_common(),
+        skipped_ids=list(skipped),
         diffs=diffs,
     )
 

@@ -178,13 +178,6 @@ class Preview:
         return None in sections
 
     @property
-    def may_skip_letters(self) -> bool:
-        """True if a letter is changed, held, in flight or in a blocked stream, or if that could not be ruled out."""
-        if self.scan_limit or self.unsendable != Unsendable(changed=0, held=0, in_flight=0):
-            return True
-        return any(risk.key == "stream_blocked" for risk in self.risks)
-
-    @property
     def may_have_refusals(self) -> bool:
         """True if a worker has refused the arguments of a letter, or if the run is too large to rule that out."""
         return bool(self.scan_limit) or any(risk.key == "refused" for risk in self.risks)

@@ -10,6 +10,7 @@ from django.utils.translation import gettext as _
 from deadletters.base.labels import format_time_unit, get_label
 from deadletters.lifecycle.rules import MAX_BUILD_CANARIES
 from deadletters.models import ItemState, RecoveryRun, RunState
+from deadletters.models.run_reasons import StopReason, format_reason
 
 DISPLAY_ORDER = (
     ItemState.RECOVERED,
@@ -21,12 +22,23 @@ DISPLAY_ORDER = (
     ItemState.SENT,
     ItemState.WAITING,
 )
+_UNSUCCESSFUL = (ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY, ItemState.TIMED_OUT)
 
 MIN_SEGMENT_WIDTH = 3
 """The minimum width of a meter's segment, in SVG units, so that even one failure in 100,000 is visible."""
 
 _TIME_UNITS = (("s", 1, 60), ("min", 60, 60), ("h", 3_600, 24))
 """Each unit's name, its length in seconds, and the amount at which the next unit replaces it."""
+
+
+def describe_stop(run: RecoveryRun, counts: Mapping[str, int]) -> str:
+    """Return a run's stop reason. A number of failures includes the letters that were still in flight at the stop."""
+    stored = run.stop_params or {}
+    failed = sum(counts.get(state, 0) for state in _UNSUCCESSFUL)
+    completed = failed + counts.get(ItemState.RECOVERED, 0) + counts.get(ItemState.REDELIVERED, 0)
+    if "completed" in stored and completed > stored["completed"]:
+        return format_reason(StopReason, run.stop_reason, {"failed": failed, "completed": completed})
+    return run.stop_message
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -41,6 +53,7 @@ class Progress:
         stop_message: The translated stop reason, if any.
         pause_message: The translated reason for which the run has paused itself, if any.
         closed_duplicates: The number of letters that were given up because an identical call was recovered.
+        planned: The run's `snapshot_size`.
     """
 
     state: str
@@ -50,6 +63,7 @@ class Progress:
     stop_message: str = ""
     pause_message: str = ""
     closed_duplicates: int = 0
+    planned: int | None = None
 
     @classmethod
     def for_run(cls, run: RecoveryRun, counts: Mapping[str, int], *, canary: int) -> Self:
@@ -63,14 +77,26 @@ class Progress:
             counts=counts,
             canary=0 if run.has_passed_canary else canary,
             is_waiting_for_canary=run.is_waiting_for_canary,
-            stop_message=run.stop_message,
+            stop_message=describe_stop(run, counts),
             pause_message=run.pause_message,
             closed_duplicates=run.count_closed_duplicates() if closes_duplicates else 0,
+            planned=run.snapshot_size,
         )
 
     @property
     def total(self) -> int:
         return sum(self.counts.values())
+
+    @property
+    def unskipped(self) -> int:
+        """The number of items that were sent, or still may be."""
+        return self.total - self.counts.get(ItemState.SKIPPED, 0)
+
+    @property
+    def to_send(self) -> int:
+        """Like `unskipped`, but without the waiting items that the run is expected to skip when their turn comes."""
+        sent = self.unskipped - self.waiting
+        return self.unskipped if self.planned is None else max(min(self.planned, self.unskipped), sent)
 
     @property
     def waiting(self) -> int:
@@ -104,9 +130,9 @@ class Progress:
         if self.state == RunState.PREPARING:
             return _("Selecting letters")
         if self.state == RunState.READY:
-            return _("Ready to start: %(count)s not sent yet") % {"count": f"{self.waiting:,}"}
+            return _("Ready to start: %(count)s not sent yet") % {"count": f"{self.to_send:,}"}
         if self.state == "starting":
-            return _("Starting: %(count)s not sent yet") % {"count": f"{self.waiting:,}"}
+            return _("Starting: %(count)s not sent yet") % {"count": f"{self.to_send:,}"}
         if self.stop_message or self.state in (RunState.STOPPED, RunState.FINISHED):
             return self._describe_end()
         if self.pause_message:
@@ -117,15 +143,15 @@ class Progress:
             # `size` is the number of canaries to expect. A small run may have fewer letters than its plan has canaries.
             # Leave out the canaries that timed out, because the run may have sent other letters in their place.
             timed_out = self.counts.get(ItemState.TIMED_OUT, 0)
-            size = min(self.canary, self.total - timed_out - self.counts.get(ItemState.SKIPPED, 0))
+            size = min(self.canary, self.to_send - timed_out)
             text = _("Tried first: %(count)s of %(total)s completed") % {
                 "count": f"{min(self.completed - timed_out, size):,}",
                 "total": f"{size:,}",
             }
         else:
-            text = _("%(count)s of %(total)s sent or skipped") % {
-                "count": f"{self.total - self.waiting:,}",
-                "total": f"{self.total:,}",
+            text = _("%(count)s of %(total)s sent") % {
+                "count": f"{self.unskipped - self.waiting:,}",
+                "total": f"{self.to_send:,}",
             }
         return _("Paused. %(progress)s") % {"progress": text} if self.state == RunState.PAUSED else text
 
@@ -134,8 +160,10 @@ class Progress:
             sentences = [capfirst(self.stop_message.rstrip("."))]
         elif self.state == RunState.STOPPED:
             sentences = [_("Stopped")]
+        elif not self.unskipped:
+            sentences = [_("Finished: no letter was sent")]
         else:
-            numbers = {"count": f"{self.counts.get(ItemState.RECOVERED, 0):,}", "total": f"{self.total:,}"}
+            numbers = {"count": f"{self.counts.get(ItemState.RECOVERED, 0):,}", "total": f"{self.unskipped:,}"}
             sentences = [_("Finished: %(count)s of %(total)s recovered") % numbers]
         if self.closed_duplicates:
             sentences.append(_("%(count)s closed as duplicates") % {"count": f"{self.closed_duplicates:,}"})

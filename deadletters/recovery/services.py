@@ -39,6 +39,7 @@ from deadletters.models import DeadLetter, Decision, ItemState, RecoveryRun, Run
 from deadletters.models.run_reasons import StopReason
 from deadletters.recovery import noted, snapshot, store
 from deadletters.recovery.dispatcher import continue_stopping, dispatch_run, end_canary
+from deadletters.recovery.forecast import get_forecast
 from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.queries import preview, runs
 from deadletters.recovery.waits import WaitKind, get_wait
@@ -187,11 +188,11 @@ def set_destination(
     authorize_ignoring_limits(user, permissions.EDIT_PAYLOAD)
     _actor, run = _lock_unstarted(user, run_id, row_version)
     _save_destination(user, run, destination, reason)
-    run.items.all().delete()
+    item_count, _by_model = run.items.all().delete()
     store.update_run(
         run_id, state=RunState.PREPARING, snapshot_at=None, snapshot_size=None, warnings=[], warned_count=0
     )
-    if (run.snapshot_size or 0) <= MAX_INLINE_SNAPSHOT:
+    if item_count <= MAX_INLINE_SNAPSHOT:
         dispatch_run(run_id)
     else:
         wakeups.wake_dispatcher()
@@ -215,7 +216,7 @@ def start(
         run_id: The id that `prepare` returned.
         plan: The run's options.
         reason: A comment. If it is empty, the run keeps the reason that was given to `prepare`.
-        count: The number of letters that the user expects to send. Required for more than `CONFIRM_ABOVE` letters.
+        count: The number of waiting letters that the user has seen. Required for more than `CONFIRM_ABOVE` letters.
         row_version: The run's `row_version` when the user saw the preview, or None to skip that check.
         acknowledge_warnings: The user has read `RecoveryRun.warnings`, and wants to send those letters anyway.
 
@@ -245,34 +246,29 @@ def start(
 
     if plan.by_name or plan.by_position:
         plan = replace(plan, refused_signatures=_get_chosen_signatures(run_id, plan))
-    store.update_run(run_id, plan=plan.as_json(), confirmed_at=Now(), starts_at=plan.starts_at or Now(), reason=comment)
+    forecast = get_forecast(run, plan)
+    store.update_run(
+        run_id,
+        plan=plan.as_json(),
+        confirmed_at=Now(),
+        starts_at=plan.starts_at or Now(),
+        reason=comment,
+        snapshot_size=forecast.count,
+    )
     details = {"plan": plan.as_json(), "letters": waiting}
     if run.warned_count:
         details["letters_with_warnings"] = run.warned_count
-    to_skip = _count_to_skip(run_id, plan)
-    if to_skip:
-        details["to_skip"] = to_skip
+    if forecast.skips:
+        details["to_skip"] = waiting - forecast.count
     _audit_and_wake(actor, run, "run_start", details, reason)
 
 
 def _check_count(count: int | None, waiting: int) -> None:
     """Require the user's `count` to be the number of waiting letters. A small run needs no `count`."""
     if count is not None and count != waiting:
-        raise field_error("count", _("must be the number of letters to send, %(count)s") % {"count": f"{waiting:,}"})
+        raise field_error("count", _("must be the number of waiting letters, %(count)s") % {"count": f"{waiting:,}"})
     if count is None and waiting > CONFIRM_ABOVE:
         raise field_error("count", _("must be given for more than %(limit)s letters") % {"limit": CONFIRM_ABOVE})
-
-
-def _count_to_skip(run_id: UUID, plan: Plan) -> int:
-    """Count the waiting letters that the run will probably skip, because they are changed, held or still running.
-
-    Return 0 if the run is too large for the preview's queries to examine every letter.
-    """
-    if preview.is_truncated(run_id):
-        return 0
-    unsendable = preview.count_unsendable(run_id)
-    held = 0 if plan.include_held else unsendable.held
-    return unsendable.changed + unsendable.in_flight + held
 
 
 @transaction.atomic

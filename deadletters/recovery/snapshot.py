@@ -7,6 +7,7 @@ that changes later. Start reading at `take_snapshot`. A policy's run has no fixe
 
 import json
 from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
@@ -21,7 +22,7 @@ from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.connectors import destinations
 from deadletters.contents.payloads.secrets import load_letter_secrets
 from deadletters.letters.queries import listing
-from deadletters.models import DeadLetter, Decision, ItemState, RecoveryRun, RecoveryStatus, RunState
+from deadletters.models import DeadLetter, Decision, ItemState, RecoveryRun, RecoveryStatus, RunKind, RunState
 from deadletters.models.recovery import TRIED_POSITION
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery import store
@@ -57,7 +58,7 @@ MAX_WARNINGS = 100
 _INSERT_ITEMS_SQL = """
 WITH letters AS MATERIALIZED (
     SELECT l.dead_letter_id, l.stream_id, l.cycle, l.row_version, l.error_fingerprint, l.error_fingerprint_version,
-           l.queue_position, l.source_table, l.call_id, l.recoveries_total,
+           l.queue_position, l.source_table, l.call_id, l.recoveries_total, l.recovery_status,
            -- An imported letter has no queue position, and failing again must not move it behind later ones.
            -- Among letters of the same time, the ids are in the order of the import.
            CASE WHEN l.origin IS NOT NULL THEN l.first_dead_lettered_at ELSE l.dead_lettered_at END AS dead_lettered_at,
@@ -97,7 +98,9 @@ SELECT (left(md5(run.id::text), 20) || lpad(to_hex(l.number), 12, '0'))::uuid, r
   FROM numbered l CROSS JOIN (SELECT /* run */ %s::uuid AS id) run
  ORDER BY l.number
 )
-SELECT count(*), array_agg(DISTINCT source_table) FILTER (WHERE skip_reason IS DISTINCT FROM 'not_permitted')
+SELECT count(*) AS items, count(*) FILTER (WHERE skip_reason IS NULL) AS waiting,
+       count(*) FILTER (WHERE skip_reason IS NULL AND recovery_status = {status.HELD}) AS held,
+       array_agg(DISTINCT source_table) FILTER (WHERE skip_reason IS DISTINCT FROM 'not_permitted') AS sources
   FROM letters
 """
 
@@ -184,6 +187,21 @@ UPDATE deadletters_recovery_items SET state = 'skipped', reason = %(reason)s, en
 """  # noqa: S608 - built from constants
 
 
+class _Inserted(NamedTuple):
+    """The result of `_INSERT_ITEMS_SQL`.
+
+    Attributes:
+        items: The number of items, including skipped ones.
+        waiting, held: How many of them are waiting, and how many of those have a held letter.
+        sources: Those of the letters' sources that the user may recover, or None if there are none.
+    """
+
+    items: int
+    waiting: int
+    held: int
+    sources: list[str] | None
+
+
 def take_snapshot(run: RecoveryRun) -> None:
     """Create the items of a locked run, in queue order, and mark the run as ready. Waits for no locks on letters.
 
@@ -192,7 +210,7 @@ def take_snapshot(run: RecoveryRun) -> None:
     with translation.override("en"):  # The error is stored, so it must not depend on the current user's language.
         try:
             with transaction.atomic(), statement_timeout(TIMEOUT_SECONDS):
-                count, sources = _insert_items(run, parse_scope(run.scope))
+                inserted = _insert_items(run, parse_scope(run.scope))
                 _save_warnings(run.pk)
         except (ValidationError, ValueError) as error:
             _end(run, RunState.STOPPED, StopReason.INVALID_SCOPE, error=error_message(error))
@@ -203,23 +221,24 @@ def take_snapshot(run: RecoveryRun) -> None:
             _end(run, RunState.STOPPED, StopReason.SNAPSHOT_TIMEOUT, seconds=TIMEOUT_SECONDS)
             return
 
-    if count > MAX_ITEMS:
+    if inserted.items > MAX_ITEMS:
         run.items.all().delete()
         _end(run, RunState.STOPPED, StopReason.TOO_MANY_LETTERS, limit=MAX_ITEMS)
-    elif count == 0:
+    elif inserted.items == 0:
         _end(run, RunState.FINISHED, StopReason.NO_MATCHES)
     else:
         # A run without a group stores its letters' most common fingerprints. See `MAX_FINGERPRINTS`.
         counts = run.items.exclude(fingerprint=None).values("fingerprint").annotate(count=Count("*"))
         most_common = counts.order_by("-count", "fingerprint")[:MAX_FINGERPRINTS]
         fingerprints = [] if run.group_id else [row["fingerprint"] for row in most_common]
+        skips_held = run.kind == RunKind.MANUAL and not run.selects_held_letters
         store.update_run(
             run.pk,
             state=RunState.READY,
             snapshot_at=Now(),
-            snapshot_size=count,
+            snapshot_size=inserted.waiting - (inserted.held if skips_held else 0),
             fingerprints=fingerprints,
-            sources=sources or run.sources,
+            sources=inserted.sources or run.sources,
         )
 
 
@@ -232,7 +251,7 @@ def add_letters(run: RecoveryRun, sends_left: Mapping[UUID, int]) -> None:
     known_ids = set(run.items.filter(dead_letter_id__in=sends_left).values_list("dead_letter_id", flat=True))
     if new_ids := sends_left.keys() - known_ids:
         last = fetch_value(_LAST_POSITION_SQL, {"run": run.pk, "states": ItemState.values, "tried": TRIED_POSITION})
-        count, _ = _insert_items(run, Letters(ids=list(new_ids)), after=last)
+        count = _insert_items(run, Letters(ids=list(new_ids)), after=last).items
         store.update_run(run.pk, snapshot_at=Now(), snapshot_size=Coalesce("snapshot_size", 0) + count)
     counts = json.dumps({str(letter_id): count for letter_id, count in sends_left.items()})
     execute(_WAIT_AGAIN_SQL, {"run": run.pk, "letters": list(sends_left), "counts": counts, "tried": TRIED_POSITION})
@@ -243,14 +262,10 @@ def _end(run: RecoveryRun, state: RunState, reason: StopReason, **params: object
     store.end_run(run.pk, state)
 
 
-def _insert_items(run: RecoveryRun, scope: Scope, after: int = 0) -> tuple[int, list[str] | None]:
+def _insert_items(run: RecoveryRun, scope: Scope, after: int = 0) -> _Inserted:
     """Create an item for each letter in `scope`, with positions that start at `after` + 1.
 
     At most `MAX_ITEMS` + 1 letters are read, so that the caller can tell if there are too many.
-
-    Returns:
-        `(count, sources)`. `count` is the number of items. `sources` lists those of the letters' sources that the user
-        may recover, or is None if there are none.
     """
     querysets = get_querysets(scope)
     for queryset in querysets:
@@ -267,10 +282,13 @@ def _insert_items(run: RecoveryRun, scope: Scope, after: int = 0) -> tuple[int, 
     sql = _INSERT_ITEMS_SQL.format(selection=" UNION ALL ".join(selects), recoveries=recoveries, status=RecoveryStatus)
     limit = MAX_ITEMS + 1
     params = [run.sources, run.destination, *selection_params, run.destination, limit, after, run.pk]
-    count, sources = fetch_all(sql, params)[0]
+    inserted = _Inserted(*fetch_all(sql, params)[0])
     if isinstance(scope, Letters):
-        count += execute(_INSERT_MISSING_SQL, {"run": run.pk, "offset": after + count, "ids": list(scope.ids)})
-    return count, sources
+        missing = execute(
+            _INSERT_MISSING_SQL, {"run": run.pk, "offset": after + inserted.items, "ids": list(scope.ids)}
+        )
+        return inserted._replace(items=inserted.items + missing)
+    return inserted
 
 
 def _save_warnings(run_id: UUID) -> None:

@@ -21,7 +21,7 @@ from deadletters.base.filters import LetterFilter
 from deadletters.base.labels import display_name, letter_count
 from deadletters.letters.actions import ACTIONS, TRIAGE_COLUMNS, get_buttons
 from deadletters.letters.queries.counts import LetterCount
-from deadletters.letters.queries.rows import LetterRow
+from deadletters.letters.queries.rows import LetterRow, get_newest_rows
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
 from deadletters.templatetags.deadletters import relative_time
 from deadletters.web.common.http import get_list_url
@@ -78,6 +78,13 @@ def letter_name(row: LetterRow) -> str:
     if row.subject is None:
         return display_name(row.letter.message_type)
     return f"{display_name(row.subject.type)} {display_name(mask_subject(row.subject.type, row.subject.id))}"
+
+
+@register.filter
+def with_letter_names(pairs: Sequence[tuple[UUID, object]]) -> list[tuple[UUID, str, object]]:
+    """Insert each letter's name into pairs of a letter's ID and a value. Deleted letters are left out."""
+    names = {row.letter.pk: letter_name(row) for row in get_newest_rows(dict(pairs), len(pairs))}
+    return [(letter_id, names[letter_id], value) for letter_id, value in pairs if letter_id in names]
 
 
 @register.simple_tag(takes_context=True)
@@ -195,11 +202,12 @@ def may_have_recoverable(count: LetterCount | None) -> bool:
 
 
 @register.filter
-def recover_all_label(count: LetterCount | None) -> str:
-    """Return the label of the button that recovers all matching letters, with their number if that is known exactly."""
+def recover_all_label(count: LetterCount | None, filters: LetterFilter) -> str:
+    """Return the label of the button that recovers all matching letters, with the number that its run would send."""
     if count is None or count.is_capped or not count.is_recoverable_exact:
         return _("Recover all matching")
-    return _("Recover %(letters)s") % {"letters": letter_count(count.recoverable)}
+    number = count.recoverable if filters.status == "held" else count.recoverable - count.held
+    return _("Recover %(letters)s") % {"letters": letter_count(number)} if number else _("Review held letters")
 
 
 def _has_failed_again(letter: DeadLetter) -> bool:

@@ -12,12 +12,14 @@ from deadletters.common.text import escape_controls, truncate
 from deadletters.letters.descriptions import group_title
 from deadletters.models import FailureGroup, ItemState, RecoveryRun, RunState
 from deadletters.recovery import progress
+from deadletters.recovery.forecast import Forecast
 from deadletters.recovery.queries.runs import describe_scope, has_one_group
 from deadletters.templatetags.deadletters import masked, shorten
 from deadletters.templatetags.deadletters_health import is_recovery_paused
 
 register = template.Library()
 register.filter(has_one_group)
+register.filter(progress.describe_stop)
 register.filter("duration", progress.format_duration)
 
 MAX_GROUP_TITLE = 120
@@ -114,3 +116,12 @@ def run_selection(run: RecoveryRun, group: FailureGroup | None) -> str:
         if run.group_id:  # `text` contains the group's ID, with or without hyphens.
             text = text.replace(str(run.group_id), quoted).replace(run.group_id.hex, quoted)
     return escape_controls(truncate(text, MAX_NAME))
+
+
+@register.filter
+def start_label(forecast: Forecast | None) -> str:
+    """Return the label of the button that starts a run, with the number of letters as far as it is known."""
+    if not forecast:
+        return _("Recover letters")
+    text = _("Recover %(letters)s") if forecast.is_exact else _("Recover up to %(letters)s")
+    return text % {"letters": letter_count(forecast.count)}

@@ -135,3 +135,21 @@ def test_note_form_holds_its_letter(open_page, operator):
     expect(page.locator("[data-wait=inspect]")).to_be_visible()
     expect(page.get_by_label("New note")).to_be_empty()
     assert letter.notes.count() == 1
+
+
+@pytest.mark.parametrize("javascript", [True, False])
+def test_start_button_follows_the_option_to_include_held_letters(open_page, operator, javascript):
+    run = create_run([create_letter(), create_letter(), create_letter(status=RecoveryStatus.HELD)])
+    page = open_page(java_script_enabled=javascript)
+    sign_in(page, "olga", run.get_absolute_url())
+    label = page.locator("#start-label")
+    expect(label).to_have_text("Recover 2 letters")
+
+    page.get_by_label("Include held letters").check()
+
+    if javascript:
+        expect(label).to_have_text("Recover 3 letters")
+        expect(page.get_by_role("heading", level=1)).to_contain_text("Recover 3 letters")
+        expect(page.locator("#reasons")).to_have_count(0)
+    else:
+        expect(label).to_have_css("font-size", "0px")

@@ -16,12 +16,13 @@ from deadletters.base.filters import STATUSES, LetterFilter
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import listing
 from deadletters.letters.queries.rows import LetterRow
-from deadletters.models import DeadLetter, GroupDelta, SourceCount
+from deadletters.models import DeadLetter, GroupDelta, RecoveryStatus, SourceCount
 
 RECOVERABLE_STATUSES = ACTIONS["recover"].statuses
 RECOVERABLE_COUNT_LIMIT = 1_000
 """Above this many matches, recoverable letters are not counted separately, because that means reading every row."""
 _IS_RECOVERABLE = Q(recovery_status__in=RECOVERABLE_STATUSES)
+_IS_HELD = Q(recovery_status=RecoveryStatus.HELD)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -31,12 +32,14 @@ class LetterCount:
     Attributes:
         total: The number of letters.
         recoverable: How many of them are open or held.
+        held: How many of them are held. A run skips these, unless its filter or an operator asks for them.
         is_capped: True if counting stopped early, so that `total` is one more than the cap.
         is_recoverable_exact: False if `recoverable` is only an upper bound.
     """
 
     total: int
     recoverable: int
+    held: int = 0
     is_capped: bool = False
     is_recoverable_exact: bool = True
 
@@ -68,23 +71,30 @@ def count_letters(
     is_capped = not exactly and total > cap
     if filters.status:
         recoverable = total if STATUSES[filters.status] in RECOVERABLE_STATUSES else 0
-        return LetterCount(total=total, recoverable=recoverable, is_capped=is_capped)
+        held = total if filters.status == "held" else 0
+        return LetterCount(total=total, recoverable=recoverable, held=held, is_capped=is_capped)
     if total > RECOVERABLE_COUNT_LIMIT:
         return LetterCount(total=total, recoverable=total, is_capped=is_capped, is_recoverable_exact=False)
     recoverable = listing.count_capped([letters.filter(_IS_RECOVERABLE) for letters in querysets]) if total else 0
-    return LetterCount(total=total, recoverable=recoverable, is_capped=is_capped)
+    held = listing.count_capped([letters.filter(_IS_HELD) for letters in querysets]) if recoverable else 0
+    return LetterCount(total=total, recoverable=recoverable, held=held, is_capped=is_capped)
 
 
 def _count_by_scan(querysets: Sequence[QuerySet[DeadLetter]], cap: int) -> LetterCount:
     """Count up to `cap` + 1 letters for a filter that no index supports."""
     # A scan reads every row anyway, so both numbers come from one pass.
-    total = recoverable = 0
+    total = recoverable = held = 0
     for letters in querysets:
         statuses = letters.values("recovery_status")[: cap + 1 - total]
-        counts = statuses.aggregate(total=Count("*"), recoverable=Count("recovery_status", filter=_IS_RECOVERABLE))
+        counts = statuses.aggregate(
+            total=Count("*"),
+            recoverable=Count("recovery_status", filter=_IS_RECOVERABLE),
+            held=Count("recovery_status", filter=_IS_HELD),
+        )
+        held += counts["held"]
         total += counts["total"]
         recoverable += counts["recoverable"]
-    return LetterCount(total=total, recoverable=recoverable, is_capped=total > cap)
+    return LetterCount(total=total, recoverable=recoverable, held=held, is_capped=total > cap)
 
 
 def has_counters(filters: LetterFilter) -> bool:
@@ -132,4 +142,6 @@ def count_rows(rows: Iterable[LetterRow]) -> LetterCount:
 def sum_statuses(by_status: Mapping[int, int]) -> LetterCount:
     """Return the total and the recoverable count, given the number of letters in each recovery status."""
     recoverable = sum(by_status.get(status, 0) for status in RECOVERABLE_STATUSES)
-    return LetterCount(total=sum(by_status.values()), recoverable=recoverable)
+    return LetterCount(
+        total=sum(by_status.values()), recoverable=recoverable, held=by_status.get(RecoveryStatus.HELD, 0)
+    )

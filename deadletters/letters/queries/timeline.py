@@ -16,6 +16,7 @@ from uuid import UUID
 
 from django.db.models import DateTimeField, ExpressionWrapper, F, OuterRef, Q
 from django.db.models.functions import Coalesce
+from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
@@ -211,12 +212,12 @@ def for_group(group_ids: Sequence[UUID]) -> Timeline:
     return Timeline(events=events, truncated=len(actions) > MAX_EVENTS)
 
 
-def for_run(run: RecoveryRun) -> Timeline:
+def for_run(run: RecoveryRun, stop_message: str) -> Timeline:
     """Return the timeline of a recovery run: the operators' actions on it and, if it has finished, its end."""
     actions = list(OperatorAction.objects.filter(run_id=run.pk).order_by("-at", "-id")[: MAX_EVENTS + 1])
     events = list(_build_action_events(actions[:MAX_EVENTS]))
     if run.finished_at is not None:
-        events.insert(0, Event(at=run.finished_at, kind="action", title=_("Ended"), text=run.stop_message))
+        events.insert(0, Event(at=run.finished_at, kind="action", title=_("Ended"), text=capfirst(stop_message)))
     return Timeline(events=events, truncated=len(actions) > MAX_EVENTS)
 
 

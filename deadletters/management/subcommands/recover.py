@@ -15,7 +15,7 @@ from uuid import UUID
 
 from django.core.management.base import CommandError
 from django.db import transaction
-from django.template.defaultfilters import pluralize
+from django.template.defaultfilters import capfirst, pluralize
 
 from deadletters.audit.log import authorize_ignoring_limits, authorize_letter
 from deadletters.base import permissions
@@ -49,8 +49,8 @@ from deadletters.management.subcommands.options import (
 from deadletters.management.subcommands.runs import write_run
 from deadletters.management.subcommands.wait import wait_for_letter, wait_for_run, wait_for_snapshot
 from deadletters.models import DeadLetter, Note, RecoveryRun, RunState
-from deadletters.models.run_reasons import ItemReason
 from deadletters.recovery import patching, services
+from deadletters.recovery.forecast import get_forecast
 from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.preview import Preview, build_preview, load_notes
 from deadletters.recovery.queries import runs
@@ -187,14 +187,12 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
             write_run(context, run_id)
             return FAILURE
 
-        context.write_message("\n".join(_format_preview(run, plan)))
-        if patch:
-            # The permission to edit can be limited to some sources, and the run's sources are known only now.
-            if refusal := explain_refusal(context.user, permissions.EDIT_PAYLOAD, run.sources):
-                services.stop(user=context.user, run_id=run_id, reason="not permitted to edit")
-                raise SourceDenied(refusal)
-            result = patching.dry_run(run, patch, can_reveal=can_reveal(context.user, run.sources))
-            context.write_message("\n".join(_format_patch_dry_run(result)))
+        # The permission to edit can be limited to some sources, and the run's sources are known only now.
+        if patch and (refusal := explain_refusal(context.user, permissions.EDIT_PAYLOAD, run.sources)):
+            services.stop(user=context.user, run_id=run_id, reason="not permitted to edit")
+            raise SourceDenied(refusal)
+        run.patcher_can_reveal = can_reveal(context.user, run.sources)  # As `set_patch` will store it.
+        context.write_message("\n".join(_format_preview(run, plan, patch)))
     if options.dry_run:
         services.stop(user=context.user, run_id=run_id, reason="dry run")
         if options.json:
@@ -237,13 +235,13 @@ def _confirm_or_stop(context: Context, run: RecoveryRun, plan: Plan) -> None:
         raise
 
 
-def _format_preview(run: RecoveryRun, plan: Plan) -> Iterator[str]:
+def _format_preview(run: RecoveryRun, plan: Plan, patch: Patch | None) -> Iterator[str]:
     preview = build_preview(run.run_id)
-    left_out = run.items.filter(reason=ItemReason.NOT_PERMITTED).count()
-    count = (run.snapshot_size or 0) - left_out
-    yield f"{mask_text(run.scope_label)}: {count:,} letter{pluralize(count)} in run {run.run_id}"
-    if left_out:
-        yield f"  Left out, because your permission does not cover their sources: {left_out:,}"
+    forecast = get_forecast(run, plan, patch)
+    count = f"{'' if forecast.is_exact else 'up to '}{forecast.count:,} letter{pluralize(forecast.count)}"
+    yield f"{mask_text(run.scope_label)}: {count} in run {run.run_id}"
+    for _code, reason, skipped in (*forecast.skips, *runs.count_reasons(run.pk)):
+        yield f"  Skipping {skipped:,}: {mask_text(capfirst(reason))}"
     yield from _format_contents(preview, plan)
     for risk in preview.risks:
         affected = "count unknown" if risk.count is None else f"{risk.count:,}"
@@ -252,6 +250,8 @@ def _format_preview(run: RecoveryRun, plan: Plan) -> Iterator[str]:
     yield from map(_format_choice, preview.call_choices)
     yield from _format_notes(run)
     yield f"  Plan: {plan.describe()}"
+    if forecast.dry_run:
+        yield from _format_patch_dry_run(forecast.dry_run)
 
 
 def _format_contents(preview: Preview, plan: Plan) -> Iterator[str]:

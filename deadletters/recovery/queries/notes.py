@@ -24,13 +24,13 @@ NOTES_PER_TARGET = 20
 SUBJECTS_PER_LETTER = 3
 
 NOTED_ITEMS_SQL = """
-SELECT i.item_id, i.dead_letter_id, i.position, max(n.id) AS note_id
+SELECT i.item_id, i.dead_letter_id, i.position, i.state = 'waiting' AS is_waiting, max(n.id) AS note_id
   FROM deadletters_recovery_items i
   JOIN deadletters_notes n USING (dead_letter_id)
  WHERE i.run_id = %(run)s AND (i.state = 'waiting' OR i.state = 'skipped' AND i.reason IN ('recovering', 'in_flight'))
- GROUP BY 1, 2, 3
+ GROUP BY 1, 2, 3, 4
 UNION ALL
-SELECT i.item_id, i.dead_letter_id, i.position, n.note_id
+SELECT i.item_id, i.dead_letter_id, i.position, i.state = 'waiting', n.note_id
   FROM deadletters_recovery_items i
   JOIN deadletters_subjects s USING (dead_letter_id)
   JOIN (SELECT subject_key, max(id) AS note_id FROM deadletters_notes WHERE subject_key IS NOT NULL GROUP BY 1) n

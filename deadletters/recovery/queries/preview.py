@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from django.utils.translation import gettext as _
@@ -28,7 +28,7 @@ MAX_SIGNATURES = 20
 # letter. If either differs from the letter's current value, the letter has changed since.
 ITEMS_CTE = """
 WITH items AS MATERIALIZED (
-    SELECT dead_letter_id, position, stream_id, cycle, row_version FROM deadletters_recovery_items
+    SELECT dead_letter_id, position, stream_id, cycle, row_version, call_id FROM deadletters_recovery_items
      WHERE run_id = %(run)s AND state = 'waiting' ORDER BY position LIMIT %(max_items)s)
 """
 # Where the letter would be sent: to the destination that was chosen for the run, or else to its own.
@@ -51,6 +51,26 @@ SIGNATURE_REFUSAL_SQL = f"""
 CASE WHEN l.recoveries_total > 0 AND l.row_version = items.row_version THEN (
      SELECT t.refusal_text FROM deadletters_get_refusal(l.dead_letter_id) t
       WHERE t.refusal_code = '{SIGNATURE_CHANGED}')
+END"""  # noqa: S608 - built from constants
+# Why the letter of the item `i` may not be sent, or NULL if it may.
+#
+# 1. A letter that was changed or deleted after the run selected it is 'changed'.
+# 2. `deadletters_get_rejection` is called only if the letter could be rejected, which means one of these:
+#    - Its status is not `PENDING` (open).
+#    - It may have warnings, such as that its task is still running.
+#    - An operator has asked to hold it or give it up, for example (`operator_disposition`).
+#    - A background job is still applying some group's hold, or its release, to the letters.
+#
+# The first call of that function ignores holds (`include_held` is true). If it finds no rejection, a second call
+# respects them. So a letter counts as held only if the hold is the only reason.
+_REJECTION_SQL = f"""
+CASE WHEN (l.cycle, l.row_version) IS DISTINCT FROM (i.cycle, i.row_version) THEN 'changed'
+     WHEN l.recovery_status <> {RecoveryStatus.PENDING} OR deadletters_may_have_warnings(l)
+          OR l.operator_disposition <> {Disposition.NONE}
+          OR EXISTS (SELECT FROM deadletters_policy_update_jobs WHERE group_id IS NOT NULL)
+     THEN (SELECT r.rejection FROM unnest(ARRAY[true, false]) AS include_held,
+                  deadletters_get_rejection(l.dead_letter_id, NULL, NULL, include_held, now(), 'manual', NULL, now()) r
+            WHERE r.rejection IS NOT NULL LIMIT 1)
 END"""  # noqa: S608 - built from constants
 
 
@@ -286,35 +306,54 @@ def find_refused_signatures(run_id: UUID) -> Sequence[Row]:
 
 
 def count_unsendable(run_id: UUID) -> Unsendable:
-    """Count the letters that would be skipped if the run started now."""
-    # The CASE finds each letter's rejection, or NULL if there is none.
-    #
-    # 1. A letter that was changed or deleted after the run selected it is 'changed'.
-    # 2. `deadletters_get_rejection` is called only if the letter could be rejected, which means one of these:
-    #    - Its status is not `PENDING` (open).
-    #    - It may have warnings, such as that its task is still running.
-    #    - An operator has asked to hold it or give it up, for example (`operator_disposition`).
-    #    - A background job is still applying some group's hold, or its release, to the letters.
-    #
-    # The first call of that function ignores holds (`include_held` is true). If it finds no rejection, a second call
-    # respects them. So a letter counts as held only if the hold is the only reason.
-    #
+    """Count the letters that would be skipped if the run started now, without `Plan.include_held`."""
     # `OFFSET 0` keeps PostgreSQL from inlining the subquery, which would repeat the calls for each of the three counts.
     sql = f"""
         SELECT count(*) FILTER (WHERE rejection NOT IN ('held', 'in_flight')) AS changed,
                count(*) FILTER (WHERE rejection = 'held') AS held,
                count(*) FILTER (WHERE rejection = 'in_flight') AS in_flight
-          FROM (SELECT CASE
-                       WHEN (l.cycle, l.row_version) IS DISTINCT FROM (i.cycle, i.row_version) THEN 'changed'
-                       -- The condition saves the calls for most letters.
-                       WHEN l.recovery_status <> {RecoveryStatus.PENDING} OR deadletters_may_have_warnings(l)
-                            OR l.operator_disposition <> {Disposition.NONE}
-                            OR EXISTS (SELECT FROM deadletters_policy_update_jobs WHERE group_id IS NOT NULL)
-                       THEN (SELECT r.rejection FROM unnest(ARRAY[true, false]) AS include_held,
-                                    deadletters_get_rejection(
-                                        l.dead_letter_id, NULL, NULL, include_held, now(), 'manual', NULL, now()) r
-                              WHERE r.rejection IS NOT NULL LIMIT 1)
-                       END AS rejection
+          FROM (SELECT {_REJECTION_SQL} AS rejection
                   FROM items i LEFT JOIN wh_dead_letters l USING (dead_letter_id) OFFSET 0) letters
     """  # noqa: S608 - built from constants
     return Unsendable(**query_items(sql, run_id)[0]._asdict())
+
+
+class Obstacles(NamedTuple):
+    """The facts about one waiting letter for which a run may skip it.
+
+    Attributes:
+        rejection: See `_REJECTION_SQL`.
+        has_warnings: The letter has a warning that an operator must acknowledge.
+        blocker_id: The earlier letter that blocks its stream.
+        is_blocker_waiting: That letter is waiting in the same run.
+        call_id: The hash that identical calls share.
+    """
+
+    letter_id: UUID
+    rejection: str | None
+    has_warnings: bool | None
+    blocker_id: UUID | None
+    is_blocker_waiting: bool
+    call_id: UUID | None
+
+
+def list_obstacles(run_id: UUID, *, with_warnings: bool, with_calls: bool) -> list[Obstacles]:
+    """Return the run's letters that have any obstacle. Warnings and calls are only read if they are asked for."""
+    sql = f"""
+        SELECT letter_id, rejection, has_warnings, blocker_id,
+               blocker_id IS NOT NULL AND EXISTS (
+                   SELECT FROM deadletters_recovery_items b
+                    WHERE b.run_id = %(run)s AND b.dead_letter_id = blocker_id AND (b.state = 'waiting') IS TRUE
+                   OFFSET 0) AS is_blocker_waiting,
+               call_id
+          FROM (SELECT i.dead_letter_id AS letter_id, {_REJECTION_SQL} AS rejection,
+                       CASE WHEN %(with_warnings)s AND deadletters_may_have_warnings(l) THEN (
+                            SELECT true FROM deadletters_get_warnings(l.dead_letter_id)
+                             WHERE warning_class <> 'notice' LIMIT 1) END AS has_warnings,
+                       CASE WHEN i.stream_id IS NOT NULL THEN (
+                            SELECT id FROM deadletters_blocking_letter(l) AS id) END AS blocker_id,
+                       CASE WHEN %(with_calls)s THEN i.call_id END AS call_id
+                  FROM items i LEFT JOIN wh_dead_letters l USING (dead_letter_id) OFFSET 0) letters
+         WHERE num_nonnulls(rejection, has_warnings, blocker_id, call_id) > 0
+    """  # noqa: S608 - built from constants
+    return [Obstacles(*row) for row in query_items(sql, run_id, with_warnings=with_warnings, with_calls=with_calls)]

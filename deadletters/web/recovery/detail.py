@@ -20,14 +20,14 @@ from deadletters.base.exceptions import error_message
 from deadletters.base.filters.runs import RunPageFilter
 from deadletters.models import RecoveryRun
 from deadletters.recovery.queries.notes import get_run_notes
-from deadletters.recovery.queries.runs import get_groups
+from deadletters.recovery.queries.runs import count_reasons, get_groups
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params
 from deadletters.web.recovery.forms import StartForm
 from deadletters.web.recovery.progress import get_run_context, load_status
-from deadletters.web.recovery.review import get_preview_context, get_review_context
+from deadletters.web.recovery.review import get_forecast_context, get_preview_context, get_review_context
 
 
 @require_permission(permissions.VIEW)
@@ -70,17 +70,33 @@ def _answer_poll(request: HttpRequest, run: RecoveryRun, filters: RunPageFilter)
 
 @require_permission(permissions.VIEW)
 @require_safe
-@allow_params()
+@allow_params(*StartForm.COUNTED)
 def preview(request: HttpRequest, run_id: UUID) -> HttpResponse:
     """Render the preview of a run's letters, which the review page of a large run loads in a separate htmx request.
 
+    The review also requests the number of letters to send here, whenever an option changes it.
     A request without htmx gets the whole review page, including the preview.
     """
     run = get_object_or_404(RecoveryRun, pk=run_id)
+    if wants_fragment(request) and request.headers.get("HX-Target") == "forecast":
+        return _render_forecast(request, run)
     if wants_fragment(request):
         context = {"run": run, "progress": load_status(run)["progress"], **get_preview_context(run)}
         return render(request, "deadletters/recovery/_preview.html", context)
     return render_run(request, run, with_preview=True)
+
+
+def _render_forecast(request: HttpRequest, run: RecoveryRun) -> HttpResponse:
+    if not run.awaits_start:
+        return HttpResponseClientRedirect(run.get_absolute_url())
+    form = StartForm(request.GET, letter_count=0, run=run)
+    context = {
+        "run": run,
+        "group": get_groups([run]).get(run.pk),
+        **get_forecast_context(run, form),
+        "reasons": count_reasons(run.pk),
+    }
+    return render(request, "deadletters/recovery/_forecast.html", context)
 
 
 def render_run(

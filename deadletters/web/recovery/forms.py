@@ -144,6 +144,8 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
 
     ADVANCED = ("canary", "ramp", "rate", "in_flight", "stop_failures", "stop_percent", "deadline_minutes", "starts_at")
     ADVANCED_FOR_ONE_LETTER = ("deadline_minutes", "starts_at")
+    COUNTED = ("include_held", "skip_warned", "skip_noted", "duplicates")
+    """The options that change the number of letters to send."""
 
     def __init__(self, *args: Any, letter_count: int, run: RecoveryRun, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -154,10 +156,34 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
         self.has_workers = any(connectors[name].kind.is_worker for name in sources if name in connectors)
         # With `is_routable`, the template offers to change the letters' destination, which counts as an edit.
         self.is_routable = len(sources) == 1 and sources[0] in connectors and connectors[sources[0]].supports_edits
-        self.fields["count"].initial = letter_count
+        for name in self.COUNTED:
+            self.fields[name].widget.attrs["class"] = "counted"
+        self.confirmed_count = letter_count
         if letter_count > TYPE_COUNT_ABOVE:
-            label = _("Type %(count)s to confirm the number of letters") % {"count": letter_count}
+            self.confirmed_count = run.snapshot_size or letter_count
+            label = _("Type %(count)s to confirm the number of letters") % {"count": self.confirmed_count}
             self.fields["count"] = forms.IntegerField(label=label)
+        else:
+            self.fields["count"].initial = letter_count
+
+    def clean_count(self) -> int | None:
+        """Return the number of waiting letters, which the service expects, if the user has confirmed their number."""
+        count: int | None = self.cleaned_data["count"]
+        if self.letter_count <= TYPE_COUNT_ABOVE:
+            return count
+        if count != self.confirmed_count:
+            raise forms.ValidationError(_("This is not the number of letters."), code="invalid")
+        return self.letter_count
+
+    def get_skip_plan(self) -> Plan:
+        """Return a plan with the `COUNTED` options as the form shows them, even if it is unbound or invalid."""
+        is_newest = self["duplicates"].value() == Duplicates.NEWEST
+        return Plan(
+            include_held=bool(self["include_held"].value()),
+            skip_warned=bool(self["skip_warned"].value()),
+            skip_noted=bool(self["skip_noted"].value()),
+            duplicates=(Duplicates.NEWEST if is_newest else Duplicates.SEQUENTIAL).value,
+        )
 
     def set_run_notes(self, notes: RunNotes | None) -> None:
         """Record which notes the review page shows for the run's letters. `notes` is None if they failed to load.

@@ -18,6 +18,8 @@ from deadletters.base.exceptions import StaleChange
 from deadletters.letters.services.edit import can_reveal
 from deadletters.models import RecoveryRun
 from deadletters.recovery import patching, services
+from deadletters.recovery.forecast import get_forecast
+from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries.runs import get_groups
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import VersionedActionForm
@@ -53,8 +55,9 @@ def edit_patch(request: HttpRequest, run_id: UUID) -> HttpResponse:
         return _render_patch(request, run, form)
     patch = form.cleaned_data["patch"]
     if patch and step != "save":
-        dry_run = patching.dry_run(run, patch, can_reveal=can_reveal(request.user, run.sources))
-        return _render_patch(request, run, form, dry_run=dry_run)
+        run.patcher_can_reveal = can_reveal(request.user, run.sources)  # As `set_patch` would store it.
+        forecast = get_forecast(run, Plan(include_held=run.selects_held_letters), patch)
+        return _render_patch(request, run, form, dry_run=forecast.dry_run)
     try:
         services.set_patch(user=request.user, run_id=run_id, patch=patch, row_version=form.cleaned_data["row_version"])
     except StaleChange:

@@ -96,7 +96,7 @@ def get_run_context(
         "run": run,
         "now": now,
         "filters": filters,
-        "timeline": timeline.for_run(run),
+        "timeline": timeline.for_run(run, progress.stop_message),
         "audit_query": f"run={run.pk}",
         "can_recover": get_allowed_sources(request.user, permissions.RECOVER).covers(run.sources),
         "can_triage": get_allowed_sources(request.user, permissions.TRIAGE).covers(run.sources),

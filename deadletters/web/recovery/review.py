@@ -11,11 +11,13 @@ from uuid import UUID
 
 from django.http import HttpRequest
 
+from deadletters.base.display.sections import load_section
 from deadletters.contents.payloads.patches import Patch
 from deadletters.groups.queries import lookup
 from deadletters.models import FailureGroup, RecoveryRun
 from deadletters.recovery import patching, services
-from deadletters.recovery.preview import MAX_BREAKDOWN_ROWS, build_preview, load_notes
+from deadletters.recovery.forecast import get_forecast
+from deadletters.recovery.preview import MAX_BREAKDOWN_ROWS, SECTION_TIMEOUT_SECONDS, build_preview, load_notes
 from deadletters.web.recovery.forms import StartForm
 
 MAX_INLINE_PREVIEW = 2_000
@@ -59,9 +61,7 @@ def get_review_context(
     # The notes are loaded with the page even for a large run, because the user can press the start button at once.
     notes = load_notes(run, notes_page)
     if form is None:
-        # A run of only held letters would send nothing without `include_held`.
-        selects_held_letters = run.scope.get("filter", {}).get("status") == "held"
-        initial = {"row_version": run.row_version, "include_held": selects_held_letters}
+        initial = {"row_version": run.row_version, "include_held": run.selects_held_letters}
         form = StartForm(initial=initial, letter_count=letter_count, run=run)
     form.set_run_notes(notes)
     growth_by_run = dict(request.session.get(GROWTH_KEY, []))
@@ -77,10 +77,23 @@ def get_review_context(
         "unconfirmed_sources": cache(lambda: services.describe_unconfirmed_calls(run)),
     }
     if with_preview or letter_count <= MAX_INLINE_PREVIEW:
-        context |= get_preview_context(run)
-    if run.patch:
-        context["dry_run"] = patching.dry_run(run, Patch(run.patch), can_reveal=run.patcher_can_reveal)
+        context |= get_preview_context(run) | get_forecast_context(run, form)
+    if run.patch and not context.get("dry_run"):
+        context["dry_run"] = patching.dry_run(run, Patch(run.patch))
     return context
+
+
+def get_forecast_context(run: RecoveryRun, form: StartForm) -> dict[str, object]:
+    """Return the template context for what the run would send with the form's options. It is empty if a query fails.
+
+    The number of letters is also put on `run`, for its title, but is not saved.
+    """
+    plan = form.get_skip_plan()
+    forecast = load_section("forecast", lambda: get_forecast(run, plan), seconds=SECTION_TIMEOUT_SECONDS).value
+    if forecast is None:
+        return {}
+    run.snapshot_size = forecast.count
+    return {"forecast": forecast, "dry_run": forecast.dry_run}
 
 
 def get_preview_context(run: RecoveryRun) -> dict[str, Any]:
@@ -106,6 +119,8 @@ def get_preview_context(run: RecoveryRun) -> dict[str, Any]:
     # Pair each name of a risk with the group to link to. The group is None for a name that is no fingerprint.
     risks = []
     for risk in preview.risks:
+        if risk.key == "stream_blocked":  # The forecast lists these letters with the others that are skipped.
+            continue
         names_with_groups = [(name, groups.get(name)) for name in risk.names[:MAX_RISK_NAMES]]
         risks.append((risk, names_with_groups))
 

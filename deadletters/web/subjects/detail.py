@@ -99,9 +99,9 @@ def get_page_context(
     recover_counts = _count_permitted(request, permissions.RECOVER, subject_key, by_status)
     open_count = triage_counts.get(RecoveryStatus.PENDING, 0)
     recovering_count = triage_counts.get(RecoveryStatus.RECOVERING, 0)
-    recoverable_count = counts.sum_statuses(recover_counts).recoverable
+    recover_count = counts.sum_statuses(recover_counts)
     next_step = detail_queries.get_next_step(page.rows, waiting_count, now=now)
-    recovery = _get_recovery_context(request, subject_key, next_step, recoverable_count)
+    recovery = _get_recovery_context(request, subject_key, next_step, recover_count.recoverable)
     query = urlencode({"letter": recovery["chosen_letter"]} | ({"after": after} if after else {}))
 
     return {
@@ -121,7 +121,7 @@ def get_page_context(
         "unconfirmed_total": by_status.get(RecoveryStatus.REDELIVERED, 0),
         "open_count": open_count,  # Only the open letters that the user may triage.
         "cancel_count": open_count + recovering_count,  # For actions that also cancel recoveries, such as Hold.
-        "recoverable": recoverable_count,
+        "recover_count": recover_count,
         **recovery,
         "notes": notes,
         "latest_note": max((note.pk for note in notes), default=0),

@@ -66,7 +66,7 @@ def patch_hint(user, hint):
     run_id = services.prepare(user=user, scope=ALL_LETTERS)
     services.set_patch(user=user, run_id=run_id, patch=patch)
     run = RecoveryRun.objects.get(pk=run_id)
-    preview = patching.dry_run(run, patch, can_reveal=run.patcher_can_reveal)
+    preview = patching.dry_run(run, patch)
     services.start(user=user, run_id=run_id, plan=SINGLE_BATCH)
     run_to_completion(run_id)
     return len(preview.skipped), reason_counts(run_id).get("payload_mismatch", 0)

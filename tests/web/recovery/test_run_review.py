@@ -147,8 +147,9 @@ def test_review_warns_about_letters_that_would_be_skipped(page):
 
     response = page.get(run.get_absolute_url())
 
-    assert {item["data-warning"] for item in select(response, "#warnings li")} == {"no_worker", "held", "changed"}
-    assert get_text(response, f"{START_FORM} button") == "Recover 2 letters"
+    assert {item["data-warning"] for item in select(response, "#warnings li")} == {"no_worker"}
+    assert {item["data-warning"] for item in select(response, "#reasons li")} == {"held", "changed"}
+    assert get_text(response, f"{START_FORM} button") == "Recover 0 letters"
     assert select(response, "[data-may-skip]")
     assert select(response, f"{START_FORM} > div [name=include_held]")
 
