@@ -13,6 +13,7 @@ from deadletters.contents.payloads.letters import get_view_version
 from deadletters.letters.search_index import fold, has_stale_rows
 from deadletters.models import DeadLetter, DeadLetterSubject, GroupFingerprint, Note
 from deadletters.models.subjects import select_first_subject
+from deadletters.subjects.queries import find_retrying_subjects
 
 MAX_RELATED_NOTES = 50
 
@@ -47,8 +48,13 @@ def search_notes(text: str, *, limit: int, before: datetime | None = None) -> No
     on_page = _with_subjects(Note.objects.filter(pk__in=list(totals)[:limit])).select_related("group")
     on_page = on_page.annotate(message_type=F("dead_letter__message_type"), **select_first_subject("dead_letter"))
     notes: list[Any] = list(on_page.order_by("-written_at", "-pk"))
+    retrying = find_retrying_subjects(
+        {note.subject_key for note in notes if note.subject_key and not note.subject_type}
+    )
     for note in notes:
         note.other_copies = totals[note.pk] - 1
+        if note.subject_key in retrying:
+            note.subject_type, note.subject_id = retrying[note.subject_key]
     return NotePage(
         notes=notes,
         next_before=notes[-1].written_at if notes and len(totals) > limit else None,

@@ -9,7 +9,7 @@ An exact letter count is the sum of two tables: the totals in `deadletters_subje
 
 import json
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from uuid import UUID
 
@@ -25,6 +25,8 @@ from queues.models.messages import MODELS
 
 MAX_NAMING_MESSAGES = 1_000
 """How many messages with a given subject ID are read from each queue to find the types of that subject."""
+MAX_SEARCHED_MESSAGES = 10_000
+"""How many retrying messages of each queue are searched for a subject of which only the key is known."""
 
 # The distinct (source, type) of the subjects with one ID, from at most `limit` unprocessed messages per queue.
 # `message_id` is one of the messages that name the subject.
@@ -36,6 +38,20 @@ _QUEUED_SUBJECTS_SQL = " UNION ".join(
                AND failure_detail IS NOT NULL AND processed_at IS NULL
              LIMIT %(limit)s) w, deadletters_named_subjects(w.failure_detail) s
      WHERE s.id = %(id)s GROUP BY s.type
+    """  # noqa: S608 - built from constants
+    for source in SOURCES
+)
+
+# For each of the subjects in `keys`, one retrying message that names it. A key is a hash, so the messages have to be
+# searched. `cycle > 0` is always true, and lets PostgreSQL use the index of the retrying messages.
+_RETRYING_SUBJECTS_SQL = " UNION ALL ".join(
+    f"""
+    (SELECT DISTINCT ON (key) '{source}' AS source, w.message_id, s.type, s.id, key
+       FROM (SELECT {MODELS[source]._meta.pk.column} AS message_id, failure_detail FROM {source}
+              WHERE processed_at IS NULL AND cycle > 0 AND failing_since IS NOT NULL
+              LIMIT (SELECT %(limit)s::integer)) w,
+            deadletters_named_subjects(w.failure_detail) s, deadletters_subject_key(s.type, s.id) AS key
+      WHERE key = ANY (%(keys)s::uuid[]))
     """  # noqa: S608 - built from constants
     for source in SOURCES
 )
@@ -126,6 +142,17 @@ def list_subject_queues(subject_type: str, subject_id: str) -> list[str]:
 def list_queued_types(subject_id: str) -> list[str]:
     """Return the subject types under which queued messages use this ID, such as ["customer", "order"] for "42"."""
     return sorted({row.type for row in _find_queued({"id": subject_id}, limit=MAX_NAMING_MESSAGES)})
+
+
+def find_retrying_subjects(keys: Collection[UUID]) -> dict[UUID, tuple[str, str]]:
+    """Return the type and ID of these subjects, if a retrying message names them and does not mask the ID."""
+    rows = fetch_all(_RETRYING_SUBJECTS_SQL, {"keys": list(keys), "limit": MAX_SEARCHED_MESSAGES}) if keys else []
+    subjects = {}
+    for source in {row.source for row in rows}:
+        in_source = [row for row in rows if row.source == source]
+        secrets = load_message_secrets(source, [row.message_id for row in in_source])
+        subjects |= {row.key: (row.type, row.id) for row in in_source if not secrets[row.message_id].are_in(row.id)}
+    return subjects
 
 
 def _find_queued(subject: Mapping[str, str], *, limit: int) -> list[Row]:

@@ -1,10 +1,11 @@
 """Template filters for subjects: their types, such as "order" in the text "12 orders", and their letter counts."""
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 from django import template
 from django.utils.translation import gettext_lazy as _
+from django.utils.translation import ngettext
 
 from deadletters.base.filters.fields import MAX_NAME
 from deadletters.base.labels import display_name
@@ -12,6 +13,8 @@ from deadletters.models import RecoveryStatus
 from queues.masking.text import mask_text
 
 register = template.Library()
+
+MAX_NAMED_TYPES = 3
 
 # (pattern, replacement) pairs, of which the first match applies: "box" becomes "boxes", "company" becomes "companies",
 # and "order" becomes "orders". Subject types are identifiers from the application's code, so they get English plurals
@@ -50,6 +53,19 @@ def type_noun(subject_type: str, count: int) -> str:
         if re.search(pattern, name):
             return re.sub(pattern, ending, name)
     return name
+
+
+@register.filter
+def split_types(type_counts: Sequence[tuple[str, int]]) -> dict[str, object]:
+    """Split pairs of a type and its count into the first few (`shown`), and a phrase that counts the `others`."""
+    if len(type_counts) <= MAX_NAMED_TYPES:
+        return {"shown": type_counts, "others": ""}
+    shown = type_counts[: MAX_NAMED_TYPES - 1]
+    count = len(type_counts) - len(shown)
+    return {
+        "shown": shown,
+        "others": ngettext("%(count)s other type", "%(count)s other types", count) % {"count": count},
+    }
 
 
 @register.filter

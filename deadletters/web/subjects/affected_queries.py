@@ -37,8 +37,10 @@ MAX_EXPORTED = 100_000
 EXPORT_COLUMNS = ("type", "id", *STATUSES, "latest_error", "latest_error_at", "latest_letter")
 SAMPLE_SIZE = listing.COUNT_CAP
 """How many of the newest letters are read if reading all matching letters takes too long."""
-RECENT_LETTERS = 50
-"""`add_latest_letters` looks for a subject's latest failure among this many letters, those with the highest IDs."""
+MAX_COMPARED_LETTERS = 5_000
+"""`add_latest_letters` compares all letters of a page's smallest subjects, up to this total."""
+RECENT_LETTERS = 10
+"""Of each larger subject, `add_latest_letters` compares this many letters, those with the highest IDs."""
 
 # The prefix of `_COUNT_BY_TYPE` and `_LIST`. It defines `letters` as the letters that match the filter. The column
 # `affects_subjects` says whether the letter's subjects should be listed (see `_affects_subjects`).
@@ -69,13 +71,36 @@ SELECT * FROM (
  WHERE %s::uuid IS NULL OR (-n, sort_key) > (-%s::bigint, %s::uuid)
  ORDER BY n DESC, sort_key LIMIT %s
 """  # noqa: S608 - built from constants
-# For each subject key, the letter that failed last among the `RECENT_LETTERS` with the highest IDs.
+# For each subject key, the letter that failed last. Sorting all letters of a large subject would be slow, so there are
+# two kinds of candidate:
+# - Up to `size` letters with the highest IDs.
+# - A letter that failed at the subject's `last_seen_at`. Its ID can be low, because a message keeps its letter when it
+#   fails again. The index on the time finds that letter, unless it has been deleted.
 _LATEST_LETTERS = """
-SELECT DISTINCT ON (key) key, l.dead_letter_id
-  FROM unnest(%s::uuid[]) key
- CROSS JOIN LATERAL (SELECT * FROM deadletters_subjects WHERE subject_key = key ORDER BY dead_letter_id DESC LIMIT %s) s
- CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters WHERE dead_letter_id = s.dead_letter_id LIMIT 1) l
- ORDER BY key, l.dead_lettered_at DESC, l.dead_letter_id DESC
+WITH seen AS MATERIALIZED (
+    SELECT subject_key, max(at) AS at
+      FROM (SELECT subject_key, last_seen_at AS at FROM deadletters_subject_counts
+            UNION ALL
+            SELECT subject_key, seen_at FROM deadletters_subject_deltas) times
+     WHERE subject_key = ANY (%(large_keys)s::uuid[]) GROUP BY 1
+)
+SELECT DISTINCT ON (key) key, dead_letter_id
+  FROM (SELECT k.key, l.dead_letter_id, l.dead_lettered_at
+          FROM unnest(%(keys)s::uuid[], %(sizes)s::integer[]) AS k(key, size)
+         CROSS JOIN LATERAL (
+               SELECT * FROM deadletters_subjects WHERE subject_key = k.key ORDER BY dead_letter_id DESC LIMIT k.size) s
+         CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters WHERE dead_letter_id = s.dead_letter_id LIMIT 1) l
+        UNION ALL
+        SELECT seen.subject_key, l.dead_letter_id, seen.at
+          FROM seen CROSS JOIN LATERAL (
+               SELECT d.dead_letter_id
+                 FROM (SELECT dead_letter_id FROM wh_dead_letters WHERE dead_lettered_at = seen.at
+                        ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT 1000) d
+                CROSS JOIN LATERAL (
+                      SELECT FROM deadletters_subjects s
+                       WHERE s.subject_key = seen.subject_key AND s.dead_letter_id = d.dead_letter_id LIMIT 1) s
+                LIMIT 1) l) candidates
+ ORDER BY key, dead_lettered_at DESC, dead_letter_id DESC
 """
 
 
@@ -144,7 +169,17 @@ def add_latest_letters(rows: Sequence[SubjectRow]) -> list[SubjectRow]:
 
     This ignores letter filters. It is meant for the unfiltered list of all subjects (`subjects.listing`).
     """
-    letter_ids = dict(fetch_all(_LATEST_LETTERS, [[row.key for row in rows], RECENT_LETTERS]))
+    sizes, large_keys = {}, []
+    compared = 0
+    for row in sorted(rows, key=lambda row: row.total):
+        compared += row.total
+        if compared <= MAX_COMPARED_LETTERS:
+            sizes[row.key] = max(row.total, RECENT_LETTERS)
+        else:
+            sizes[row.key] = RECENT_LETTERS
+            large_keys.append(row.key)
+    params = {"keys": list(sizes), "sizes": list(sizes.values()), "large_keys": large_keys}
+    letter_ids = dict(fetch_all(_LATEST_LETTERS, params))
     letters = listing.get_summaries(letter_ids.values())
     return [replace(row, latest=letters.get(letter_ids[row.key])) if row.key in letter_ids else row for row in rows]
 

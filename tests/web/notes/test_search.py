@@ -11,7 +11,9 @@ from deadletters.letters import search_index, services
 from deadletters.models import Note
 from deadletters.notes import services as note_services
 from deadletters.web.search import MAX_ROWS
+from queues import Subject, attribute, handles, send
 from queues.masking.text import MASK
+from tests.support.draining import drain
 from tests.support.factories import NOON, create_letter
 from tests.support.grouping import create_group
 from tests.support.html import get_links, get_text, select, select_one
@@ -166,3 +168,18 @@ def test_erased_text_is_removed_from_the_copy(page, operator):
 
 def test_time_with_any_offset_selects_older_notes(page):
     assert page.get("/search", {"before": "2027-01-01T00:00:00+23:00"}).status_code == 200
+
+
+@pytest.mark.parametrize(("field", "links"), [("order", ["/subject/?type=order&id=87372-1144"]), ("password", [])])
+def test_note_on_a_retrying_subject_names_it_unless_its_message_masks_the_id(page, operator, handlers, field, links):
+    @handles("test.Ship")
+    def ship(_message):
+        raise attribute(ValueError("no"), Subject("order", "87372-1144"))
+
+    send("test.Ship", {field: "87372-1144"})
+    drain()
+    note_services.add_subject_note(subject_type="order", subject_id="87372-1144", text="Refunded", user=operator)
+
+    for response in (find(page, "refunded"), find(page, "")):
+        assert get_links(response, "#found-notes a") == links
+        assert ("87372" in response.text) is bool(links)

@@ -293,3 +293,16 @@ def test_types_get_english_plurals():
     names = ["company", "day", "address", "orders", "订单"]
 
     assert [type_noun(name, 2) for name in names] == ["companies", "days", "addresses", "orders", "订单"]
+
+
+@pytest.mark.parametrize("target", ["affected-figure", "affected-phrase", "other"])
+@pytest.mark.parametrize(("type_count", "named", "others"), [(2, 2, None), (3, 3, None), (5, 2, "3")])
+def test_each_type_of_subject_is_shown_or_counted(page, target, type_count, named, others):
+    create_letter(subjects=[(f"type{number}", "1") for number in range(type_count)])
+
+    response = page.get(URL, headers={**HTMX, "HX-Target": target})
+
+    assert len(select(response, "a[href*='subject_type=']")) == named
+    assert [get_text(link).split()[0] for link in select(response, "[data-other-types]")] == (
+        [others] if others else []
+    )

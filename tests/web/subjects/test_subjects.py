@@ -3,7 +3,7 @@
 from collections import Counter
 from datetime import timedelta
 from urllib.parse import urlencode
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 import pytest
 from django.core.exceptions import PermissionDenied
@@ -14,6 +14,7 @@ from deadletters.base.filters import Cursor
 from deadletters.groups import rollup
 from deadletters.letters import search_index, services
 from deadletters.models import (
+    DeadLetter,
     Disposition,
     FailureGroup,
     GroupFingerprint,
@@ -23,7 +24,7 @@ from deadletters.models import (
     RecoveryStatus,
 )
 from deadletters.notes import services as note_services
-from deadletters.web.subjects import detail_queries
+from deadletters.web.subjects import affected_queries, detail_queries
 from queues.core.messages import stream_uuid
 from queues.masking.text import MASK
 from queues.models import Stream, StreamBlock
@@ -452,7 +453,7 @@ def submit_action(page, form_id):
 def test_recover_prepares_a_run_for_the_open_and_held_letters(page):
     submit_action(page, "#recover-subject")
 
-    assert RecoveryRun.objects.get().snapshot_size == 3
+    assert RecoveryRun.objects.get().items.count() == 3
 
 
 def test_hold_asks_to_confirm_the_open_letters(page):
@@ -625,3 +626,17 @@ def test_query_count_does_not_grow_with_rows(page, change_index):
             page.get("/subjects/", {"type": "order", "q": "1"})
         counts.append(len(queries))
     assert counts[0] == counts[1]
+
+
+@pytest.mark.parametrize("is_rolled_up", [True, False])
+@pytest.mark.parametrize("max_compared", [5_000, 5], ids=["small subject", "large subject"])
+def test_last_failure_is_that_of_an_old_letter_that_failed_again(page, monkeypatch, max_compared, is_rolled_up):
+    monkeypatch.setattr(affected_queries, "MAX_COMPARED_LETTERS", max_compared, raising=False)
+    oldest, *_others = (create_letter(dead_letter_id=UUID(int=n), subjects=[("order", "7")]) for n in range(1, 53))
+    create_letter(dead_lettered_at=NOON + timedelta(days=1), subjects=[("order", "8")], status=RecoveryStatus.HELD)
+    rollup.roll_up()
+    DeadLetter.objects.filter(pk=oldest.pk).update(dead_lettered_at=NOON + timedelta(days=1), occurrence_count=2)
+    if is_rolled_up:
+        rollup.roll_up()
+
+    assert get_links(page.get("/subjects/"), ".latest-error a") == [oldest.get_absolute_url()]

@@ -99,7 +99,8 @@ BEGIN
          GROUP BY 1, 2, 3, 4, 5, 6, 9, 10
         HAVING sum(n) <> 0 OR sum(occurrence_count) <> 0
     )
-    -- If the status has changed, also move the letter between the counts of each of its subjects.
+    -- If the status has changed, also move the letter between the counts of each of its subjects. A new failure
+    -- gets a delta even if no count changes, because the delta carries its time.
     INSERT INTO deadletters_subject_deltas (subject_key, subject_type, subject_id, recovery_status, n, seen_at)
     SELECT s.subject_key, min(s.type), min(s.id), v.status, sum(v.n), max(c.dead_lettered_at)
       FROM changed c
@@ -107,9 +108,9 @@ BEGIN
            SELECT b.subject_key, b.type, b.id FROM deadletters_subjects b
             WHERE b.dead_letter_id = c.dead_letter_id LIMIT 10000) s
      CROSS JOIN LATERAL (VALUES (c.old_status, -1), (c.recovery_status, 1)) AS v(status, n)
-     WHERE c.old_status <> c.recovery_status
+     WHERE c.old_status <> c.recovery_status OR c.failed_again
      GROUP BY s.subject_key, v.status
-    HAVING sum(v.n) <> 0;
+    HAVING sum(v.n) <> 0 OR bool_or(c.failed_again);
     RETURN NULL;
 END $$;
 CREATE TRIGGER deadletters_count_updated AFTER UPDATE ON wh_dead_letters
@@ -388,7 +389,7 @@ BEGIN
     ), update_counts AS (
         INSERT INTO deadletters_subject_counts AS c (subject_key, recovery_status, type, id, n, last_seen_at)
         SELECT subject_key, recovery_status, min(subject_type), min(subject_id), sum(n), max(seen_at)
-          FROM deltas GROUP BY 1, 2 HAVING sum(n) <> 0 ORDER BY 1, 2
+          FROM deltas GROUP BY 1, 2 ORDER BY 1, 2  -- Deltas that add up to 0 can still have a later failure.
         ON CONFLICT (subject_key, recovery_status)
         DO UPDATE SET n = c.n + excluded.n, last_seen_at = greatest(c.last_seen_at, excluded.last_seen_at)
         RETURNING c.subject_key, c.n
