@@ -19,6 +19,8 @@ from uuid import UUID
 from deadletters.models import DeadLetter
 from queues.db import as_dict, fetch_all, fetch_value
 
+MAX_SPLIT_LETTERS = 2_000
+
 
 @dataclass
 class LetterCounts:
@@ -146,3 +148,33 @@ def get_history(
     # Times are selected as seconds: there can be thousands of rows, and a number parses ten times as fast.
     rows = fetch_all(sql, params)
     return [FailureCount(datetime.fromtimestamp(row.seconds, UTC), row.generation, row.failures) for row in rows]
+
+
+def split_hours(
+    history: Sequence[FailureCount], times: Sequence[datetime], *, group_id: UUID | None, source: str | None
+) -> Sequence[FailureCount]:
+    """Split the hourly counts in `history` at `times`, each of which lies within an hour of UTC.
+
+    The counts do not say when in the hour a failure happened, so this counts up to `MAX_SPLIT_LETTERS` letters from
+    each time to the end of its hour. A failure whose letter was deleted, or has failed again, stays in the first part.
+    """
+    selection = "SELECT generation, source_table FROM wh_dead_letters WHERE"
+    fingerprints = ""
+    if group_id:
+        fingerprints = "JOIN deadletters_group_fingerprints f ON f.group_id = %(group_id)s"
+        selection += " error_fingerprint = f.fingerprint AND error_fingerprint_version = f.version AND"
+    sql = f"""
+        SELECT at, left(l.generation, 200) AS generation, count(*) AS failures
+          FROM unnest(%(times)s::timestamptz[]) AS at {fingerprints}
+         CROSS JOIN LATERAL (
+               {selection} dead_lettered_at >= at
+                  AND dead_lettered_at < date_trunc('hour', at, 'UTC') + interval '1 hour'
+                ORDER BY dead_lettered_at LIMIT %(limit)s) l
+         WHERE l.source_table = coalesce(%(source)s, l.source_table) GROUP BY 1, 2
+    """  # noqa: S608 - built from constants
+    params = {"times": list(times), "group_id": group_id, "source": source, "limit": MAX_SPLIT_LETTERS}
+    failures = Counter({(count.at, count.generation): count.failures for count in history})
+    for row in fetch_all(sql, params):
+        failures[row.at.astimezone(UTC).replace(minute=0), row.generation] -= row.failures
+        failures[row.at, row.generation] += row.failures
+    return [FailureCount(at, generation, count) for (at, generation), count in sorted(failures.items()) if count > 0]

@@ -44,9 +44,10 @@ class Span:
 
         Daily bars start at midnight in the active time zone. Shorter bars are aligned in UTC, like the stored counts.
         """
-        last = timezone.localtime(_round_down(now, min(self.step, HOUR)))
         if self.step == DAY:
-            last = last.replace(hour=0, minute=0)
+            last = timezone.localtime(now).replace(hour=0, minute=0, second=0, microsecond=0)
+        else:
+            last = timezone.localtime(_round_down(now, self.step))
         return Axis(start=last - (self.steps - 1) * self.step, step=self.step, steps=self.steps)
 
 
@@ -145,7 +146,12 @@ def _read_history(
     since = (named or SPANS[-1]).axis(now).start
     minutes_since = max(since, _round_down(now - DAY, HOUR))
     history = counts.get_history(since=since, minutes_since=minutes_since, group_id=group_id, source=source)
-    return named or choose_span(history, now), history
+    span = named or choose_span(history, now)
+    axis = span.axis(now)
+    midnights = [axis.at(day).astimezone(UTC) for day in range(axis.steps)] if span.step == DAY else []
+    if splits := [at for at in midnights if at.minute and at < minutes_since]:  # In a time zone such as India's.
+        history = counts.split_hours(history, splits, group_id=group_id, source=source)
+    return span, history
 
 
 def _build_chart(failure_counts: Sequence[counts.FailureCount], axis: Axis, builds: QuerySet[Generation]) -> BarChart:

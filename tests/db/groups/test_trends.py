@@ -11,7 +11,7 @@ from deadletters.groups.queries.counts import FailureCount
 from deadletters.groups.queries.trends import choose_span, get_group_trend, get_overall_trend
 from deadletters.models import GroupMinute, RemoteSource
 from tests.support.factories import NOON, create_build, create_letter
-from tests.support.grouping import add_letter, create_group
+from tests.support.grouping import add_letter, create_group, get_letter_group
 
 HOUR, DAY = 60, 24 * 60
 THREE_OUTAGES = [start - minute for start in (170, 100, 20) for minute in range(10) for _ in range(3)]
@@ -97,3 +97,19 @@ def test_dashboards_own_build_is_not_marked_among_the_failures_of_other_services
     rollup.roll_up()
 
     assert not get_overall_trend("1h", now=timezone.now()).chart.marks
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("zone", ["Asia/Kolkata", "Asia/Kathmandu", "America/St_Johns", "Europe/Berlin"])
+def test_daily_bars_change_at_local_midnight(zone):
+    with timezone.override(zone):
+        today = timezone.localtime().replace(hour=0, minute=0, second=0, microsecond=0)
+        midnight = today - timedelta(days=3)
+        for minutes in (-10, 5, 10):
+            letter = create_letter(dead_lettered_at=midnight + timedelta(minutes=minutes))
+        rollup.roll_up()
+        now = today + timedelta(minutes=5)
+
+        for trend in (get_overall_trend("30d", now=now), get_group_trend(get_letter_group(letter), "30d", now=now)):
+            assert trend.chart.bars[-1].at == today
+            assert [bar.total for bar in trend.chart.bars[-5:]] == [1, 2, 0, 0, 0]
