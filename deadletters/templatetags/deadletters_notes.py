@@ -14,6 +14,7 @@ register = template.Library()
 
 # Brackets belong to an address only in pairs, so that "(see https://example.com)" leaves out the closing one.
 _URL = re.compile(r"""\bhttps?://(?>[^\s<>"`()\[\]]|\([^\s<>"()]*+\)|\[[^\s<>"\[\]]*+\])++""", re.IGNORECASE | re.ASCII)
+_SEPARATOR = re.compile(r"(\s+|[,;|](?=https?://))", re.IGNORECASE)
 
 
 @register.filter
@@ -26,7 +27,7 @@ def note_html(text: str, limit: int | None = None) -> SafeString:
     text = masked(text)
     if limit:
         text = shorten(text, limit)
-    return SafeString("".join(_link_word(word) for word in re.split(r"(\s+)", text)))
+    return SafeString("".join(_link_word(word) for word in _SEPARATOR.split(text)))
 
 
 def _link_word(word: str) -> str:

@@ -349,8 +349,8 @@ def diff_lines(before: str, after: str, *, context: int = 3) -> Sequence[DiffLin
     lines = []
     for hunk in _BoundedMatcher(a=old, b=new).get_grouped_opcodes(context):
         for index, (operation, old_start, old_end, new_start, new_end) in enumerate(hunk):
-            if index == 0:
-                lines.append(DiffLine(kind="gap", text=f"@@ -{old_start + 1} +{new_start + 1} @@"))
+            if index == 0 and old_start > 0:  # Unchanged lines are left out before this hunk.
+                lines.append(DiffLine(kind="gap", text=_("… line %(number)s") % {"number": f"{new_start + 1:,}"}))
             if operation == "equal":
                 lines += [DiffLine(kind="same", text=text) for text in old[old_start:old_end]]
             else:

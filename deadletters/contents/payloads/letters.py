@@ -251,15 +251,27 @@ def with_contents(letters: QuerySet[DeadLetter], max_length: int = MAX_PAYLOAD_B
     the default limit, so it would treat those truncated values as complete.
     """
     json_length = min(max_length, MAX_JSON_LENGTH) + 1
-    # For a payload that is stored as bytes, `envelope["decoded"]` can hold the JSON form that a worker has reported.
-    worker_view = Case(When(envelope_raw__isnull=False, then=Left(KT("envelope__decoded"), max_length + 1)))
     return letters.defer(*CONTENT_COLUMNS).annotate(
         payload_start=select_payload(LETTER_PAYLOAD, max_length + 1),
-        worker_view=worker_view,
+        worker_view=_select_worker_view(max_length),
         parameters=LETTER_PARAMETERS,
         metadata_start=select_json(F("metadata"), json_length),
         detail_start=select_json(F("failure_detail"), json_length),
     )
+
+
+def _select_worker_view(max_length: int) -> Case:
+    """For a payload that is stored as bytes, select the JSON form that a worker may have reported."""
+    return Case(When(envelope_raw__isnull=False, then=Left(KT("envelope__decoded"), max_length + 1)))
+
+
+def mask_version(letter: DeadLetter, number: int) -> MaskedJSON:
+    """Return one version of an edited letter's payload, masked like the current one. `letter` needs `with_contents`."""
+    version = DeadLetterPayload.objects.filter(dead_letter=letter.pk, version=number)
+    contents = version.values_list(select_payload(LETTER_PAYLOAD), _select_worker_view(MAX_PAYLOAD_BYTES)).get()
+    earlier = copy(letter)
+    vars(earlier).update(zip(("payload_start", "worker_view"), contents, strict=True))
+    return MaskedLetter(earlier).payload
 
 
 def read_letters(

@@ -190,7 +190,7 @@ def set_arguments(text: str, parameters: str, values: Mapping[str, str]) -> str:
                 set_pointer(document, pointers[0], _to_dicts(editable_json.parse(value)))
             except ValidationError as error:
                 problem = _("needs a JSON value for %(name)s; put text in double quotes") % {"name": mask_text(name)}
-                raise field_error("payload", problem, code="invalid_json") from error
+                raise field_error("payload", problem, code="invalid_argument") from error
     except PatchMismatch as error:
         raise field_error("payload", _("has duplicate keys, so it cannot be edited by name")) from error
     return editable_json.dump_indented(document)

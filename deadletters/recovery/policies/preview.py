@@ -354,6 +354,8 @@ def format_open_letters(count: int, simulation: Simulation) -> str:
     """Return a phrase such as "3 open letters", with "at least" if the simulation did not check every letter."""
     if simulation.is_complete:
         text = ngettext("%(count)s open letter", "%(count)s open letters", count)
+    elif not count:
+        return _("an unknown number of open letters")
     else:
         text = ngettext("at least %(count)s open letter", "at least %(count)s open letters", count)
     return text % {"count": f"{count:,}"}

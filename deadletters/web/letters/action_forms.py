@@ -264,12 +264,15 @@ class EditForm(SendingForm):
         data = self.cleaned_data
         if self.masking_has_changed():
             self.add_conflict()
-        new_arguments = {name: data[field] for field, name in self.argument_fields.items() if data.get(field)}
-        if new_arguments and "payload" in data:
-            try:
-                data["payload"] = set_arguments(data["payload"], self.parameters, new_arguments)
-            except ValidationError as error:
-                self.add_service_error(error)
+        for field, name in self.argument_fields.items():
+            if data.get(field) and "payload" in data:
+                try:
+                    data["payload"] = set_arguments(data["payload"], self.parameters, {name: data[field]})
+                except ValidationError as error:
+                    if error.error_dict["payload"][0].code == "invalid_argument":
+                        self.add_error(field, _("Enter a JSON value. Put text in double quotes."))
+                    else:
+                        self.add_service_error(error)
         return super().clean()
 
     def clean_payload(self) -> str:

@@ -14,6 +14,7 @@ from django.views.decorators.http import require_http_methods, require_POST, req
 from deadletters.audit.log import authorize
 from deadletters.base import permissions
 from deadletters.base.exceptions import error_message
+from deadletters.contents.payloads.letters import mask_version
 from deadletters.letters import services
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import versions
@@ -198,6 +199,7 @@ def _render_version(
     can_edit = ACTIONS["edit"].is_permitted(request.user, letter) and not editing.get_edit_restriction(letter)
     context = {
         "number": number,
+        "payload": mask_version(letter, number),
         "old": old,
         "new": new,
         "versions": versions.get_versions(letter),

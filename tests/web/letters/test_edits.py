@@ -292,3 +292,21 @@ def test_purged_letter_is_404(lead, letter, name):
 
     assert lead.get(get_url(name, letter)).status_code == 404
     assert submit(lead, name, letter, reason="x").status_code == 404
+
+
+def test_whole_original_can_be_read_after_an_edit_with_its_secrets_masked(page, lea):
+    fields = {f"field{number:02}": number for number in range(20)}
+    letter = create_letter(payload=json.dumps({"city": "Bonn", **fields, "password": "hunter2!"}))
+    edit(letter, json.dumps({"city": "Ulm", **fields}), lea)
+
+    response = page.get(f"{letter.get_absolute_url()}versions/1")
+
+    assert json.loads(get_text(response, "#version-payload pre")) == {"city": "Bonn", **fields, "password": MASK}
+    assert "hunter2" not in response.text
+
+
+def test_diff_has_no_hunk_header(page, edited):
+    response = page.get(f"{edited.get_absolute_url()}versions/2")
+
+    assert select(response, ".diff ins")
+    assert not select(response, ".diff .gap")

@@ -151,7 +151,8 @@ def test_argument_is_edited_by_name_and_the_names_are_not_sent(memory, lead, lea
     preview = submit(page, argument_order_id="43", reason="x", step="preview")
     submit(preview, step="save")
 
-    assert get_invalid_fields(refused)
+    assert get_invalid_fields(refused) == {"argument_user"}
+    assert get_invalid_fields(submit(page, argument_order_id="43", payload="{", step="preview")) == {"payload"}
     assert SECRET not in refused.text + preview.text + lead.get(get_url("payload_version", letter, 1)).text
     recover_and_drain(letter, lea)
     (sent,) = memory.redelivered

@@ -21,6 +21,8 @@ URL = "https://help.example/tickets/7?tab=mail&copy=1#top"
         (f"See {URL}.", [URL]),
         (f"Refunded ({URL}), twice!", [URL]),
         (f"[ticket]({URL})", [URL]),
+        (f"{URL},https://a.example/1;http://a.example/2", [URL, "https://a.example/1", "http://a.example/2"]),
+        ("https://a.example/?ids=1,2&next=https://b.example", ["https://a.example/?ids=1,2&next=https://b.example"]),
         (f"<{URL}>\nHTTP://jira:8080/A-1", [URL, "HTTP://jira:8080/A-1"]),
         ("https://wiki.example/Tax_(Norway)", ["https://wiki.example/Tax_(Norway)"]),
         ('https://a.example/"onclick="alert(1)', ["https://a.example/"]),

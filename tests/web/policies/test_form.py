@@ -387,7 +387,10 @@ def test_preview_counts_only_the_letters_that_would_be_sent(page_editor, worker,
 def test_preview_says_when_its_count_did_not_finish(page_editor, monkeypatch):
     monkeypatch.setattr("deadletters.recovery.policies.simulate.SIMULATE_SECONDS", 0)
 
-    assert "At least" in get_text(page_editor.post(), "#policy-letters")
+    text = get_text(page_editor.post(), "#policy-letters")
+
+    assert "Not every open letter" in text
+    assert " 0 " not in text
 
 
 @pytest.mark.parametrize(
