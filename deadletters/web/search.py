@@ -103,15 +103,7 @@ def _search_everything_else(
     queued = load_section("queued messages", partial(find_messages, filters.q, MAX_ROWS))
     letters = listing.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
 
-    # Find the letters that `text` identifies by ID. `exact_id` is set if the text is a UUID.
-    id_matches = letters.rows if filters.exact_id else []
-    # An imported message whose ID is not a UUID is stored under a hash of that ID (`stored_id`), so search for the hash
-    # too. Skip this if the text looks like a secret, because a match would tell the user that they have guessed it.
-    stored_id = get_source_id(text)
-    if stored_id != filters.exact_id and mask_text(text) == text:
-        imported = listing.get_page(LetterFilter(q=str(stored_id), size=MAX_ROWS), now=now)
-        id_matches = [*id_matches, *imported.rows]
-
+    id_matches = _find_letters_by_id(text, filters, letters.rows)
     is_unknown_id = bool(filters.exact_id and not id_matches)
     if is_unknown_id:
         # No letter has this UUID as its ID, but an error text may contain it. `LetterFilter` treats a whole UUID as an
@@ -120,7 +112,7 @@ def _search_everything_else(
         letters = listing.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
     rows_by_letter = {row.letter.pk: row for row in (*id_matches, *letters.rows)}  # Removes duplicates.
     rows = _exclude_letters_of(subjects.rows, list(rows_by_letter.values()), keep=id_matches)
-    if not (rows or subjects.rows or notes.notes) and _has_filter(text):
+    if not any([rows, subjects.rows, notes.notes]) and _has_filter(text):
         return _redirect_to_list(text)
 
     # `letters_url` is the redirect target if only letters match. A text leads to the letter list, and the ID of one
@@ -131,10 +123,10 @@ def _search_everything_else(
 
     # An incomplete search may have missed results, so redirect only after a complete one.
     lookup = queued.value
-    if lookup and not (lookup.is_timed_out or lookup.unexamined or notes.is_indexing or notes.notes):
+    may_have_more = letters.next and not rows  # Every letter of the first page was left out.
+    if lookup and not any([lookup.is_timed_out, lookup.unexamined, notes.is_indexing, notes.notes, may_have_more]):
         messages = _exclude_recoveries(lookup.pages, list(rows_by_letter.values()))
-        has_letters = bool(rows or (rows_by_letter and letters.next))
-        if url := _get_redirect_url(subjects.rows, messages, has_letters=has_letters, letters_url=letters_url):
+        if url := _get_redirect_url(subjects.rows, messages, has_letters=bool(rows), letters_url=letters_url):
             return redirect(url)
 
     context = {
@@ -152,6 +144,17 @@ def _search_everything_else(
         "value": _get_payload_search_term(text[:MAX_TEXT]),
     }
     return render(request, "deadletters/search/results.html", context)
+
+
+def _find_letters_by_id(text: str, filters: LetterFilter, rows: Sequence[LetterRow]) -> list[LetterRow]:
+    """Return the letters that `text` identifies by ID. `rows` are the letters that match `filters`."""
+    id_matches = list(rows) if filters.exact_id else []  # `exact_id` is set if the text is a UUID.
+    # An imported message whose ID is not a UUID is stored under a hash of that ID (`stored_id`), so search for the hash
+    # too. Skip this if the text looks like a secret, because a match would tell the user that they have guessed it.
+    stored_id = get_source_id(text)
+    if stored_id != filters.exact_id and mask_text(text) == text:
+        id_matches += listing.get_page(LetterFilter(q=str(stored_id), size=MAX_ROWS), now=timezone.now()).rows
+    return id_matches
 
 
 def _find_subject_by_type_and_id(text: str, subjects: Sequence[SubjectRow]) -> SubjectRow | None:

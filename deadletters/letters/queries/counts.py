@@ -68,7 +68,13 @@ def count_letters(
         total = sum(letters.count() for letters in querysets)
     else:
         total = listing.count_capped(querysets, cap, is_search=bool(filters.q))
-    is_capped = not exactly and total > cap
+    return _count_recoverable(filters, querysets, total, is_capped=not exactly and total > cap)
+
+
+def _count_recoverable(
+    filters: LetterFilter, querysets: Sequence[QuerySet[DeadLetter]], total: int, *, is_capped: bool
+) -> LetterCount:
+    """Complete the count of a filter that has `total` letters."""
     if filters.status:
         recoverable = total if STATUSES[filters.status] in RECOVERABLE_STATUSES else 0
         held = total if filters.status == "held" else 0

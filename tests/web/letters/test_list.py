@@ -210,11 +210,11 @@ def test_rows_are_shown_when_counting_times_out(page, monkeypatch, settings):
     assert get_text(response, "#recover-all button") == "Recover all matching"
 
 
-def test_recover_button_counts_only_open_and_held_letters(page):
+def test_recover_button_counts_only_the_letters_that_its_run_sends(page):
     for status in RecoveryStatus:
         create_letter(status=status)
 
-    assert get_text(page.get("/letters/?status="), "#recover-all button") == "Recover 2 letters"
+    assert get_text(page.get("/letters/?status="), "#recover-all button") == "Recover 1 letter"
     assert not select(page.get("/letters/?status=recovered"), "#recover-all")
 
 
