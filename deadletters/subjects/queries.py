@@ -147,7 +147,7 @@ def list_queued_types(subject_id: str) -> list[str]:
 def find_retrying_subjects(keys: Collection[UUID]) -> dict[UUID, tuple[str, str]]:
     """Return the type and ID of these subjects, if a retrying message names them and does not mask the ID."""
     rows = fetch_all(_RETRYING_SUBJECTS_SQL, {"keys": list(keys), "limit": MAX_SEARCHED_MESSAGES}) if keys else []
-    subjects = {}
+    subjects: dict[UUID, tuple[str, str]] = {}
     for source in {row.source for row in rows}:
         in_source = [row for row in rows if row.source == source]
         secrets = load_message_secrets(source, [row.message_id for row in in_source])
