@@ -163,7 +163,9 @@ class Progress:
         elif not self.unskipped:
             sentences = [_("Finished: no letter was sent")]
         else:
-            numbers = {"count": f"{self.counts.get(ItemState.RECOVERED, 0):,}", "total": f"{self.unskipped:,}"}
+            # A letter that was skipped unexpectedly still counts, as it does in the run's title.
+            total = self.total if self.planned is None else max(self.planned, self.unskipped)
+            numbers = {"count": f"{self.counts.get(ItemState.RECOVERED, 0):,}", "total": f"{total:,}"}
             sentences = [_("Finished: %(count)s of %(total)s recovered") % numbers]
         if self.closed_duplicates:
             sentences.append(_("%(count)s closed as duplicates") % {"count": f"{self.closed_duplicates:,}"})
