@@ -4,17 +4,23 @@ import pytest
 
 from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter
-from queues import Delay, Terminal
-from queues.core.sources import PERSPECTIVES, SHORT_NAMES, STOPPED_UNTIL
+from queues import Delay, Terminal, handles, send
+from queues.core.sources import INBOX, PERSPECTIVES, SHORT_NAMES, STOPPED_UNTIL
 from queues.models import DeliveryLogEntry, Stream
 from queues.models.messages import MODELS
+from queues.store.controls import run_now
 from tests.support.claims import report_worker
+from tests.support.draining import drain
 from tests.support.sources import always_fail
 
 pytestmark = pytest.mark.django_db
 
 ERRORS = {"delayed": Delay(3600), "failure": ValueError(), "terminal": Terminal("declined")}
-OUTCOMES = {"off": [], "failures": [*ERRORS, "worker_lost"], "all": [*ERRORS, "worker_lost", "success"]}
+OUTCOMES = {
+    "off": [],
+    "failures": [*ERRORS, "worker_lost", "success"],
+    "all": [*ERRORS, "worker_lost", *["success"] * 2],
+}
 
 
 @pytest.mark.parametrize("mode", OUTCOMES)
@@ -29,11 +35,31 @@ def test_mode_of_the_source_selects_the_outcomes(work, configure, mode):
     work.side_effect = raise_error
     work.put("succeeds after a crash")
     work.start_and_crash()
-    for outcome in ERRORS:
+    for outcome in [*ERRORS, "succeeds at once"]:
         work.put(outcome)
     work.drain()
 
     assert sorted(outcome for _, outcome in work.logged()) == sorted(OUTCOMES[mode])
+
+
+@pytest.mark.parametrize("atomic", [True, False])
+@pytest.mark.parametrize(("error", "outcomes"), [("failure", ["failure", "success"]), ("delayed", ["delayed"])])
+def test_success_is_logged_by_default_only_after_a_failure(handlers, db, atomic, error, outcomes):
+    message_type = r"100% o'clock\%s"  # The entry is inlined in SQL.
+    errors = [ERRORS[error].with_traceback(None)]
+
+    @handles(message_type, atomic=atomic)
+    def fail_once(message):
+        if errors:
+            raise errors.pop()
+
+    message_id = send(message_type, 1).message_id
+    drain()
+    run_now(INBOX, message_id)
+    drain()
+
+    entries = DeliveryLogEntry.objects.order_by("id").values_list("message_type", "outcome")
+    assert list(entries) == [(message_type, outcome) for outcome in outcomes]
 
 
 def test_entries_keep_the_type_after_the_message_is_gone(work, configure):
@@ -82,8 +108,7 @@ def test_expired_lease_is_logged_once_as_an_attempt_that_may_not_have_started(
         work.expire_leases()
     work.drain()
 
-    expected = {"off": [], "failures": [(1, "worker_lost")], "all": [(1, "worker_lost"), (2, "success")]}
-    assert work.logged() == expected[mode]
+    assert work.logged() == ([] if mode == "off" else [(1, "worker_lost"), (2, "success")])
     for entry in DeliveryLogEntry.objects.filter(outcome="worker_lost"):
         assert entry.started_at is None
         assert "may not have started" in entry.failure_message
@@ -98,7 +123,7 @@ def test_recorded_start_is_logged_once_although_the_next_workers_are_killed_afte
         work.expire_leases()
     work.drain()
 
-    assert work.logged() == [(1, "worker_lost")]
+    assert [entry for entry in work.logged() if entry[1] != "success"] == [(1, "worker_lost")]
     entry = DeliveryLogEntry.objects.get()
     assert entry.started_at is not None
     assert "may not have started" not in entry.failure_message
@@ -115,7 +140,10 @@ def test_entry_of_an_expired_lease_names_the_lost_worker_and_its_build(work, str
     work.expire_leases()
     work.drain()
 
-    assert DeliveryLogEntry.objects.values_list("worker", "generation").get() == (lost_worker, "old")
+    assert DeliveryLogEntry.objects.values_list("worker", "generation").get(outcome="worker_lost") == (
+        lost_worker,
+        "old",
+    )
 
 
 def test_expired_lease_of_a_stream_is_logged_only_for_its_first_message_even_if_that_is_stopped(work, sql):
@@ -130,7 +158,7 @@ def test_expired_lease_of_a_stream_is_logged_only_for_its_first_message_even_if_
     sql(f"SELECT queues_run_now_{work.source}(%s)", first)
 
     assert work.drain().counts == {"success": 2}
-    assert DeliveryLogEntry.objects.get().message_id == first
+    assert DeliveryLogEntry.objects.get(outcome="worker_lost").message_id == first
 
 
 def test_expired_lease_is_claimed_even_if_the_log_cannot_be_written(inbox, sql):
