@@ -13,6 +13,7 @@ PURGE = "deadletters.purge"
 REPORT = "deadletters.report"
 AUDIT_ACCOUNTS = "deadletters.audit_accounts"
 ADD_SUBJECT_RULE = "deadletters.add_subjectrule"
+ADD_LEGAL_HOLD = "deadletters.add_legalhold"
 ADD_POLICY = "deadletters.add_recoverypolicy"
 CHANGE_POLICY = "deadletters.change_recoverypolicy"
 DELETE_POLICY = "deadletters.delete_recoverypolicy"
@@ -47,11 +48,12 @@ _CONFIGURE = tuple(
     for action in ("add", "change", "delete")
 )
 
+LEADS = "Deadletters Leads"
 GROUPS = {
     "Deadletters Viewers": (VIEW, *VIEW_QUEUES),
     "Deadletters Support": (VIEW, *VIEW_QUEUES, ADD_NOTE),
     "Deadletters Operators": (VIEW, *VIEW_QUEUES, TRIAGE, RECOVER),
-    "Deadletters Leads": (
+    LEADS: (
         VIEW,
         *VIEW_QUEUES,
         TRIAGE,

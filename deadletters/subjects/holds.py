@@ -15,12 +15,17 @@ from difflib import get_close_matches
 from functools import partial
 from uuid import UUID
 
+from django.contrib.auth.base_user import AbstractBaseUser
+from django.contrib.auth.models import AnonymousUser
 from django.db import transaction
 from django.db.models import BooleanField, Exists, Func, OuterRef, Q, QuerySet, TextField, UUIDField
+from django.db.models.expressions import RawSQL
 from django.db.models.functions import Coalesce
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
+from deadletters.base.permissions import ADD_LEGAL_HOLD, REVEAL
+from deadletters.base.source_permissions import get_allowed_sources, has_permission
 from deadletters.common.failures.failure import shorten_id
 from deadletters.models import (
     DeadLetterSubject,
@@ -34,18 +39,25 @@ from deadletters.models import (
 from deadletters.subjects import erased, scan
 from deadletters.subjects.finding import Finding, find_subjects
 from deadletters.subjects.listing import MAX_TYPES, list_filter_types
-from deadletters.subjects.queries import list_subject_queues, select_links
+from deadletters.subjects.queries import list_stored_ids, list_subject_queues, select_links
 from deadletters.subjects.rules import load_rules, record_settings
-from queues.db import execute, fetch_all
+from queues.db import execute, fetch_all, uuid_array
 from queues.masking.text import mask_subject, mask_text
 from queues.models import InboxMessage
 
+MAX_LISTED_HOLDS = 5
 RULE_SECONDS = 3
 """How long a purge spends on applying subject rules. Letters that remain possibly held after that are skipped."""
 
 # OFFSET 0 forces PostgreSQL to look up each letter by key. With a join, it may read the whole view for each letter.
 _IS_IN_VIEW = "EXISTS (SELECT FROM %(view)s h WHERE h.dead_letter_id = %(expressions)s OFFSET 0)"
 _is_in = partial(Func, "dead_letter_id", template=_IS_IN_VIEW, output_field=BooleanField())
+
+_HOLD_IDS_SQL = """
+SELECT h.hold_id FROM unnest(%s::uuid[]) AS letter(id),
+       LATERAL (SELECT * FROM deadletters_letter_holds WHERE dead_letter_id = letter.id OFFSET 0) h
+ WHERE %s OR NOT h.is_secret
+"""
 
 # Query conditions for any model that has a `dead_letter_id` column.
 IS_LEGALLY_HELD = _is_in(view="deadletters_legally_held")
@@ -125,6 +137,28 @@ def purge_erased(letter_ids: Sequence[UUID], sent_at: Mapping[UUID, datetime] | 
     InboxMessage.objects.filter(pk__in=[message_id for pk, message_id in hooks if pk in purged]).delete()
     entries = ({"dead_letter_id": pk, "after": {"erasure": erasures[pk].pk}} for pk in purged)
     log.record_many(entries, actor=log.Actor(name="erasure"), action="purge")
+
+
+def list_holds(
+    user: AbstractBaseUser | AnonymousUser, letter_ids: Sequence[UUID], subject: tuple[str, str] | None = None
+) -> list[LegalHold]:
+    """Return the first legal holds that cover any of the letters, or that name `subject`, a type and an ID.
+
+    Nobody can use the result to confirm a guess at a masked ID. A masked `subject` is ignored, and a user who may place
+    holds needs the reveal permission to see that a hold on a masked ID covers a letter.
+    """
+    may_guess = has_permission(user, ADD_LEGAL_HOLD) and not get_allowed_sources(user, REVEAL).is_all
+    condition = Q(pk__in=RawSQL(_HOLD_IDS_SQL, [uuid_array(letter_ids), not may_guess]))  # noqa: S611 - a constant
+    if subject and mask_subject(*subject) == subject[1]:
+        subject_type, subject_id = subject
+        condition |= Q(subject_type=subject_type, subject_id__in=[subject_id, *list_stored_ids(subject_id)])
+    holds = LegalHold.objects.filter(condition, lifted_at=None).order_by("pk")[:MAX_LISTED_HOLDS]
+    return [hold for hold in holds if not (may_guess and has_masked_subject(hold))]
+
+
+def has_masked_subject(hold: LegalHold) -> bool:
+    subject_id = hold.subject_id or ""
+    return mask_subject(hold.subject_type or "", subject_id) != subject_id
 
 
 def relies_on_rules(subject_type: str) -> bool:

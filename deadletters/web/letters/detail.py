@@ -49,6 +49,7 @@ from deadletters.letters.services.inspection import is_held_by_note
 from deadletters.models import DeadLetter, Decision, Note, Occurrence, RecoveryStatus
 from deadletters.notes.queries import get_related_notes
 from deadletters.recovery.queries.letter_waits import LetterWait, get_eta, get_wait
+from deadletters.subjects.holds import list_holds
 from deadletters.web.common.changes import get_actions_state
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
@@ -306,6 +307,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
     return {
         "letter": letter,
         "records": records,
+        "legal_holds": list_holds(request.user, [letter.pk]),
         "contents": contents,
         "wait": wait,
         "timeline": history,
@@ -415,7 +417,7 @@ def _get_poll_token(
     `history` must be the newest page of the letter's timeline.
     """
     newest_event_at = history.events[0].at.timestamp() if history.events else 0
-    decision = (wait.decision, wait.kind, wait.is_overdue) if wait else None
+    decision = (wait.decision, wait.kind, wait.is_overdue, wait.sentence) if wait else None
     due_at = wait.until.timestamp() if wait and wait.until else 0
     note_ids = [note.pk for note in notes]
     return get_digest(letter.row_version, newest_event_at, decision, due_at, note_ids)

@@ -21,6 +21,7 @@ from deadletters.letters.queries import versions
 from deadletters.letters.queries.released import find_released_messages
 from deadletters.letters.services import edit as editing
 from deadletters.models import DeadLetter, DeadLetterPayload
+from deadletters.subjects.holds import list_holds
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.params import allow_params
 from deadletters.web.letters.action_forms import EditForm, PurgeForm, RestoreForm
@@ -176,6 +177,7 @@ def purge(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     context = {
         "form": form,
         "note_count": letter.notes.count(),
+        "legal_holds": list_holds(request.user, [letter.pk]),
         "released": find_released_messages(DeadLetter.objects.filter(pk=letter.pk)),
     }
     return render_subpage(request, "deadletters/letters/purge.html", letter, context, status=form.status_code)

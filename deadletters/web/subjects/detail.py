@@ -25,6 +25,7 @@ from deadletters.models import RecoveryStatus
 from deadletters.notes.deletion import may_purge_subject_notes
 from deadletters.notes.queries import get_related_notes
 from deadletters.notes.services import explain_subject_refusal
+from deadletters.subjects.holds import list_holds
 from deadletters.subjects.queries import get_subject_key, list_subject_queues, names_subject, select_subject_letters
 from deadletters.web.common.changes import get_letters_state
 from deadletters.web.common.decorators import require_permission
@@ -113,6 +114,7 @@ def get_page_context(
         "recover_url": f"{build_subject_url('subject_recover', subject_type, subject_id)}&{query}",
         "polled_parts": POLLED_PARTS,
         "erase_url": erase_url,
+        "legal_holds": list_holds(request.user, letter_ids, (subject_type, subject_id)),
         "by_status": by_status,
         "total": total,
         "open_total": by_status.get(RecoveryStatus.PENDING, 0),  # All open letters.

@@ -4,27 +4,31 @@
 -- The fingerprints of the groups under a legal hold. If a held group has been merged into another, its alias row names
 -- that other group, and the hold covers all of that group's fingerprints.
 CREATE VIEW deadletters_held_fingerprints AS
-    SELECT f.fingerprint, f.version FROM deadletters_legal_holds h
+    SELECT f.fingerprint, f.version, h.id AS hold_id FROM deadletters_legal_holds h
       LEFT JOIN deadletters_group_aliases a ON a.alias = h.group_id
       JOIN deadletters_group_fingerprints f ON f.group_id = coalesce(a.group_id, h.group_id)
      WHERE h.lifted_at IS NULL;
 
--- The letters under a legal hold: on the letter itself, the group of any of its failures, or one of its subjects.
--- A letter can appear repeatedly.
-CREATE VIEW deadletters_legally_held AS
-    SELECT h.dead_letter_id FROM deadletters_legal_holds h WHERE h.lifted_at IS NULL AND h.dead_letter_id IS NOT NULL
+-- The legal holds that cover each letter: on the letter itself, the group of any of its failures, or one of its subjects.
+-- A pair can appear repeatedly. is_secret: the hold names a subject whose ID is masked in the letter.
+CREATE VIEW deadletters_letter_holds AS
+    SELECT h.dead_letter_id, h.id AS hold_id, false AS is_secret FROM deadletters_legal_holds h
+     WHERE h.lifted_at IS NULL AND h.dead_letter_id IS NOT NULL
     UNION ALL
-    SELECT l.dead_letter_id FROM wh_dead_letters l
+    SELECT l.dead_letter_id, f.hold_id, false FROM wh_dead_letters l
       JOIN deadletters_held_fingerprints f ON f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version
     UNION ALL
     -- An occurrence has a replaced_fingerprint if a second report of that failure has replaced its error.
-    SELECT o.dead_letter_id FROM deadletters_occurrences o
+    SELECT o.dead_letter_id, f.hold_id, false FROM deadletters_occurrences o
       JOIN deadletters_held_fingerprints f ON f.fingerprint IN (o.error_fingerprint, o.replaced_fingerprint)
     UNION ALL
-    SELECT s.dead_letter_id FROM deadletters_subjects s
-      JOIN (SELECT h.subject_type AS type, unnest(deadletters_list_stored_ids(h.subject_id)) AS id
+    SELECT s.dead_letter_id, h.hold_id, s.secret_id IS NOT NULL FROM deadletters_subjects s
+      JOIN (SELECT h.id AS hold_id, h.subject_type AS type, unnest(deadletters_list_stored_ids(h.subject_id)) AS id
               FROM deadletters_legal_holds h WHERE h.lifted_at IS NULL AND h.subject_type IS NOT NULL) h
         ON h.type = s.type AND h.id = coalesce(s.secret_id, s.id);
+
+-- The letters under a legal hold. A letter can appear repeatedly.
+CREATE VIEW deadletters_legally_held AS SELECT h.dead_letter_id FROM deadletters_letter_holds h;
 
 -- The letters of which a failure has named more subjects than were stored. The key is MISSING_SUBJECTS_KEY
 -- (common/failures/failure.py). A list that several attempts have filled may have overflowed too (queues_merge_details).
