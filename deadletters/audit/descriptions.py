@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 
 from django.db.models import Choices
 from django.utils import timezone
-from django.utils.text import capfirst
+from django.utils.text import Truncator
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
@@ -34,11 +34,17 @@ from queues.masking.documents import mask, mask_json
 from queues.masking.text import MASK, is_secret, mask_subject
 
 MAX_VALUE_LENGTH = 300
+MAX_SUMMARY_CHANGES = 3
+MAX_SUMMARY_VALUE_LENGTH = 60
 
 ACTIONS = {
     "recover": (gettext_lazy("Recover"), gettext_lazy("Sent %(target)s back to its queue")),
     "triage": (gettext_lazy("Triage"), gettext_lazy("Changed %(target)s")),
     "bulk_triage": (gettext_lazy("Bulk triage"), gettext_lazy("Applied “%(action)s” to %(amount)s")),
+    "bulk_start": (
+        gettext_lazy("Start bulk action"),
+        gettext_lazy("Began to apply “%(action)s” to a selection of %(selected)s"),
+    ),
     "cancel_recoveries": (gettext_lazy("Cancel recoveries"), gettext_lazy("Cancelled the recoveries of a selection")),
     "hold_restored": (gettext_lazy("Hold after restore"), gettext_lazy("Held %(target)s after a database restore")),
     "release_restored": (
@@ -108,9 +114,9 @@ ACTIONS = {
     "source_limit_added": (gettext_lazy("Add source limit"), gettext_lazy("Limited the auth group “%(name)s”")),
     "source_limit_changed": (gettext_lazy("Change source limit"), gettext_lazy("Changed the sources of “%(name)s”")),
     "source_limit_deleted": (gettext_lazy("Delete source limit"), gettext_lazy("Lifted the limit of “%(name)s”")),
-    "legal_hold_added": (gettext_lazy("Add legal hold"), gettext_lazy("Placed a legal hold")),
-    "legal_hold_changed": (gettext_lazy("Change legal hold"), gettext_lazy("Changed a legal hold")),
-    "legal_hold_deleted": (gettext_lazy("Delete legal hold"), gettext_lazy("Deleted a legal hold")),
+    "legal_hold_added": (gettext_lazy("Add legal hold"), gettext_lazy("Placed a legal hold on %(target)s")),
+    "legal_hold_changed": (gettext_lazy("Change legal hold"), gettext_lazy("Changed the legal hold on %(target)s")),
+    "legal_hold_deleted": (gettext_lazy("Delete legal hold"), gettext_lazy("Deleted the legal hold on %(target)s")),
     "alert_test": (gettext_lazy("Test alert"), gettext_lazy("Requested a test notification for %(channel)s")),
     "alert_delivered": (gettext_lazy("First alert"), gettext_lazy("Delivered the first alert, to %(channel)s")),
     "beat_task_added": (gettext_lazy("Add periodic task"), gettext_lazy("Added the periodic task “%(name)s”")),
@@ -252,6 +258,13 @@ _FIELD_LABELS = {
     "author": gettext_lazy("author"),
     "recovery_status": gettext_lazy("status"),
     "mode": gettext_lazy("mode"),
+    "state": gettext_lazy("status"),
+    "message_type": gettext_lazy("task"),
+    "subject_id": gettext_lazy("subject ID"),
+    "is_active": gettext_lazy("active"),
+    "is_enabled": gettext_lazy("enabled"),
+    "is_staff": gettext_lazy("staff status"),
+    "is_superuser": gettext_lazy("superuser status"),
     "max_recoveries": gettext_lazy("limit"),
     "retries_after_deploy": gettext_lazy("retry after a deploy"),
     "first_delay_seconds": gettext_lazy("first delay (seconds)"),
@@ -266,6 +279,11 @@ _FIELD_LABELS = {
     "grace_hours": gettext_lazy("hours until older tokens expire"),
     "muted_until_count": gettext_lazy("muted until letter count"),  # Only in old entries.
 }
+# IDs that no page shows, or that the entry has as its target.
+_HIDDEN_KEYS = ("id", "note_id", "auth_group_id", "dead_letter_id", "group_id")
+_TIME_KEYS = ("until", "_at", "scheduled_for")  # The ends of the keys whose values are ISO times.
+_LIST_KEYS = ("groups", "permissions", "user_permissions")  # Their values are names, separated by commas.
+_NOTHING = "–"
 # The keys whose values are model choices. Such a value is shown as the label of its choice.
 _FIELD_CHOICES: dict[str, type[Choices]] = {
     "operator_disposition": Disposition,
@@ -292,17 +310,23 @@ def get_action_label(code: str) -> str:
 
 
 def get_changes(action: OperatorAction, exclude: Collection[str] = ()) -> list[FieldChange]:
-    """Return the old and new value of each field that an audit entry recorded, with secrets masked."""
+    """Return the old and new value of each field that an audit entry has changed, with secrets masked."""
     before, after = (_mask_subject_id(_as_mapping(values)) for values in (action.before, action.after))
     return [
         FieldChange(
-            label=str(_FIELD_LABELS.get(name) or get_label(name)),
+            label=_get_field_label(name),
             before=_format_value(name, before[name]) if name in before else None,
             after=_format_value(name, after[name]) if name in after else None,
         )
-        for name in {**before, **after}
-        if name not in exclude and name != "note_id"  # No page shows the ID of a note.
+        for name in _list_changed_keys(before, after)
+        if name not in exclude
     ]
+
+
+def _list_changed_keys(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
+    """Return the keys whose values differ. A missing value equals an empty one."""
+    pairs = {name: (before.get(name), after.get(name)) for name in {**before, **after} if name not in _HIDDEN_KEYS}
+    return [name for name, (old, new) in pairs.items() if old != new and not (old in (None, "") and new in (None, ""))]
 
 
 def mask_values(text: str) -> str:
@@ -345,11 +369,43 @@ def describe(action: OperatorAction, target: str = "") -> str:
     # Point out when a recovery policy starts or stops repeating tasks that may already have done their work.
     if _has_repeat_mode(before) != _has_repeat_mode(after):
         summary = _describe_repeat_mode(summary, before, after)
+    elif code.endswith("_changed") or code == "change_pause":
+        summary = _describe_changes(summary, action)
     if code in ("edit", "restore"):  # Both actions save a new version of a letter's payload.
         return _("%(summary)s, creating version %(version)s") % {"summary": summary, "version": values["version"]}
     if code in _ACTIONS_WITH_COUNTS or "withdrawn" in after:  # An action that cancels recoveries has counts too.
         return ", ".join([summary, *_format_counts(after, with_letters=with_letters)])
     return summary
+
+
+def _describe_changes(summary: str, action: OperatorAction) -> str:
+    """Extend a summary with the first changes that it does not express yet, such as "limit from 3 to 5"."""
+    before, after = _as_mapping(action.before), _as_mapping(action.after)
+    names = [name for name in _list_changed_keys(before, after) if name in before and name in after]
+    names = [name for name in names if name not in ("is_active", "lifted_at", "lifted_by", "position")]
+    phrases = [_describe_change(name, before[name], after[name]) for name in names[:MAX_SUMMARY_CHANGES]]
+    if len(names) > MAX_SUMMARY_CHANGES:
+        phrases.append(_("and %(count)s more") % {"count": len(names) - MAX_SUMMARY_CHANGES})
+    return f"{summary} ({'; '.join(phrases)})" if phrases else summary
+
+
+def _describe_change(name: str, old: object, new: object) -> str:
+    def shorten(value: object) -> str:
+        return Truncator(_format_value(name, value)).chars(MAX_SUMMARY_VALUE_LENGTH)
+
+    text = _("%(field)s from %(old)s to %(new)s")
+    if name in _LIST_KEYS:
+        old_names, new_names = set(str(old).split(", ")), set(str(new).split(", "))
+        old, new = (", ".join(sorted(names - {""})) for names in (old_names - new_names, new_names - old_names))
+    if old in (None, ""):
+        text = _("added %(new)s") if name in _LIST_KEYS else _("%(field)s set to %(new)s")
+    elif new in (None, ""):
+        text = _("removed %(old)s") if name in _LIST_KEYS else _("%(field)s cleared")
+    return text % {"field": _get_field_label(name), "old": shorten(old), "new": shorten(new)}
+
+
+def _get_field_label(name: str) -> str:
+    return str(_FIELD_LABELS.get(name) or get_label(name))
 
 
 def _name_target(action: OperatorAction) -> str:
@@ -360,6 +416,10 @@ def _name_target(action: OperatorAction) -> str:
         return _("the run")
     if action.group_id:
         return _("the group")
+    if action.action.startswith("legal_hold_"):  # A hold on a subject. An erasure replaces the recorded ID.
+        hold = _mask_subject_id(_as_mapping(action.after or action.before))
+        parts = [_format_value(key, hold[key]) for key in ("subject_type", "subject_id") if hold.get(key)]
+        return " ".join(Truncator(part).chars(MAX_SUMMARY_VALUE_LENGTH) for part in parts) or _("a subject")
     return _("the message")
 
 
@@ -460,10 +520,13 @@ def _get_summary_format(code: str, before: Mapping[str, Any], after: Mapping[str
 
 
 def _get_settings_format(code: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
-    """Return the format string for the special cases of legal holds, policies and saved views, or "" for any other."""
+    """Return the format string for the special cases of legal holds, users, policies and saved views, or ""."""
     match code:
         case "legal_hold_changed" if after.get("lifted_at") and not before.get("lifted_at"):
-            return _("Lifted a legal hold")
+            return _("Lifted the legal hold on %(target)s")
+        case "user_changed" if before.get("is_active") != after.get("is_active"):
+            is_active = after.get("is_active") == "True"
+            return _("Reactivated the user “%(name)s”") if is_active else _("Deactivated the user “%(name)s”")
         case "policy_moved" if "above" in after:
             return _("Moved the policy “%(name)s” above “%(above)s”")
         case "save_view" if after.get("shared"):
@@ -481,10 +544,8 @@ def _get_summary_values(code: str, before: Mapping[str, Any], after: Mapping[str
     values = defaultdict(str, {name: str(value) for name, value in recorded.items() if value is not None})
     for name in ("outcome", "action", "kind"):
         values[name] = get_label(values[name])
-    if code == "bulk_messages":  # Here the recorded "action" is itself a key of `ACTIONS`, such as "run_now".
+    if code.startswith("bulk_"):  # An action on messages, such as "run_now", is itself a key of `ACTIONS`.
         values["action"] = get_action_label(str(recorded.get("action")))
-    if code == "bulk_triage":
-        values["action"] = capfirst(values["action"])
     values["format"] = values["format"].upper()
     values["amount"] = _format_amount(recorded)
     # Build `pause_target`, which only the summaries of pauses use. A pause of a whole queue has only a `source`, and is
@@ -537,10 +598,16 @@ def _format_value(name: str, value: Any) -> str:
     """Return the recorded value of the field `name` as masked, truncated text for display."""
     value = MASK if is_secret(name) else mask(value)
     if value is None or value == "":
-        return "–"
+        return _NOTHING
+    if isinstance(value, bool) or value in ("True", "False"):  # Entries about accounts have only text.
+        return _("yes") if str(value) == "True" else _("no")
+    if name == "source":
+        value = source_label(str(value))
+    elif name == "sources" and isinstance(value, list):
+        value = ", ".join(source_label(str(source)) for source in value) or _NOTHING
     if name in _FIELD_CHOICES and value in _FIELD_CHOICES[name].values:
         return str(_FIELD_CHOICES[name](value).label).lower()
-    if name == "muted_until":
+    if name.endswith(_TIME_KEYS):
         with suppress(ValueError, OverflowError):
             return f"{timezone.localtime(datetime.fromisoformat(str(value))):%Y-%m-%d %H:%M %Z}"
     return truncate(dump_json(value) if isinstance(value, dict | list) else str(value), MAX_VALUE_LENGTH)

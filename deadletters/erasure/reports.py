@@ -5,6 +5,7 @@ letters that cannot be deleted (`list_kept_letters`), other rows that still ment
 places outside the database (`list_unreachable`). A report never contains the subject's ID.
 """
 
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -26,13 +27,24 @@ from deadletters.erasure.steps import (
 from deadletters.exports.released import RELEASED
 from deadletters.exports.shapes import Choice, Dict, Id, Integer, List, Nested, Shape, Text
 from deadletters.letters.queries.released import ReleasedMessages, find_released_messages
-from deadletters.models import DeadLetter, DeadLetterSubject, Erasure, LegalHold, Note, OperatorAction, RecoveryStatus
+from deadletters.models import (
+    DeadLetter,
+    DeadLetterSubject,
+    Erasure,
+    FailureGroup,
+    LegalHold,
+    Note,
+    OperatorAction,
+    RecoveryRun,
+    RecoveryStatus,
+    SavedView,
+)
 from deadletters.models.activity import NAME_PREFIX
 from deadletters.models.subjects import RULE_POSITION
 from deadletters.subjects.holds import IS_LEGALLY_HELD, IS_POSSIBLY_HELD, LACKS_SUBJECTS, count_masked_letters
 from deadletters.subjects.queries import list_stored_ids
 from queues.masking.text import mask_subject, mask_text
-from queues.models import Stream, StreamBlock
+from queues.models import DeliveryLogEntry, Stream, StreamBlock
 
 MAX_OTHER_SUBJECTS = 20
 
@@ -91,7 +103,15 @@ KEPT_ROWS: Mapping[str, tuple[Any, Sequence[str]]] = {
     ),
 }
 """Why rows can still mention the ID, as `{code: (explanation, tables)}`. Other tables get `OTHER_ROWS`."""
-OTHER_ROWS = _("Rows in “%(table)s” that belong to a kept letter, a legal hold or another subject.")
+OTHER_ROWS = _("%(records)s that belong to a kept letter, a legal hold or another subject.")
+RECORD_LABELS = {
+    Note._meta.db_table: _("Notes"),
+    FailureGroup._meta.db_table: _("Failure groups"),
+    RecoveryRun._meta.db_table: _("Recovery runs"),
+    SavedView._meta.db_table: _("Saved views"),
+    DeliveryLogEntry._meta.db_table: _("Entries of the delivery log"),
+}
+"""The `records` of `OTHER_ROWS`, by table. The remaining tables are reported together."""
 NOT_SEARCHED = _(
     "Other letters, queued messages, events and audit entries may mention the ID. They were not searched, because that"
     " needs the reveal permission for every source."
@@ -261,8 +281,12 @@ def list_kept_rows(erasure: Erasure) -> Iterator[Kept]:
             # One letter can mention the ID in several tables, so a sum would count it more than once.
             count = max(*counts, len(letters)) if code == "other_letters" else sum(counts)
             yield Kept(code=code, reason=str(reason), count=count, tables=[*rows], letters=letters[:MAX_LISTED_LETTERS])
-    for table, row in mentions.items():  # The tables that `KEPT_ROWS` does not list.
-        yield Kept(code="other_rows", reason=OTHER_ROWS % {"table": table}, count=row["count"], tables=[table])
+    tables_by_label = defaultdict(list)
+    for table in mentions:  # The tables that `KEPT_ROWS` does not list.
+        tables_by_label[str(RECORD_LABELS.get(table, _("Other records")))].append(table)
+    for label, tables in tables_by_label.items():
+        count = sum(mentions[table]["count"] for table in tables)
+        yield Kept(code="other_rows", reason=OTHER_ROWS % {"records": label}, count=count, tables=tables)
 
 
 def list_unsearched(subject_type: str, *, can_reveal: bool) -> Iterator[Kept]:

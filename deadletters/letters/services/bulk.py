@@ -36,6 +36,7 @@ from deadletters.letters.services.triage import find_refused_retries, get_action
 from deadletters.lifecycle.transitions import Cancellation
 from deadletters.models import DeadLetter, Note
 from queues.masking.text import mask_text
+from queues.store.controls import database_now
 
 MAX_LETTERS = 10_000
 BATCH_ROWS = 500
@@ -53,7 +54,7 @@ class BulkResult:
         unchanged_ids: The letters that needed no change.
         refused: The letters whose status or warnings do not allow the action.
         skipped: The number of skipped letters for each reason. The keys are translated labels.
-        started_at: The time of the request's first audit entry, or None if no letters were selected.
+        started_at: The database time at which the request began.
         cancellation: The recoveries that were cancelled, and those that could no longer be cancelled.
         note_hold: The letters that a note has held.
     """
@@ -162,15 +163,16 @@ def bulk_triage(
     unchanged_ids: list[UUID] = []
     refused_letters: list[DeadLetter] = []
     skipped = Counter[str]()
-    started_at = None
+    started_at = database_now()
+    request = {"action": action, "selected": len(letter_ids), "scope": mask_text(make_storable(description))}
     cancellation = Cancellation()
     note_hold = NoteHold()
     for start in range(0, len(letter_ids), BATCH_ROWS):
         batch = letter_ids[start : start + BATCH_ROWS]
+        is_last_batch = start + BATCH_ROWS >= len(letter_ids)
         with transaction.atomic():
-            if start == 0:  # The first batch also audits the request as a whole.
-                request = {"action": action, "letters": len(letter_ids), "scope": mask_text(make_storable(description))}
-                started_at = log.record(actor=actor, action="bulk_triage", after=request, reason=reason).at
+            if start == 0 and not is_last_batch:  # An error may prevent the last batch, which audits the result.
+                log.record(actor=actor, action="bulk_start", after=request, reason=reason)
             selected = DeadLetter.objects.filter(pk__in=batch)
             forbidden_count = 0 if sources.is_all else selected.exclude(sources.as_filter()).count()
             letters = list(selected.filter(sources.as_filter()).locked().only(*TRIAGE_COLUMNS, *rule.obstacle_columns))
@@ -179,17 +181,15 @@ def bulk_triage(
             refused = find_refused_retries(allowed, values)
             allowed = [letter for letter in allowed if letter.pk not in refused]
             if note:
-                assert started_at is not None  # The first batch has set it.
                 changed = _add_notes(allowed, note, actor, reason, started_at)
                 note_hold += _hold_noted(allowed, actor, is_wanted=hold_noted)
             else:
                 changed = save_values(allowed, values, actor, reason)
             batch_cancellations = (change.cancellation for change in changed.values())
             cancellation |= reduce(or_, batch_cancellations, Cancellation())
-            is_last_batch = start + BATCH_ROWS >= len(letter_ids)
-            if cancellation and is_last_batch:  # One audit entry sums up the cancellations of all batches.
-                log.record(actor=actor, action="cancel_recoveries", after=cancellation.as_json(), reason=reason)
-        all_changes |= changed
+            all_changes |= changed
+            if is_last_batch:
+                _record_result(actor, {**request, "letters": len(all_changes)}, cancellation, reason)
         allowed_ids = {letter.pk for letter in allowed}
         unchanged_ids += allowed_ids - changed.keys()
         refused_letters += [letter for letter in letters if letter.pk not in allowed_ids]
@@ -213,6 +213,13 @@ def bulk_triage(
         cancellation=cancellation,
         note_hold=note_hold,
     )
+
+
+def _record_result(actor: Actor, result: Mapping[str, object], cancellation: Cancellation, reason: str) -> None:
+    """Write the audit entries that sum up all batches."""
+    log.record(actor=actor, action="bulk_triage", after=result, reason=reason)
+    if cancellation:
+        log.record(actor=actor, action="cancel_recoveries", after=cancellation.as_json(), reason=reason)
 
 
 def revoke_and_hold(*, user: Any, name: str, token_id: int | None = None, reason: str = "") -> tuple[int, int]:
