@@ -46,6 +46,7 @@ from deadletters.live_queues.pauses import get_affected_sources
 from deadletters.live_queues.queries import body_search, pauses
 from deadletters.live_queues.queries.effects import MAX_LISTED, Effects, Tally, get_effects, get_queue, select_facts
 from deadletters.live_queues.queries.messages import get_queued, select_matching
+from deadletters.live_queues.queries.obstacles import count_obstacles
 from deadletters.models import DeadLetter, Disposition, OperatorAction, RecoveryItem, RunKind
 from deadletters.store import Store
 from queues.core.sources import STOPPED_UNTIL, Queue
@@ -88,6 +89,7 @@ class Selection:
         running: How many messages were skipped because a worker had claimed them.
         stopped: How many messages were skipped because an operator stopped them after the selection.
         gone: How many messages were skipped because they had left the queue.
+        obstacles: How many of the messages that "Run now" has made due still wait, by the codes of `OBSTACLES`.
         busy_streams: The streams of the current queue in which "Dead-letter" has skipped a running message. Later
             batches leave these streams alone, and count their messages as `running` too.
     """
@@ -104,6 +106,7 @@ class Selection:
     running: int = 0
     stopped: int = 0
     gone: int = 0
+    obstacles: dict[str, int] = field(default_factory=dict)
     busy_streams: list[str] = field(default_factory=list)
 
     @property
@@ -235,8 +238,8 @@ def _select(source: str, scope: MessageFilter | Collection[UUID], now: datetime)
 def apply(selection: Selection, *, user: Any, reason: str = "") -> Selection:
     """Process the next batch of a selection, and return the selection with its new counts and remaining messages.
 
-    Messages that are running or have left the queue are skipped. The audit log gets one entry for the whole action,
-    and one for each changed message.
+    Messages that are running or have left the queue are skipped. The audit log gets one entry for each changed
+    message, and the last batch adds one for the whole action.
 
     Raises:
         PermissionDenied: The user lacks the action's permission for one of the messages.
@@ -252,9 +255,6 @@ def apply(selection: Selection, *, user: Any, reason: str = "") -> Selection:
     selected_at = datetime.fromisoformat(selection.selected_at)
     rows, batch_size = _load_batch(queue, positions[:BATCH_ROWS], selected_at)
     actor = _authorize(user, action, source, {row.lane for row in rows})
-    if not selection.done:  # The first batch writes the audit entry for the whole action.
-        request = {"action": action, "source": source, "messages": selection.total, "scope": selection.description}
-        log.record(actor=actor, action="bulk_messages", after=request, reason=reason)
 
     if action == DEAD_LETTER:
         updated = _dead_letter(
@@ -264,6 +264,11 @@ def apply(selection: Selection, *, user: Any, reason: str = "") -> Selection:
         updated = _run_now(selection, rows, actor, reason)
 
     remaining = {**selection.positions, queue_name: positions[batch_size:]}
+    request = {"action": action, "source": source, "selected": selection.total, "scope": selection.description}
+    if not any(remaining.values()):
+        log.record(actor=actor, action="bulk_messages", after={**request, "messages": updated.changed}, reason=reason)
+    elif not selection.done:  # The user may cancel the other batches.
+        log.record(actor=actor, action="bulk_start", after=request, reason=reason)
     # Any message of the batch that was not counted as changed, held, running or stopped is gone.
     accounted_for = updated.done - selection.done
     return replace(
@@ -338,8 +343,12 @@ def _run_now(selection: Selection, rows: Sequence[Row], actor: Actor, reason: st
     entries = [{**services.describe_message(source, row), "after": {"source": source}} for row in due]
     log.record_many(entries, actor=actor, action="run_now", reason=reason)
     wakeups.wake(source)
+    obstacles = count_obstacles(source, Q(pk__in=[row.pk for row in due]))
+    if selection.done + len(rows) < selection.total:
+        del obstacles["behind"]  # Later batches have the earlier messages, and may yet make them due.
     return replace(
         selection,
+        obstacles=dict(obstacles + Counter(selection.obstacles)),
         changed=selection.changed + len(due),
         running=selection.running + len(running),
         stopped=selection.stopped + len(stopped),

@@ -303,7 +303,7 @@ def with_state(source: str, now: datetime) -> QuerySet[Any]:
 
     # Cheap conditions come first, because each reference to a stream column repeats its subquery.
     has_stream = Q(stream_id__isnull=False)
-    is_blocked = has_stream & Q(_is_after(source, "blocked"))
+    is_blocked = has_stream & Q(is_after(source, "blocked"))
     is_next = Q(is_behind=False) & ~is_blocked
     # A worker leases a whole stream. Only the stream's next message counts as in flight, and only if it is due.
     is_leased_with_stream = has_stream & Q(scheduled_for__lte=now) & Q(stream_lease__gt=now) & is_next
@@ -321,7 +321,7 @@ def with_state(source: str, now: datetime) -> QuerySet[Any]:
             When(Q(lease_expiry__gt=now) | is_leased_with_stream, then=Value("in_flight")),
             When(failing_since__isnull=False, then=Value("retrying")),
             When(is_blocked, then=Value("held")),
-            When(Q(scheduled_for__gt=now) | _is_behind_delay(source, now), then=Value("delayed")),
+            When(Q(scheduled_for__gt=now) | is_behind_delay(source, now), then=Value("delayed")),
             When(pauses.is_paused(source, now), then=Value("paused")),
             default=Value("waiting"),
             output_field=CharField(),
@@ -330,7 +330,7 @@ def with_state(source: str, now: datetime) -> QuerySet[Any]:
     return messages
 
 
-def _is_after(source: str, obstacle: Literal["blocked", "delayed"], *arguments: Value) -> GreaterThan:
+def is_after(source: str, obstacle: Literal["blocked", "delayed"], *arguments: Value) -> GreaterThan:
     """Return a condition, never NULL, on the result of `queues_blocked_after` or `queues_delayed_after`."""
     queue: Value | Concat = Value(source)
     if source == PERSPECTIVES:
@@ -340,8 +340,8 @@ def _is_after(source: str, obstacle: Literal["blocked", "delayed"], *arguments: 
     return GreaterThan(F("position"), Coalesce(last_position, "position"))
 
 
-def _is_behind_delay(source: str, now: datetime) -> Q:
-    return Q(stream_id__isnull=False) & Q(_is_after(source, "delayed", Value(now)))
+def is_behind_delay(source: str, now: datetime) -> Q:
+    return Q(stream_id__isnull=False) & Q(is_after(source, "delayed", Value(now)))
 
 
 def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[QueuedMessage]:
@@ -352,7 +352,7 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
     worker_ids = {row.pk: _get_worker_id(row) for row in rows if row.state == "in_flight"}
     workers_by_id = ServiceInstance.objects.in_bulk(set(worker_ids.values()))
     last_outcomes = _get_last_outcomes([row for row in rows if row.state in ("delayed", "retrying")])
-    unreachable = _find_unreachable(source, lanes - {None})
+    unreachable = find_unreachable(source, lanes - {None})
     unserved = _find_unserved(source, [row for row in rows if getattr(row, lane_field) not in lane_pauses], now)
 
     errors = hide_in_message_errors(source, [(row.pk, row.error_line) for row in rows if row.error_line])
@@ -437,7 +437,7 @@ def _get_worker_id(row: Any) -> Any:
     return row.stream_instance if row.stream_id else row.instance_id
 
 
-def _find_unreachable(source: str, lanes: set[Any]) -> set[str]:
+def find_unreachable(source: str, lanes: set[Any]) -> set[str]:
     """Return the lanes that are outbox destinations whose circuit is not closed."""
     if source != Source.OUTBOX:
         return set()
@@ -541,7 +541,7 @@ def _filter_by_state(source: str, rows: QuerySet[Any], filters: MessageFilter, n
     if filters.state == "delayed":
         # No index finds the messages behind a delayed one, so examine as many due messages as the Queues page counts.
         first_due = rows.filter(scheduled_for__lte=now).order_by(*ORDER).values("pk")[: depth.SCAN_LIMIT]
-        behind = get_queued(source).filter(_is_behind_delay(source, now), pk__in=first_due)
+        behind = get_queued(source).filter(is_behind_delay(source, now), pk__in=first_due)
         is_later = Q(scheduled_for__gt=now, scheduled_for__lt=STOPPED_UNTIL)
         return rows.filter(is_later | Q(pk__in=list(behind.values_list("pk", flat=True))))
     if filters.state == "waiting":

@@ -16,6 +16,7 @@ from deadletters.groups.queries.unfinished import is_letter_overdue
 from deadletters.letters.queries.detail import get_secrets
 from deadletters.letters.queries.sentences import describe_waits
 from deadletters.lifecycle.decisions import LetterDecision, decide
+from deadletters.live_queues.queries.obstacles import describe_recovery_obstacle
 from deadletters.models import DeadLetter, Decision, DecisionKind, RecoveryItem, RecoveryRun, RecoveryStatus, RunKind
 from deadletters.models.recovery import DeployRetry
 from deadletters.recovery.queries.runs import read_retry_errors
@@ -84,7 +85,7 @@ def get_wait(letter: DeadLetter, *, now: datetime, with_error: bool = True) -> L
     return LetterWait(
         decision=letter_decision.decision,
         kind=letter_decision.kind,
-        sentence=describe_waits([letter_decision])[letter.pk],
+        sentence=describe_wait(letter, letter_decision),
         until=letter_decision.waits_until,
         run_id=letter_decision.run_id,
         policy_id=letter_decision.policy_id if is_explained_by_policy else None,
@@ -96,6 +97,14 @@ def get_wait(letter: DeadLetter, *, now: datetime, with_error: bool = True) -> L
         started_by=_get_manual_actor(letter, letter_decision) if letter_decision.kind is DecisionKind.AUTOMATIC else "",
         is_overdue=letter_decision.is_automatic and is_letter_overdue(letter.pk, now=now),
     )
+
+
+def describe_wait(letter: DeadLetter, letter_decision: LetterDecision) -> str:
+    """Return the sentence of `describe_waits` for one letter, with anything that holds up its queued recovery."""
+    sentence = describe_waits([letter_decision])[letter.pk]
+    if letter_decision.decision in (Decision.QUEUED, Decision.RETRYING):
+        return f"{sentence} {describe_recovery_obstacle(letter)}".rstrip()
+    return sentence
 
 
 def _get_manual_actor(letter: DeadLetter, letter_decision: LetterDecision) -> str:

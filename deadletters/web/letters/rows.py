@@ -26,6 +26,7 @@ from deadletters.letters import services
 from deadletters.letters.actions import ACTIONS, BULK_PERMISSIONS, TRIAGE_ACTIONS, TRIAGE_PERMISSIONS, Action
 from deadletters.letters.queries.released import find_released_messages
 from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, get_row
+from deadletters.live_queues.queries.obstacles import describe_recovery_obstacle
 from deadletters.models import DeadLetter
 from deadletters.notes.queries import get_related_notes
 from deadletters.web.common.decorators import require_permission
@@ -100,7 +101,8 @@ def _apply_action(request: HttpRequest, letter: DeadLetter, action: Action, row_
     try:
         if action.name == "recover":
             response = services.recover(dead_letter_id=letter.pk, user=request.user, row_version=row_version)
-            return describe_recovery(response), not response.is_sent
+            obstacle = describe_recovery_obstacle(letter) if response.is_sent else ""
+            return f"{describe_recovery(response)} {obstacle}".rstrip(), not response.is_sent
         changed = services.change_letter(
             dead_letter_id=letter.pk, user=request.user, action=action.name, row_version=row_version
         )

@@ -29,6 +29,7 @@ from deadletters.base.exceptions import error_message
 from deadletters.base.filters import SOURCES, LetterFilter
 from deadletters.live_queues import bulk
 from deadletters.live_queues.queries.messages import get_messages
+from deadletters.live_queues.queries.obstacles import OBSTACLES
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import get_list_url, wants_fragment
@@ -94,7 +95,7 @@ def apply(request: HttpRequest) -> HttpResponse:
         context = _get_context(selection) | {"token": selection.sign(), "reason": reason}
         template = "_bulk_progress.html" if wants_fragment(request) else "bulk_progress.html"
         return render(request, f"deadletters/live_queues/{template}", context)
-    level = messages.WARNING if selection.running or selection.stopped else messages.SUCCESS
+    level = messages.WARNING if selection.running or selection.stopped or selection.obstacles else messages.SUCCESS
     messages.add_message(request, level, _describe_result(selection))
     url = _get_result_url(selection)
     return HttpResponseClientRedirect(url) if wants_fragment(request) else redirect(url)
@@ -124,6 +125,9 @@ def _describe_result(selection: bulk.Selection) -> str:
     else:
         summary = ngettext("%(count)s message is due now.", "%(count)s messages are due now.", changed)
     sentences = [summary % {"count": f"{changed:,}"}]
+    for code, count in selection.obstacles.items():
+        waiting = ngettext("%(count)s still waits for %(obstacle)s.", "%(count)s still wait for %(obstacle)s.", count)
+        sentences.append(waiting % {"count": f"{count:,}", "obstacle": OBSTACLES[code]})
     if selection.held:
         held = ngettext(
             "Held %(count)s that had already become a letter.",

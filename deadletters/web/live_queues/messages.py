@@ -13,6 +13,7 @@ from uuid import UUID
 
 from django.contrib import messages
 from django.core.exceptions import ObjectDoesNotExist, ValidationError
+from django.db.models import Q
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.utils import timezone
@@ -32,11 +33,13 @@ from deadletters.live_queues.pauses import get_affected_sources
 from deadletters.live_queues.queries.detail import find_letter_id, get_message
 from deadletters.live_queues.queries.effects import get_effects, select_facts
 from deadletters.live_queues.queries.messages import get_page, get_queued
+from deadletters.live_queues.queries.obstacles import describe_obstacle
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.lists import bind_filter_form, render_list
 from deadletters.web.common.params import allow_params
 from deadletters.web.live_queues.forms import DeadLetterForm, MessageActionForm
+from queues.core.outcomes import OutcomeKind
 from queues.store.controls import RunNowResult, StopResult
 
 FILTERS: Mapping[str, type[MessageFilter]] = {
@@ -49,7 +52,7 @@ FORMS = {"run_now": MessageActionForm, "stop": MessageActionForm, "dead_letter":
 
 # The text to show for each result of `services.run_now` and `services.stop`.
 SUCCESS_MESSAGES: Mapping[object, Any] = {
-    RunNowResult.DUE: gettext_lazy("The message is due now."),
+    RunNowResult.DUE: gettext_lazy("Asked the workers to run the message now."),
     RunNowResult.WAITING: gettext_lazy("The message was already due. The workers have been notified."),
     StopResult.STOPPED: gettext_lazy("Stopped the message. It waits until you choose Run now."),
     StopResult.REVOKED: gettext_lazy(
@@ -142,7 +145,7 @@ def _apply(
                 messages.success(request, _("Dead-lettered the message."))
                 return redirect("deadletters:letter_detail", result)
             if result not in CONFLICT_MESSAGES:
-                messages.success(request, SUCCESS_MESSAGES[result])
+                _report_result(request, source, message_id, result)
                 return redirect("deadletters:message_detail", source, message_id)
             form.add_conflict(message=CONFLICT_MESSAGES[result])
     except ObjectDoesNotExist:
@@ -150,6 +153,14 @@ def _apply(
     except ValidationError as error:
         form.add_service_error(error)
     return _render_message(request, source, message_id, {action: form}, status=form.status_code)
+
+
+def _report_result(request: HttpRequest, source: str, message_id: UUID, result: object) -> None:
+    obstacle = describe_obstacle(SOURCES[source], Q(pk=message_id)) if isinstance(result, RunNowResult) else ""
+    if obstacle:
+        messages.warning(request, _("Due now, but not running. %(obstacle)s") % {"obstacle": obstacle})
+    else:
+        messages.success(request, SUCCESS_MESSAGES[result])
 
 
 @remember_secrets()
@@ -177,15 +188,18 @@ def _render_message(
     try:
         details = get_message(SOURCES[source], message_id)
     except ObjectDoesNotExist:
+        # A message keeps its ID when the outbox publishes it to the inbox, so the log can have entries of both queues.
+        attempts = (entry for event in history.events for entry in event.attempts if entry.source == SOURCES[source])
+        last_attempt = next(attempts, None)
         context |= {
             "letter_id": find_letter_id(SOURCES[source], message_id),
-            "was_handled": any(event.kind == "success" for event in history.events),
+            "was_handled": last_attempt is not None and last_attempt.outcome == OutcomeKind.SUCCESS,
             "is_conflict": request.method == "POST",
             "now": timezone.now(),
         }
         if request.method == "POST":
             status = HTTPStatus.CONFLICT
-        elif not is_poll:  # A poll keeps status 200, and updates the open page to say that the message has left.
+        elif not is_poll and not history.events:  # A poll updates the open page to say that the message has left.
             status = HTTPStatus.NOT_FOUND
     else:
         message = details.message

@@ -31,7 +31,6 @@ from deadletters.letters.queries.attempts import Attempts, count_failed_attempts
 from deadletters.letters.queries.detail import get_stream_names
 from deadletters.letters.queries.listing import get_cursor
 from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, load_error_lines, with_subjects
-from deadletters.letters.queries.sentences import describe_waits
 from deadletters.letters.queries.text_search import EqualsAny, is_among
 from deadletters.letters.queries.timeline import Event
 from deadletters.lifecycle.decisions import LetterDecision, decide
@@ -48,6 +47,7 @@ from deadletters.models import (
     RecoveryStatus,
 )
 from deadletters.models.letters import EARLIEST_TIME
+from deadletters.recovery.queries.letter_waits import describe_wait
 from deadletters.subjects.queries import as_stored, count_by_subject, get_subject_key
 from queues.core.sources import Queue
 from queues.masking.text import mask_subject
@@ -455,7 +455,7 @@ def get_next_step(rows: Sequence[LetterRow], waiting_count: int, *, now: datetim
     if len(waiting) < waiting_count and not wait.needs_attention:
         return None
     is_overdue = wait.is_automatic and is_letter_overdue(letter.pk, now=now)
-    return NextStep(letter=letter, wait=wait, sentence=describe_waits([wait])[letter.pk], is_overdue=is_overdue)
+    return NextStep(letter=letter, wait=wait, sentence=describe_wait(letter, wait), is_overdue=is_overdue)
 
 
 def get_last_recovery(rows: Sequence[LetterRow]) -> LastRecovery | None:
