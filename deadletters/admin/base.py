@@ -22,10 +22,11 @@ from django.contrib.auth import get_permission_codename
 from django.contrib.contenttypes.models import ContentType
 from django.core.exceptions import PermissionDenied, ValidationError
 from django.db import transaction
-from django.db.models import Model, QuerySet
+from django.db.models import Model, Q, QuerySet
 from django.forms import ModelForm
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.urls import NoReverseMatch, URLPattern
+from django.utils.text import capfirst
 from django.views.decorators.csrf import csrf_exempt, csrf_protect
 
 from deadletters.admin import lazy
@@ -36,6 +37,7 @@ from deadletters.base.exceptions import StaleChange, UnreadableBody
 from deadletters.base.requests import FORM_TYPES, check_body
 from deadletters.base.source_permissions import explain_refusal, get_allowed_sources
 from queues.admin import base as queues_admin
+from queues.admin.changelist import COUNT_CAP
 
 
 def _guard(view: Callable[..., Any]) -> Callable[..., Any]:
@@ -141,15 +143,16 @@ class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
         return [self._log_history(request, obj, DELETION, []) for obj in queryset]
 
     def _log_history(self, request: HttpRequest, obj: Model, flag: int, message: Any) -> LogEntry:
-        """Add an entry to the admin's own history (`LogEntry`), identifying the row by its primary key.
+        """Add an entry to the admin's own history (`LogEntry`), without the row's name.
 
         Django would store `str(obj)`, which can contain personal data such as a customer's ID.
         """
+        number = f" {obj.pk}" if isinstance(obj.pk, int) else ""
         return LogEntry.objects.create(
             user_id=str(request.user.pk),
             content_type=ContentType.objects.get_for_model(obj, for_concrete_model=False),
             object_id=str(obj.pk),
-            object_repr=f"{self.opts.verbose_name} {obj.pk}",
+            object_repr=f"{capfirst(self.opts.verbose_name)}{number}",
             action_flag=flag,
             change_message=json.dumps(message) if isinstance(message, list) else message,
         )
@@ -177,6 +180,7 @@ class TriageAdmin(ReadOnlyAdmin):
     """
 
     has_sources = True
+    searched_rows = 0  # The dashboard's search index has the shown text.
     save_on_top = True  # The editable fields come first, and several screens of read-only fields follow them.
     triage_fields: Sequence[str] = ()
     readonly_fieldsets: Mapping[str, Sequence[Any]] = {}
@@ -220,13 +224,17 @@ class TriageAdmin(ReadOnlyAdmin):
         return form_class
 
     def save_model(self, request: HttpRequest, obj: Any, form: Any, change: Any) -> None:
+        comment = form.cleaned_data["reason"]
         changes = self.call_service(
             obj,
             user=request.user,
             changes={name: form.cleaned_data[name] for name in form.changed_data if name in self.triage_fields},
-            reason=form.cleaned_data["reason"],
+            reason=comment,
             row_version=form.cleaned_data["row_version"],
         )
+        if comment and not changes:  # No audit entry has the comment.
+            lazy.note_services.add_note(text=comment, user=request.user, **{self.opts.pk.name: obj.pk})
+            self.message_user(request, "Note added.", messages.INFO)
         if cancellation := changes.cancellation:  # The change cancelled recoveries in progress, or tried to.
             level = messages.WARNING if cancellation.too_late else messages.INFO
             self.message_user(request, cancellation.describe(), level)
@@ -259,10 +267,23 @@ class AuditedAdmin(ReadOnlyAdmin):
     """
 
     form: "type[ModelForm[Any]]" = OptimisticLockForm
+    search_fields: Sequence[str] = ("id",)  # Django shows no search box without a field.
+    searched_rows = COUNT_CAP
     audit_name = ""
     required_permissions: Sequence[str] = ()
     automatic_fields: Sequence[str] = ()
     immutable_fields: Sequence[str] = ()
+
+    def get_search_filter(self, term: str) -> Q:
+        return Q(pk__in=[])  # The lists show no IDs.
+
+    def response_add(self, request: HttpRequest, obj: Any, post_url_continue: str | None = None) -> HttpResponse:
+        self.prepare_rows([obj])
+        return super().response_add(request, obj, post_url_continue)
+
+    def get_deleted_objects(self, objs: Any, request: HttpRequest) -> Any:
+        self.prepare_rows(list(objs))  # A queryset keeps the instances that it has loaded.
+        return super().get_deleted_objects(objs, request)
 
     def get_audit_targets(self, obj: Any) -> Mapping[str, Any]:
         """Return the IDs to link the audit entry to, as keyword arguments for `audit.log.record()`."""

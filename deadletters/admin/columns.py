@@ -1,21 +1,27 @@
 """Read-only columns shared by several model admins."""
 
+from collections.abc import Iterable
 from typing import Any
 from uuid import UUID
 
 from django.contrib import admin
 from django.template.loader import render_to_string
 from django.urls import NoReverseMatch, reverse
+from django.utils.text import Truncator
 
 from deadletters.base.filters import reason_name
-from deadletters.base.labels import get_label, get_reason_title
+from deadletters.base.labels import display_name, get_label, get_reason_title, source_label
 from deadletters.common.text import truncate
 from deadletters.models import DeadLetter, FailureGroup
-from queues.admin.base import EMPTY, table
-from queues.masking.text import mask_text
+from deadletters.models.subjects import select_first_subject
+from queues.admin.base import EMPTY, MAX_LINE, table
+from queues.admin.columns import MAX_NAME_LENGTH, format_name
+from queues.masking.text import mask_subject, mask_text
 
 MAX_RELATED_ROWS = 100
 MAX_NOTE_LENGTH = 500
+NARROW_LENGTH = 24
+"""Maximum characters of a name in the narrow columns of a list."""
 
 
 def render_link(text: str, view_name: str, *args: Any, **url_parts: Any) -> str:
@@ -25,17 +31,6 @@ def render_link(text: str, view_name: str, *args: Any, **url_parts: Any) -> str:
     except NoReverseMatch:
         return EMPTY
     return render_to_string("admin/deadletters/link.html", {"url": url, "text": text})
-
-
-def admin_link(model_name: str, pk: UUID | int | None) -> str:
-    """Render a primary key as a link to its admin page, without loading the row."""
-    if pk is None:
-        return EMPTY
-    try:
-        url = reverse(f"admin:deadletters_{model_name}_change", args=[pk])
-    except NoReverseMatch:  # The host project has unregistered the model.
-        return str(pk)
-    return render_to_string("admin/deadletters/link.html", {"url": url, "text": str(pk)})
 
 
 @admin.display(description="reason")
@@ -49,7 +44,33 @@ def reason_label(obj: Any) -> str:
 @admin.display(description="comment")
 def comment(obj: Any) -> str:
     """Return the user's comment, which is stored in the `reason` column, with secrets masked."""
-    return mask_text(obj.reason)
+    return Truncator(display_name(obj.reason)).chars(MAX_LINE)
+
+
+@admin.display(description="source")
+def source_name(rule: Any) -> str:
+    return display_name(source_label(rule.source)) if rule.source else "All"
+
+
+def name_letter(message_type: str, subject_type: str | None, subject_id: str | None) -> str:
+    """Name a letter by its masked first subject and its task, such as "order 42 · shop.SendReceipt"."""
+    subject = name_subject(subject_type, subject_id or "") if subject_type else ""
+    return " · ".join(filter(None, [subject, format_name(message_type)]))
+
+
+def name_letters(letter_ids: Iterable[UUID | None]) -> dict[UUID | None, str]:
+    """Return `name_letter` for those of the letters that still exist, in one query."""
+    letters = DeadLetter.objects.filter(pk__in=set(letter_ids) - {None}).annotate(**select_first_subject("pk"))
+    rows = letters.values_list("pk", "message_type", "first_subject_type", "first_subject_id")
+    return {letter_id: name_letter(*parts) for letter_id, *parts in rows}
+
+
+def format_narrow(name: str) -> str:
+    return format_name(name, NARROW_LENGTH)
+
+
+def name_subject(subject_type: str, subject_id: str, limit: int = MAX_NAME_LENGTH) -> str:
+    return " ".join(format_name(part, limit) for part in (subject_type, mask_subject(subject_type, subject_id)))
 
 
 @admin.display(description="how the task failed")

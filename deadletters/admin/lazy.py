@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from deadletters.groups import services as group_services
-    from deadletters.letters import descriptions
+    from deadletters.letters import descriptions, search_index
     from deadletters.letters import services as letter_services
     from deadletters.letters.queries import rows as letter_rows
     from deadletters.letters.queries import sources, text_search
@@ -31,6 +31,7 @@ _MODULE_BY_NAME = {
     "policy_forms": "deadletters.recovery.policies.forms",
     "policy_preview": "deadletters.recovery.policies.preview",
     "policy_services": "deadletters.recovery.policies.services",
+    "search_index": "deadletters.letters.search_index",
     "sources": "deadletters.letters.queries.sources",
     "subject_fields": "deadletters.subjects.fields",
     "subject_holds": "deadletters.subjects.holds",
@@ -48,6 +49,7 @@ __all__ = [
     "policy_forms",
     "policy_preview",
     "policy_services",
+    "search_index",
     "sources",
     "subject_fields",
     "subject_holds",

@@ -5,12 +5,13 @@ A comment that is saved without any change becomes a note.
 """
 
 from collections.abc import Sequence
-from functools import partial
 from typing import Any
 
 from django import forms
 from django.contrib import admin, messages
 from django.db.models import Q, QuerySet
+from django.db.models.functions import Left
+from django.db.models.lookups import Exact
 from django.http import HttpRequest
 from django.template.loader import render_to_string
 from django.utils.html import format_html_join
@@ -19,7 +20,11 @@ from deadletters.admin import lazy
 from deadletters.admin.base import TriageAdmin
 from deadletters.admin.columns import (
     MAX_RELATED_ROWS,
+    NARROW_LENGTH,
     cause_label,
+    format_narrow,
+    name_letter,
+    name_subject,
     notes_table,
     reason_label,
     render_link,
@@ -35,19 +40,16 @@ from deadletters.letters.forms import LetterTriageForm
 from deadletters.letters.queries.delivery_log import has_log_entries
 from deadletters.letters.queries.released import find_released_messages
 from deadletters.models import DeadLetter, DeadLetterSubject, RecoveryStatus
-from deadletters.models.letters import EARLIEST_TIME
+from deadletters.models.letters import EARLIEST_TIME, OWNER_PREFIX, TYPE_PREFIX
 from deadletters.subjects.queries import count_by_subject
 from queues.admin.base import EMPTY, table
 from queues.admin.changelist import COUNT_CAP
-from queues.admin.columns import build_column, format_error, format_name, format_time, wrap_name
+from queues.admin.columns import build_column, format_error, format_time, wrap_name
 from queues.admin.texts import HELP_TEXTS, LABELS
 from queues.masking.text import mask_subject, mask_text
 
 LARGE_COLUMNS = ("envelope", "envelope_raw", "metadata", "source_row", "failure_detail", "error_text")
 """Large columns that the admin never loads. The dashboard shows them, masked."""
-
-NARROW_LENGTH = 24
-"""Maximum characters of a name in the narrow columns of the list."""
 
 
 class LetterAdminForm(build_triage_form(LetterTriageForm)):  # type: ignore[misc]
@@ -61,7 +63,7 @@ class DeadLetterAdmin(TriageAdmin):
     form = LetterAdminForm
     deferred_fields = LARGE_COLUMNS
     search_fields = ("dead_letter_id", "source_id", "stream_id", "error_fingerprint")
-    search_help_text = "Search by a subject, an exact ID, stream or fingerprint, or words of an indexed error or task."
+    search_help_text = "Search by words of the error, or by a subject, task, status, owner, ID, stream or fingerprint."
     ordering = ("-dead_lettered_at", "-dead_letter_id")
     list_filter = (("recovery_status", StatusFilter), SourceFilter, ReasonFilter, TaskFilter)
     list_display = (
@@ -70,7 +72,7 @@ class DeadLetterAdmin(TriageAdmin):
         build_column("message_type", "Task", wrap_name),
         "recovery_status",
         build_column("dead_lettered_at", "Failed at", format_time),
-        build_column("owner", "Owner", partial(format_name, limit=NARROW_LENGTH)),
+        build_column("owner", "Owner", format_narrow),
     )
     triage_fields = ("action", *LetterTriageForm.base_fields)
     readonly_fieldsets = {
@@ -83,7 +85,7 @@ class DeadLetterAdmin(TriageAdmin):
             "first_dead_lettered_at", "dead_lettered_by", "generation", "log_entries", "occurrences_table",
         ),
         "Recovery": (
-            "operator_disposition", "recovery_attempts", "recoveries_total", "last_recovery_at", "next_recovery_at",
+            "requested_action", "recovery_attempts", "recoveries_total", "last_recovery_at", "next_recovery_at",
             "recovered_at", "retried_builds", "operator_actor", "operator_notes",
         ),
         "Message": (
@@ -105,7 +107,6 @@ class DeadLetterAdmin(TriageAdmin):
         "message_type": "Task",
         "occurrence_count": "Failures",
         "operator_actor": "Last handled by",
-        "operator_disposition": "Requested action",
         "operator_notes": "Latest note or comment",
         "recoveries_total": "Recoveries",
         "recovery_attempts": "Recoveries by policies",
@@ -124,7 +125,7 @@ class DeadLetterAdmin(TriageAdmin):
         "next_recovery_at": "When automatic recovery next looks at this letter.",
         "occurrence_count": "How often the task has become a dead letter, including after recoveries.",
         "operator_actor": "Who last changed, annotated or recovered this letter. Runs do not count.",
-        "operator_disposition": "The action that an operator requested. It overrides the policies.",
+        "requested_action": "The action that an operator requested. It overrides the policies.",
         "payload_links": "On the dashboard, with secrets masked.",
         "payloads_table": "Empty unless the payload was edited.",
         "reason": "Recorded in the audit log. Saved on its own, it is a note, and holds the letter for inspection.",
@@ -154,24 +155,29 @@ class DeadLetterAdmin(TriageAdmin):
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Any], search_term: str
     ) -> tuple[QuerySet[Any], bool]:
-        """Add the letters that the dashboard's text search finds.
+        """Add the letters whose task, owner or status is the term, and those that the dashboard's text search finds.
 
         That search reads masked text. With `error_text` in `search_fields`, a user could guess a secret piece by piece.
         """
         letters, _may_have_duplicates = super().get_search_results(request, queryset, search_term)
         term = search_term.strip()
-        if mask_text(term) == term and lazy.text_search.can_use_index(term):
-            # The list ends at `COUNT_CAP`, so older matches need not be read.
-            matches = lazy.text_search.filter_letters(queryset, term)
-            by_text = matches.order_by(*self.ordering).values("pk")[: COUNT_CAP + 1]
-            letters = queryset.filter(lazy.text_search.is_among(by_text.union(letters.order_by().values("pk"))))
-        return letters, False
+        if not term or mask_text(term) != term:
+            return letters, False
+        statuses = [status for status in RecoveryStatus if status.label.casefold() == term.casefold()]
+        matches = [
+            queryset.filter(Exact(Left("message_type", TYPE_PREFIX), term)),  # These are the indexed expressions.
+            queryset.filter(Exact(Left("owner", OWNER_PREFIX), term), owner__isnull=False),
+            *(queryset.filter(recovery_status=status) for status in statuses),
+        ]
+        text = max(term.split("…"), key=len)  # The list shortens long errors and tasks.
+        if lazy.text_search.can_use_index(text):
+            matches.append(lazy.text_search.filter_letters(queryset, text))
+        # The list ends at `COUNT_CAP`, so older matches need not be read.
+        newest = [match.order_by(*self.ordering).values("pk")[: COUNT_CAP + 1] for match in matches]
+        return queryset.filter(lazy.text_search.is_among(letters.order_by().values("pk").union(*newest))), False
 
     def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
-        """Title the page by the letter's subject and error. `str(letter)` omits them, because Django stores it."""
         letter = kwargs["obj"]
-        context["title"] = self.subject(letter) or format_name(letter.message_type)
-        context["subtitle"] = format_error(letter.error_line or "")
         # `payload_links()` does not receive the request.
         vars(letter)["may_edit_payload"] = self.is_allowed(request, [EDIT_PAYLOAD], letter)
         return super().render_change_form(request, context, *args, **kwargs)
@@ -180,6 +186,14 @@ class DeadLetterAdmin(TriageAdmin):
         # This also sets each letter's `error_line`, which the pages show as "Error".
         for row in lazy.letter_rows.with_subjects(rows):
             vars(row.letter)["first_subject"] = row.subject
+        super().prepare_rows(rows)
+
+    def get_name(self, row: Any) -> str:
+        subject = row.first_subject
+        return name_letter(row.message_type, subject and subject.type, subject and subject.id)
+
+    def get_subtitle(self, row: DeadLetter) -> str:
+        return format_error(row.error_line or "")
 
     def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
         """Return True if the user has the permission for at least one triage action, such as hold or give up."""
@@ -238,10 +252,10 @@ class DeadLetterAdmin(TriageAdmin):
     @admin.display(description="subject")
     def subject(self, letter: Any) -> str | None:
         subject = letter.first_subject
-        if subject is None:
-            return None
-        parts = (subject.type, mask_subject(subject.type, subject.id))
-        return " ".join(format_name(part, NARROW_LENGTH) for part in parts)
+        return name_subject(subject.type, subject.id, NARROW_LENGTH) if subject else None
+
+    def requested_action(self, letter: DeadLetter) -> str:
+        return letter.get_operator_disposition_display() if letter.operator_disposition else EMPTY
 
     @admin.display(description="payload")
     def payload_links(self, letter: Any) -> str:

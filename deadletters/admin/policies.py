@@ -6,7 +6,8 @@
 - A legal hold keeps letters from being deleted.
 """
 
-from collections.abc import Mapping
+import re
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 from uuid import UUID
@@ -16,26 +17,32 @@ from django.contrib import admin, messages
 from django.contrib.admin.utils import unquote
 from django.contrib.admin.widgets import AdminTextInputWidget
 from django.core.exceptions import ValidationError
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.utils import timezone
 
 from deadletters.admin import lazy
 from deadletters.admin.base import AuditedAdmin
-from deadletters.admin.columns import comment
+from deadletters.admin.columns import MAX_RELATED_ROWS, comment, name_letters, name_subject, source_name
 from deadletters.admin.forms import OptimisticLockForm
 from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange, add_service_error
 from deadletters.base.fields import clean_reason
-from deadletters.base.source_permissions import describe_sources
+from deadletters.base.labels import display_name, get_label, letter_count, source_label
 from deadletters.common.text import truncate
+from deadletters.groups.queries.counts import count_by_group
 from deadletters.lifecycle.transitions import Cancellation
 from deadletters.models import DeadLetter, FailureGroup, GroupAlias, LegalHold, RecoveryPolicy
+from deadletters.models.recovery import DeployRetry
 from deadletters.recovery.queries.build_retries import get_deploy_retries
+from deadletters.subjects.queries import select_links
 from queues.admin.base import MAX_LINE
-from queues.masking.text import mask_and_truncate, mask_subject
+from queues.admin.columns import format_error, format_name
+from queues.core.error_lines import without_module
 from queues.models import Source, SourcePause
+
+DEPLOY_LABELS = {DeployRetry.OFF: "Not tried", DeployRetry.ON: "Tried once", DeployRetry.NO_BUILD: "No build is named"}
 
 
 @admin.register(RecoveryPolicy)
@@ -50,10 +57,10 @@ class RecoveryPolicyAdmin(AuditedAdmin):
     ordering = ("is_default", "position", "id")
     sortable_by = ()  # The first matching policy applies, so the list must keep this order.
     list_display = (
-        *("name", "source_name", "message_type", "error", "cause", "reason"),
-        *("mode_label", "max_recoveries", "first_delay_seconds", "deploy_retry", "is_default"),
+        *("policy_name", source_name, "message_type", "failures"),
+        *("mode_label", "max_recoveries", "first_delay_seconds", "after_deploy"),
     )
-    labels = {"name": "Name", "is_default": "Default"}
+    labels = {"name": "Name"}
     help_texts = {
         "name": "Optional. A letter's page names the policy that applies to it.",
         "source": "Only the letters of this source.",
@@ -75,31 +82,31 @@ class RecoveryPolicyAdmin(AuditedAdmin):
     def form(self) -> Any:  # type: ignore[override]
         return lazy.policy_forms.PolicyForm
 
-    @admin.display(description="source")
-    def source_name(self, policy: RecoveryPolicy) -> str | None:
-        return describe_sources([policy.source]) if policy.source else None
+    def prepare_rows(self, rows: Sequence[Any]) -> None:
+        for policy, retry in zip(rows, get_deploy_retries(rows), strict=True):
+            policy.deploy_retry = retry
 
-    @admin.display(description="error")
-    def error(self, policy: RecoveryPolicy) -> str | None:
-        return (
-            mask_and_truncate(lazy.policy_preview.format_error(policy.error_class, policy.error_code), MAX_LINE) or None
-        )
+    @admin.display(description="name")
+    def policy_name(self, policy: RecoveryPolicy) -> str:
+        name = display_name(policy.name)
+        return f"{name} (default)" if policy.is_default else name
 
-    @admin.display(description="reason")
-    def reason(self, policy: RecoveryPolicy) -> str | None:
-        return (
-            None
-            if policy.failure_reason is None
-            else lazy.policy_forms.describe_reason(policy.source, policy.failure_reason)
-        )
+    @admin.display(description="failures")
+    def failures(self, policy: RecoveryPolicy) -> str:
+        """Return the selectors that describe the error."""
+        parts = [lazy.policy_preview.format_error(without_module(policy.error_class), policy.error_code)]
+        parts.append(get_label(policy.cause))
+        if policy.failure_reason is not None:
+            parts.append(lazy.policy_forms.describe_reason(policy.source, policy.failure_reason))
+        return truncate(", ".join(display_name(part) for part in parts if part), MAX_LINE) or "Any"
 
     @admin.display(description="mode")
     def mode_label(self, policy: RecoveryPolicy) -> str:
         return str(lazy.policy_forms.MODE_LABELS[policy.mode])
 
     @admin.display(description="after a deploy")
-    def deploy_retry(self, policy: RecoveryPolicy) -> str:
-        return str(get_deploy_retries([policy])[0].label)
+    def after_deploy(self, policy: Any) -> str:
+        return DEPLOY_LABELS[policy.deploy_retry]
 
     def get_sources(self, obj: RecoveryPolicy) -> list[str] | None:
         return [obj.source] if obj.source else None
@@ -213,7 +220,7 @@ class SourcePauseAdmin(AuditedAdmin):
     immutable_fields = ("source", "kind", "value")
     automatic_fields = ("paused_by", "paused_at")
     ordering = ("-paused_at", "-id")
-    list_display = ("source", "kind", "value", "paused_by", "paused_at", "until", comment)
+    list_display = ("target", comment, "paused_by", "paused_at", "until")
     labels = {"source": "Queue", "kind": "Applies to", "value": "Type, perspective or destination", "reason": "Comment"}
     help_texts = {
         "source": "Running messages finish. The others wait without using their attempts.",
@@ -235,6 +242,14 @@ class SourcePauseAdmin(AuditedAdmin):
         form: Any = super().get_form(request, *args, **kwargs)  # Django creates a new class for each call.
         form.username = request.user.get_username()
         return form
+
+    def get_name(self, row: SourcePause) -> str:
+        queue = source_label(row.source)
+        return f"{format_name(row.value)} ({queue})" if row.value else queue
+
+    @admin.display(description="paused")
+    def target(self, pause: SourcePause) -> str:
+        return str(pause)
 
     def get_sources(self, obj: SourcePause) -> list[str] | None:
         return lazy.pause_services.get_affected_sources(obj.source, obj.value.strip())
@@ -301,22 +316,23 @@ class LegalHoldForm(OptimisticLockForm):
             self.add_error("group_id", ValidationError("There is no group with this ID.", code="not_found"))
 
 
+def _find_groups(group_ids: Sequence[UUID]) -> dict[UUID, FailureGroup]:
+    """Return groups by ID. The ID of a merged group leads to the group that has replaced it."""
+    aliases = GroupAlias.objects.filter(pk__in=group_ids).select_related("group")
+    return {alias.pk: alias.group for alias in aliases} | FailureGroup.objects.in_bulk(group_ids)
+
+
 @admin.register(LegalHold)
 class LegalHoldAdmin(AuditedAdmin):
     audit_name = "legal_hold"
     has_sources = True
     form = LegalHoldForm
-    search_fields = ("id",)
-    search_help_text = "Search by the ID of a legal hold."
+    search_help_text = "Search by a subject, a letter's or group's ID, or other words of the list."
     immutable_fields = ("dead_letter_id", "group_id", "subject_type", "subject_id")
     automatic_fields = ("placed_by", "placed_at", "lifted_by", "lifted_at")
     ordering = ("-id",)
-    list_display = (
-        *("id", "dead_letter_id", "group_id", "subject_type", "masked_subject_id"),
-        *(comment, "placed_by", "placed_at", "lifted_at"),
-    )
+    list_display = ("target", "status", comment, "placed_by", "placed_at")
     labels = {
-        "id": "ID",
         "dead_letter_id": "Letter ID",
         "group_id": "Group ID",
         "subject_id": "Subject ID",
@@ -328,20 +344,47 @@ class LegalHoldAdmin(AuditedAdmin):
         "subject_type": "Such as “order”. Keeps the subject's current and future letters.",
         "subject_id": "Such as “1042”.",
         "reason": "Why the letters must be retained.",
+        "letters": "Not counted: letters whose subject is masked, or that have since moved to another group.",
     }
 
-    @admin.display(description="Subject ID")
-    def masked_subject_id(self, hold: LegalHold) -> str | None:
-        if not hold.subject_id:
-            return None
-        return truncate(mask_subject(hold.subject_type or "", hold.subject_id), MAX_LINE)
+    def prepare_rows(self, rows: Sequence[LegalHold]) -> None:
+        letter_names = name_letters(hold.dead_letter_id for hold in rows)
+        groups = _find_groups([hold.group_id for hold in rows if hold.group_id])
+        for hold in rows:
+            if hold.dead_letter_id:
+                hold.shown_name = f"Letter {letter_names.get(hold.dead_letter_id, '(deleted)')}"
+            elif hold.group_id:
+                group = groups.get(hold.group_id)
+                title = format_error(lazy.descriptions.group_title(group)) if group else "(deleted)"
+                hold.shown_name = f"Group {title}"
+            else:
+                hold.shown_name = name_subject(hold.subject_type or "", hold.subject_id or "")
 
-    def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
-        response = super().render_change_form(request, context, *args, **kwargs)
-        hold = kwargs.get("obj")
-        if hold and hold.subject_id:  # The superclass has replaced the form's instance with a copy for display.
-            context["adminform"].form.instance.subject_id = mask_subject(hold.subject_type, hold.subject_id)
-        return response
+    def get_search_filter(self, term: str) -> Q:
+        """Match the ID of a letter or group, or a subject that is not masked, as in "1042" or "order 1042"."""
+        subject_type, subject_id = [*re.split("[ :]", term, maxsplit=1), ""][:2]
+        holds = LegalHold.objects.filter(Q(subject_id=term) | Q(subject_type=subject_type, subject_id=subject_id))
+        shown_ids = [hold.pk for hold in holds[:MAX_RELATED_ROWS] if not lazy.subject_holds.has_masked_subject(hold)]
+        return Q(pk__in=shown_ids) | self.match_exactly(term, ("dead_letter_id", "group_id"))
+
+    @admin.display(description="hold on")
+    def target(self, hold: LegalHold) -> str:
+        return str(hold)
+
+    def status(self, hold: LegalHold) -> str:
+        return "Lifted" if hold.lifted_at else "In force"
+
+    def letters(self, hold: LegalHold) -> str:
+        """Count the target's letters, with indexes and counters. The count confirms no guess at a masked ID."""
+        if hold.dead_letter_id:
+            return letter_count(DeadLetter.objects.filter(pk=hold.dead_letter_id).count())
+        if hold.group_id:
+            group_ids = [group.pk for group in _find_groups([hold.group_id]).values()]
+            return letter_count(sum(counts.total for counts in count_by_group(group_ids).values()))
+        if lazy.subject_holds.has_masked_subject(hold):
+            return "an unknown number of letters"
+        links = select_links(hold.subject_type or "", hold.subject_id or "")
+        return letter_count(links.values("dead_letter").distinct().count())
 
     def get_sources(self, obj: LegalHold) -> list[str] | None:
         """Return the sources that a legal hold affects, or None for every source.
@@ -363,7 +406,13 @@ class LegalHoldAdmin(AuditedAdmin):
         if obj is None:
             return [*super().get_fields(request, obj), "confirm"]
         lift = ("lift",) if self.has_change_permission(request, obj) else ()
-        return [*super().get_fields(request, obj), *lift]
+        # The title names the target. A subject's ID is left out, because only the title masks it.
+        fields = [name for name in super().get_fields(request, obj) if not name.startswith("subject_")]
+        fields = [name for name in fields if getattr(obj, name, "") is not None]
+        return ["letters", *fields, *lift]
+
+    def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
+        return ["letters", *super().get_readonly_fields(request, obj)] if obj else []
 
     def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
         return super().has_change_permission(request, obj) and (obj is None or obj.lifted_at is None)
@@ -375,6 +424,8 @@ class LegalHoldAdmin(AuditedAdmin):
             obj.lifted_by = request.user.get_username()
             obj.lifted_at = timezone.now()
         super().save_model(request, obj, form, change)
+        if not change:
+            self.message_user(request, f"The hold covers {self.letters(obj)} now.", messages.INFO)
 
     def get_audit_targets(self, obj: LegalHold) -> Mapping[str, Any]:
         return {"dead_letter_id": obj.dead_letter_id, "group_id": obj.group_id}

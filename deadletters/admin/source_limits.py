@@ -4,7 +4,7 @@ A `SourceLimit` restricts the permissions of an auth group to some sources, so t
 of its own services. `deadletters.base.source_permissions` applies the limits.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from django import forms
@@ -15,10 +15,12 @@ from django.http import HttpRequest, HttpResponse
 
 from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.forms import OptimisticLockForm
+from deadletters.base.labels import display_name, source_label
 from deadletters.base.permissions import AUDIT_ACCOUNTS
-from deadletters.base.source_permissions import describe_sources
+from deadletters.common.text import truncate
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.models import SourceCount, SourceLimit
+from queues.admin.base import MAX_LINE
 from queues.core.sources import BROKER, SOURCES
 
 MAX_OTHER_SOURCES = 200
@@ -49,7 +51,9 @@ class SourceLimitForm(OptimisticLockForm):
         names = {*SOURCES, *load_all_connectors(), *with_letters[:MAX_OTHER_SOURCES], *self.instance.sources} - {BROKER}
         field: Any = self.fields.get("sources")  # A read-only page has no fields.
         if field:
-            field.choices = sorted(((name, describe_sources([name])) for name in names), key=lambda choice: choice[1])
+            field.choices = sorted(
+                ((name, display_name(source_label(name))) for name in names), key=lambda choice: choice[1].lower()
+            )
 
 
 @admin.register(SourceLimit)
@@ -90,7 +94,14 @@ class SourceLimitAdmin(AuditedAdmin):
 
     def apply_side_effects(self, before: SourceLimit | None, after: SourceLimit | None) -> Mapping[str, Any]:
         """Return the auth group's name, to add to the audit entry."""
-        return {"name": str(after or before)}
+        limit = after or before
+        self.prepare_rows([limit])
+        return {"name": str(limit)}
+
+    def prepare_rows(self, rows: Sequence[Any]) -> None:
+        names = dict(Group.objects.filter(pk__in=[row.auth_group_id for row in rows]).values_list("pk", "name"))
+        for row in rows:
+            row.shown_name = display_name(names.get(row.auth_group_id, f"deleted group {row.auth_group_id}"))
 
     @admin.display(description="auth group")
     def auth_group(self, limit: SourceLimit) -> str:
@@ -98,4 +109,4 @@ class SourceLimitAdmin(AuditedAdmin):
 
     @admin.display(description="sources")
     def source_names(self, limit: SourceLimit) -> str:
-        return describe_sources(limit.sources)
+        return truncate(", ".join(display_name(source_label(name)) for name in limit.sources), MAX_LINE) or "No sources"

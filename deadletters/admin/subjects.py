@@ -9,6 +9,7 @@ from django.http import HttpRequest
 
 from deadletters.admin import lazy
 from deadletters.admin.base import AuditedAdmin
+from deadletters.admin.columns import source_name
 from deadletters.admin.forms import OptimisticLockForm
 from deadletters.models import SubjectRule
 
@@ -56,7 +57,7 @@ class SubjectRuleAdmin(AuditedAdmin):
     has_sources = True
     form = SubjectRuleForm
     ordering = ("subject_type", "id")
-    list_display = ("subject_type", "expression", "source", "message_type")
+    list_display = ("subject_type", "expression", source_name, "message_type")
 
     def get_sources(self, obj: SubjectRule) -> list[str] | None:
         return obj.sources

@@ -10,6 +10,7 @@ from django.db.models.functions import Coalesce, Left, Now
 from deadletters.models.groups import FailureGroup
 from deadletters.models.letters import DeadLetter
 from deadletters.models.search import PENDING
+from queues.models.names import NamedRow
 
 NAME_PREFIX = 200
 """The number of leading characters of `OperatorAction.actor` and `action` that are indexed.
@@ -191,7 +192,7 @@ class OperatorAction(models.Model):
         ]
 
 
-class LegalHold(models.Model):
+class LegalHold(NamedRow):
     """Prevents letters from being purged until the hold is lifted. It covers one letter, one group or one subject."""
 
     id = models.BigAutoField(primary_key=True)
@@ -225,9 +226,6 @@ class LegalHold(models.Model):
         indexes = [
             models.Index(name="deadletters_legal_holds_active", fields=["placed_at"], condition=Q(lifted_at=None)),
         ]
-
-    def __str__(self) -> str:
-        return f"hold {self.pk}"
 
 
 class SavedView(models.Model):

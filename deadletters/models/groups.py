@@ -21,20 +21,21 @@ from django.utils.translation import gettext_lazy
 from deadletters.models.letters import OWNER_PREFIX, Disposition, RecoveryStatus
 from deadletters.models.search import PENDING
 from queues.models import Source
+from queues.models.names import NamedRow
 
 
 class GroupState(models.TextChoices):
     """The triage state of a group. `REGRESSED` means that the error recurred after it was fixed or resolved."""
 
     NEW = "new", gettext_lazy("New")
-    ONGOING = "ongoing", gettext_lazy("None")
+    ONGOING = "ongoing", gettext_lazy("Ongoing")
     REGRESSED = "regressed", gettext_lazy("Regression")
     HELD = "held", gettext_lazy("Held")
     FIXED = "fixed", gettext_lazy("Resolved in a build")
     RESOLVED = "resolved", gettext_lazy("Resolved")
 
 
-class FailureGroup(models.Model):
+class FailureGroup(NamedRow):
     """Dead letters that failed with the same error, and their shared triage state.
 
     The periodic roll-up job creates a group when it first sees a fingerprint. The fields that describe the error are
@@ -129,9 +130,6 @@ class FailureGroup(models.Model):
             models.Index(name="deadletters_groups_unindexed", fields=["group_id"], condition=Q(search_text=None)),
             models.Index(name="deadletters_groups_version", fields=["rules_version"]),
         ]
-
-    def __str__(self) -> str:
-        return f"group {self.group_id}"
 
     def get_absolute_url(self) -> str:
         return reverse("deadletters:group_detail", args=[self.pk])

@@ -27,6 +27,7 @@ from queues.db import fetch_all, fetch_value
 from queues.masking.text import mask_text
 from queues.models import Source
 from queues.models.fields import TIMESTAMP_RANGE, JSONTextField, timestamps_in_range
+from queues.models.names import NamedRow
 
 # The number of leading characters that are indexed, because index entries have a size limit. Queries must compare
 # both the prefix, to use the index, and the full value.
@@ -186,7 +187,7 @@ class DeadLetterQuerySet(models.QuerySet["DeadLetter"]):
             self.update(operator_actor=actor)
 
 
-class DeadLetter(models.Model):
+class DeadLetter(NamedRow):
     """A message that was removed from its queue after failing, with the details of its latest failure.
 
     Workers create the letters of queued messages with the SQL function `deadletters_move_batch`. Other SQL clients call
@@ -532,9 +533,6 @@ class DeadLetter(models.Model):
             ),
             models.Index(name="wh_dead_letters_unparsed", fields=["-dead_lettered_at"], condition=HAS_UNPARSED_ERROR),
         ]
-
-    def __str__(self) -> str:
-        return f"letter {self.dead_letter_id}"
 
     def get_absolute_url(self) -> str:
         return reverse("deadletters:letter_detail", args=[self.pk])

@@ -1,11 +1,12 @@
 """Restrict a Django auth group's permissions to some sources. See `deadletters.base.source_permissions`."""
 
-from django.contrib.auth.models import Group
 from django.contrib.postgres.fields import ArrayField
 from django.db import models
 
+from queues.models.names import NamedRow
 
-class SourceLimit(models.Model):
+
+class SourceLimit(NamedRow):
     """Limits the permissions of a Django auth group to the letters of the listed sources.
 
     `auth_group_id` is not a foreign key, because a database router may keep the auth groups in another database.
@@ -23,10 +24,6 @@ class SourceLimit(models.Model):
         db_table = "deadletters_source_limits"
         required_db_vendor = "postgresql"
         default_permissions = ()  # Editing a limit needs the permission to change auth groups.
-
-    def __str__(self) -> str:
-        group = Group.objects.filter(pk=self.auth_group_id).first()
-        return group.name if group else f"deleted group {self.auth_group_id}"
 
     def natural_key(self) -> tuple[int]:
         """Make `dumpdata --natural-primary` leave out the primary key, by which `loaddata` recognises such a dump."""

@@ -14,23 +14,25 @@ from django import forms
 from django.contrib import admin
 from django.contrib.admin.utils import unquote
 from django.contrib.auth import admin as auth_admin
-from django.contrib.auth.forms import AdminUserCreationForm
+from django.contrib.auth.forms import AdminUserCreationForm, UserChangeForm
 from django.contrib.auth.models import Group, Permission, User
 from django.db import transaction
-from django.db.models import Case, Model, QuerySet, When
+from django.db.models import Case, Model, Q, QuerySet, When
 from django.http import HttpRequest, HttpResponse
-from django.template.defaultfilters import date
 from django.urls import reverse
 from django.utils.html import format_html
-from django.utils.timezone import localtime
 from django.utils.translation import gettext_lazy
 from django_celery_beat import admin as beat_admin
 from django_celery_beat.models import ClockedSchedule, CrontabSchedule, IntervalSchedule, PeriodicTask, SolarSchedule
 
 from deadletters.audit import log
+from deadletters.base.permissions import LEADS
 from deadletters.base.source_permissions import describe_sources
 from deadletters.common.text import truncate
 from deadletters.models import SourceLimit
+from queues.admin.changelist import COUNT_CAP
+from queues.admin.columns import format_time
+from queues.admin.search import find_shown
 from queues.maintenance import periodic
 from queues.masking.documents import mask
 
@@ -61,7 +63,7 @@ ROLE_DESCRIPTIONS = {
     "Deadletters Viewers": gettext_lazy("view, search and export letters, with secrets masked"),
     "Deadletters Support": gettext_lazy("like Viewers, and write notes"),
     "Deadletters Operators": gettext_lazy("like Support, and assign, hold, recover, give up and pause"),
-    "Deadletters Leads": gettext_lazy("like Operators, and edit payloads, reveal secrets, delete and configure"),
+    LEADS: gettext_lazy("like Operators, and edit payloads, reveal secrets, delete and configure"),
     "Deadletters Reporters": gettext_lazy("only report failures by webhook, for a program"),
 }
 """The default auth groups, in the order in which the page that adds a user offers them."""
@@ -69,6 +71,21 @@ ROLE_DESCRIPTIONS = {
 
 class AuditMixin(_Admin):
     """Makes a model admin write an audit entry for each addition, change and deletion, in the same transaction."""
+
+    def get_search_fields(self, request: HttpRequest) -> list[str]:
+        return list(super().get_search_fields(request)) or ["id"]  # Django shows no search box without a field.
+
+    def get_search_results(
+        self, request: HttpRequest, queryset: QuerySet[Any], search_term: str
+    ) -> tuple[QuerySet[Any], bool]:
+        """Add the rows whose cells contain the term to the results of Django's search."""
+        if not search_term.strip():
+            return queryset, False
+        condition = Q(pk__in=find_shown(self, request, queryset[:COUNT_CAP], search_term))
+        if self.search_fields:
+            matches, _may_have_duplicates = super().get_search_results(request, queryset, search_term)
+            condition |= Q(pk__in=matches.values("pk"))
+        return queryset.filter(condition), False
 
     def save_model(self, request: HttpRequest, obj: Model, form: Any, change: bool) -> None:
         if change:  # Keep the old values on the form, where `save_related` finds them.
@@ -86,6 +103,13 @@ class AuditMixin(_Admin):
         else:
             _record(request, "added", form.instance, after=_get_values(form.instance))
 
+    def get_deleted_objects(self, objs: Any, request: HttpRequest) -> Any:
+        """List only the selected users or groups, because Django names a membership "User_groups object (3)"."""
+        deleted, counts, missing_permissions, protected = super().get_deleted_objects(objs, request)
+        if self.model in (User, Group):
+            deleted = [item for item in deleted if not isinstance(item, list)]
+        return deleted, counts, missing_permissions, protected
+
     @transaction.atomic
     def delete_model(self, request: HttpRequest, obj: Any) -> None:
         tasks = obj.periodictask_set.all() if isinstance(obj, SCHEDULES) else []  # Deleted with their schedule.
@@ -102,6 +126,11 @@ class AuditMixin(_Admin):
 class RolesField(forms.ModelMultipleChoiceField):  # type: ignore[type-arg]
     widget = forms.CheckboxSelectMultiple({"class": "roles"})
 
+    def __init__(self, help_text: str) -> None:
+        order = Case(*(When(name=name, then=position) for position, name in enumerate(ROLE_DESCRIPTIONS)))
+        groups = Group.objects.order_by(order, "name")
+        super().__init__(groups, label=gettext_lazy("Roles"), required=False, help_text=help_text)
+
     def label_from_instance(self, group: Model) -> str:
         name = str(group)
         return f"{name}: {ROLE_DESCRIPTIONS[name]}" if name in ROLE_DESCRIPTIONS else name
@@ -110,21 +139,47 @@ class RolesField(forms.ModelMultipleChoiceField):  # type: ignore[type-arg]
 class AddUserForm(AdminUserCreationForm):  # type: ignore[type-arg]
     """Adds a user with auth groups. Django shows this form only to users who may also change a user's groups."""
 
-    groups = RolesField(
-        Group.objects.order_by(
-            Case(*(When(name=name, then=position) for position, name in enumerate(ROLE_DESCRIPTIONS))), "name"
-        ),
-        label=gettext_lazy("Roles"),
-        required=False,
-        help_text=gettext_lazy("A user without a role can see nothing."),
-    )
+    groups = RolesField("A user without a role can see nothing. A Lead also gets staff status, to use this admin.")
+
+    def save(self, commit: bool = True) -> User:
+        self.instance.is_staff = any(group.name == LEADS for group in self.cleaned_data["groups"])
+        user: User = super().save(commit)
+        return user
+
+
+class ChangeUserForm(UserChangeForm):  # type: ignore[type-arg]
+    groups = RolesField("A Lead also needs staff status to add legal holds and alert rules.")
 
 
 class UserAdmin(AuditMixin, auth_admin.UserAdmin):  # type: ignore[type-arg]
     """Django's user admin, with auditing. Password changes are audited separately, as they skip `save_model()`."""
 
+    form = ChangeUserForm
     add_form = AddUserForm
     add_fieldsets = (*auth_admin.UserAdmin.add_fieldsets, (None, {"classes": ("wide",), "fields": ("groups",)}))
+    fieldsets = (
+        (None, {"fields": ("username", "password")}),
+        ("Access", {"fields": ("groups", "is_active", "is_staff", "is_superuser")}),
+        ("Personal info", {"fields": ("first_name", "last_name", "email")}),
+        ("Further permissions", {"classes": ("collapse",), "fields": ("user_permissions",)}),
+        ("Dates", {"classes": ("collapse",), "fields": ("last_login", "date_joined")}),
+    )
+    list_display = ("username", "name", "email", "roles", "status")
+
+    def get_queryset(self, request: HttpRequest) -> QuerySet[User]:
+        return super().get_queryset(request).prefetch_related("groups")
+
+    def name(self, user: User) -> str:
+        return user.get_full_name()
+
+    def roles(self, user: User) -> str:
+        names = sorted(group.name.removeprefix("Deadletters ") for group in user.groups.all())
+        return ", ".join(["Superuser", *names] if user.is_superuser else names)
+
+    def status(self, user: User) -> str:
+        if not user.is_active:
+            return "Deactivated"
+        return "Active, staff" if user.is_staff else "Active"
 
     @transaction.atomic
     def user_change_password(self, request: HttpRequest, id: str, form_url: str = "") -> HttpResponse:  # noqa: A002
@@ -143,7 +198,12 @@ class GroupAdmin(AuditMixin, auth_admin.GroupAdmin):
     group's page shows those sources, with a link to change them.
     """
 
+    list_display = ("name", "role")
     readonly_fields = ("sources",)
+
+    @admin.display(description="allows")
+    def role(self, group: Group) -> str:
+        return str(ROLE_DESCRIPTIONS.get(group.name, ""))
 
     def sources(self, group: Group) -> str:
         if group.pk is None:
@@ -164,16 +224,20 @@ class PeriodicTaskAdmin(AuditMixin, beat_admin.PeriodicTaskAdmin):  # type: igno
     tasks.
     """
 
-    list_display = ("name", "enabled", "schedule", "last_run")
+    list_display = ("name", "status", "schedule", "last_run")
     list_filter = search_fields = ()
     date_hierarchy = None
+
+    @admin.display(ordering="enabled")
+    def status(self, task: PeriodicTask) -> str:
+        return "Enabled" if task.enabled else "Disabled"
 
     def schedule(self, task: PeriodicTask) -> str:
         return str(task.scheduler)
 
     @admin.display(ordering="last_run_at", empty_value="Never")
     def last_run(self, task: PeriodicTask) -> str | None:
-        return date(localtime(task.last_run_at), "M j, Y, H:i T") if task.last_run_at else None
+        return format_time(task.last_run_at) if task.last_run_at else None
 
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
         """Omit the solar and the clocked schedule, unless the task already has one."""

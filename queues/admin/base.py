@@ -6,6 +6,7 @@ Text in these tables comes from senders and exceptions, so anything that looks l
 
 from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from django import forms
@@ -15,16 +16,20 @@ from django.contrib.admin.utils import display_for_value
 from django.contrib.admin.views.main import ChangeList
 from django.contrib.auth import get_permission_codename
 from django.core.exceptions import PermissionDenied, ValidationError
-from django.db.models import BooleanField, CharField, Model, Q, QuerySet, TextField
+from django.db.models import BooleanField, CharField, DateTimeField, Model, Q, QuerySet, TextField
 from django.http import HttpRequest
 from django.template.loader import render_to_string
 from django.utils.safestring import SafeString
+from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 
+from deadletters.common.text import escape_controls
 from queues.admin.changelist import BoundedChangeList, CappedPaginator
+from queues.admin.columns import format_time
+from queues.admin.search import find_shown
 from queues.admin.texts import HELP_TEXTS, LABELS
 from queues.conf import dead_letter_store
-from queues.core.messages import find_stream_ids
+from queues.core.messages import as_uuid, find_stream_ids
 from queues.masking.text import mask_and_truncate, mask_text
 
 MAX_TEXT = 4_000
@@ -34,6 +39,9 @@ MAX_LINE = 120
 """Maximum characters of a text field in a change list."""
 
 EMPTY = "-"
+
+SEARCHED_ROWS = 1_000
+SEARCH_HELP_TEXT = f"Other words are found in the newest {SEARCHED_ROWS:,} rows."
 
 INTERNAL_FIELDS = frozenset({
     "aggregate_type", "backoff_since", "chain_emitted_at", "claimed_at", "commit_sequence", "envelope_type", "flags",
@@ -57,6 +65,8 @@ class ReadOnlyAdmin(_Admin):
     Attributes:
         deferred_fields: Large or sensitive fields that are neither loaded nor displayed.
         search_fields: Indexed fields. Unlike in Django's default search, only exact values match.
+        searched_rows: How many of the list's first rows are searched by the text that they show, if no exact value
+            matches.
         labels: The label of each field, by field name. Other fields keep the label from their form or model.
         help_texts: The help text of each field or display method, by its name.
     """
@@ -64,6 +74,7 @@ class ReadOnlyAdmin(_Admin):
     labels: Mapping[str, Any] = LABELS
     help_texts: Mapping[str, Any] = HELP_TEXTS
     deferred_fields: Sequence[str] = ()
+    searched_rows = SEARCHED_ROWS
     show_full_result_count = False
     show_facets = admin.ShowFacets.NEVER
     paginator = CappedPaginator
@@ -109,7 +120,16 @@ class ReadOnlyAdmin(_Admin):
         return row
 
     def prepare_rows(self, rows: Sequence[Any]) -> None:
-        """Adjust loaded rows in memory before they are displayed. Subclasses override this, e.g. to hide secrets."""
+        """Adjust loaded rows in memory before they are displayed, and name them. Subclasses do their work first."""
+        for row in rows:
+            row.shown_name = self.get_name(row)
+
+    def get_name(self, row: Any) -> str:
+        """Return the masked name of a `NamedRow` for titles, breadcrumbs and messages. It needs no query."""
+        return ""
+
+    def get_subtitle(self, row: Any) -> str:
+        return capfirst(str(self.opts.verbose_name))
 
     def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
         """Render the detail page, with secrets masked in the read-only text fields.
@@ -117,6 +137,8 @@ class ReadOnlyAdmin(_Admin):
         Django displays a read-only field straight from the form's instance. This method therefore replaces that
         instance with a masked copy, which is never saved.
         """
+        if original := kwargs.get("obj"):
+            context |= {"title": str(original), "subtitle": self.get_subtitle(original)}
         response = super().render_change_form(request, context, *args, **kwargs)
         # The response is rendered lazily, so it is not too late to change its form.
         admin_form = context["adminform"]
@@ -145,9 +167,15 @@ class ReadOnlyAdmin(_Admin):
         term = search_term.strip()
         if mask_text(term) != term:  # The term looks like a secret. A match would confirm a guess at a masked value.
             return queryset.none(), False
-        if term:
-            queryset = queryset.filter(self.get_search_filter(term))
-        return queryset, False
+        if not term:
+            return queryset, False
+        matches = queryset.filter(self.get_search_filter(term))
+        if not self.searched_rows or as_uuid(term) or matches.exists():
+            return matches, False
+        # With the list's filters, PostgreSQL might read the whole table to find this many rows.
+        rows = list(self.get_queryset(request)[: self.searched_rows])
+        self.prepare_rows(rows)
+        return queryset.filter(pk__in=find_shown(self, request, rows, term)), False
 
     def get_search_filter(self, term: str) -> Q:
         """Return the condition for a search term."""
@@ -178,14 +206,14 @@ class ReadOnlyAdmin(_Admin):
     def build_columns(self, names: Iterable[Any], limit: int = MAX_TEXT) -> list[Any]:
         """Return the admin columns for the fields in `names`.
 
-        A field becomes a display function if it is a text field or has a label of ours. That function shows
+        A field becomes a display function if it is text, a flag or a time, or has a label of ours. That function shows
         the label, masks secrets, and truncates text to `limit` characters. All other names are returned unchanged.
         """
         labels = self.get_labels()
         columns = {
             field.name: _build_column(field, labels.get(field.name, field.verbose_name), limit)
             for field in self.opts.concrete_fields
-            if _is_free_text(field) or field.name in labels
+            if _is_free_text(field) or field.name in labels or isinstance(field, BooleanField | DateTimeField)
         }
         return [columns.get(name, name) for name in names]
 
@@ -216,15 +244,17 @@ def _is_free_text(field: Any) -> bool:
 def _build_column(field: Any, label: Any, limit: int) -> Any:
     """Return an admin column that displays a field under a label. Text is masked and truncated."""
 
-    @admin.display(description=label, boolean=isinstance(field, BooleanField))
+    @admin.display(description=label)
     def column(row: Any) -> Any:
         value = getattr(row, field.name)
-        if isinstance(field, BooleanField):
-            return value
+        if isinstance(value, bool):  # Django's red icon for False looks like an error.
+            return _("Yes") if value else _("No")
+        if isinstance(value, datetime):
+            return format_time(value)
         if field.choices:  # The value may not be one of the choices. It is then shown as stored.
             value = dict(field.flatchoices).get(value, value)
         if isinstance(value, str):
-            value = mask_and_truncate(value, limit)
+            value = escape_controls(mask_and_truncate(value, limit))
         return display_for_value(value, EMPTY)
 
     column.__name__ = field.name  # The admin derives the column's CSS class from it.
@@ -262,6 +292,8 @@ def _format_cell(value: object) -> Any:
     """Format a value as the admin does. Plain strings are masked; safe HTML, such as a link, is not."""
     if isinstance(value, str) and not isinstance(value, SafeString):
         value = mask_text(str(value))
+    if isinstance(value, datetime):
+        return format_time(value)
     return display_for_value(value, EMPTY)
 
 

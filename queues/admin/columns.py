@@ -12,6 +12,7 @@ from django.contrib import admin
 from django.utils import dateformat, timezone
 from django.utils.html import format_html_join
 
+from deadletters.common.text import escape_controls
 from queues.core.error_lines import without_module
 from queues.masking.text import mask_and_truncate
 
@@ -35,7 +36,7 @@ def build_column(field_name: str, label: str, format_value: Callable[[Any], str]
 
 def format_name(name: str, limit: int = MAX_NAME_LENGTH) -> str:
     """Mask a name, such as a message type. A long name loses its middle, because dotted paths differ at the end."""
-    name = mask_and_truncate(name, MAX_MASKED_LENGTH)
+    name = escape_controls(mask_and_truncate(name, MAX_MASKED_LENGTH))
     if len(name) <= limit:
         return name
     start_length = limit // 3
@@ -52,7 +53,7 @@ def wrap_name(name: str) -> str:
 def format_error(error: str) -> str:
     """Return the masked start of an error's first line, without the exception's module."""
     first_line = mask_and_truncate(error, MAX_MASKED_LENGTH).strip().partition("\n")[0]
-    line = without_module(first_line)
+    line = escape_controls(without_module(first_line))
     return line if len(line) <= MAX_ERROR_LENGTH else line[: MAX_ERROR_LENGTH - 1] + "…"
 
 

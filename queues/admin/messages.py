@@ -7,8 +7,8 @@ from django.contrib import admin
 from django.db.models import Q, QuerySet
 from django.http import HttpRequest
 
-from queues.admin.base import ReadOnlyAdmin, hide_secrets, table
-from queues.admin.columns import build_column, format_error, format_time, wrap_name
+from queues.admin.base import SEARCH_HELP_TEXT, ReadOnlyAdmin, hide_secrets, table
+from queues.admin.columns import build_column, format_error, format_name, format_time, wrap_name
 from queues.admin.filters import MAX_CHOICES, NameFilter
 from queues.admin.records import cursor_table
 from queues.db import fetch_distinct
@@ -67,10 +67,18 @@ class QueueTableAdmin(ReadOnlyAdmin):
     Lists are ordered by primary key, because another ordering would need an extra index, which would slow down writes.
     """
 
-    search_help_text = "Search by an exact message ID, or by a stream's name or ID."
+    name_field = "message_type"
+    search_help_text = f"Search by an exact message ID, stream or name from the filters. {SEARCH_HELP_TEXT}"
 
     def prepare_rows(self, rows: Sequence[Any]) -> None:
         hide_secrets(self.opts.db_table, rows, "pk", "error")
+        super().prepare_rows(rows)
+
+    def get_name(self, row: Any) -> str:
+        return format_name(getattr(row, self.name_field))
+
+    def get_subtitle(self, row: Any) -> str:
+        return format_error(row.error or "")
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         return [*super().get_fields(request, obj), "stream"]
@@ -95,15 +103,16 @@ class MessageAdmin(QueueTableAdmin):
     deferred_fields = BODY_FIELDS
     search_fields = ("message_id", "stream_id")
     ordering = ("-message_id",)
+    lane_field = "message_type"
 
     def get_search_filter(self, term: str) -> Q:
-        """Return the condition that matches a message ID, or a stream's name or ID.
+        """Return the condition that matches a message ID, a lane, or a stream's name or ID.
 
         The index on `stream_id` covers only unprocessed messages, so the search by stream is limited to those.
         """
         by_id = self.match_exactly(term, ("message_id",))
         by_stream = self.match_exactly(term, ("stream_id",))
-        return by_id | Q(by_stream, processed_at=None)
+        return by_id | Q(by_stream, processed_at=None) | Q(IS_QUEUED, **{self.lane_field: term})
 
 
 @admin.register(InboxMessage)
@@ -116,6 +125,7 @@ class InboxMessageAdmin(MessageAdmin):
 
 @admin.register(OutboxMessage)
 class OutboxMessageAdmin(MessageAdmin):
+    lane_field = "destination"
     list_filter = (StatusFilter, DestinationFilter)
     list_display = (
         TYPE_COLUMN, build_column("destination", "Destination", wrap_name), ERROR_COLUMN, "attempts", DUE_COLUMN,
@@ -126,6 +136,7 @@ class OutboxMessageAdmin(MessageAdmin):
 class PerspectiveEventAdmin(QueueTableAdmin):
     deferred_fields = ("envelope_raw", "failure_detail")
     search_fields = ("event_work_id", "stream_id")
+    name_field = "perspective_name"
     ordering = ("-event_work_id",)
     list_filter = (StatusFilter, PerspectiveFilter)
     list_display = (
@@ -138,6 +149,9 @@ class PerspectiveEventAdmin(QueueTableAdmin):
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         return [*super().get_fields(request, obj), "cursor"]
+
+    def get_search_filter(self, term: str) -> Q:
+        return super().get_search_filter(term) | Q(IS_QUEUED, perspective_name=term)
 
     def get_queue_name(self, row: PerspectiveEvent) -> str:
         return f"{row._meta.db_table}:{row.perspective_name}"

@@ -8,7 +8,7 @@ from django.contrib.admin.views.main import SEARCH_VAR
 from django.db.models import Max, QuerySet
 from django.http import HttpRequest
 
-from queues.admin.base import MAX_LINE, ReadOnlyAdmin, hide_secrets, table
+from queues.admin.base import MAX_LINE, SEARCH_HELP_TEXT, ReadOnlyAdmin, hide_secrets, table
 from queues.admin.columns import build_column, format_error, format_name, format_time, wrap_name
 from queues.admin.filters import MAX_CHOICES, NameFilter
 from queues.core.outcomes import OutcomeKind
@@ -25,7 +25,7 @@ MAX_CURSORS = 100
 
 MAX_FILTERED_ENTRIES = 50_000
 """How many of the log's newest entries a filter reads. An index for each filter would slow down the workers."""
-FILTER_HELP_TEXT = f"Without a search, the filters cover the newest {MAX_FILTERED_ENTRIES:,} entries."
+FILTER_HELP_TEXT = f"{SEARCH_HELP_TEXT} Without a search, the filters cover the newest {MAX_FILTERED_ENTRIES:,}."
 
 
 def cursor_table(rows: QuerySet[PerspectiveCursor]) -> str:
@@ -43,9 +43,12 @@ def cursor_table(rows: QuerySet[PerspectiveCursor]) -> str:
 class StoredEventAdmin(ReadOnlyAdmin):
     deferred_fields = ("event_data", "metadata", "scope", "envelope_raw")
     search_fields = ("event_id", "stream_id", "aggregate_id")
-    search_help_text = "Search by an exact event or aggregate ID, or by a stream's name or ID."
+    search_help_text = f"Search by an exact event ID, aggregate ID or stream. {SEARCH_HELP_TEXT}"
     ordering = ("-event_id",)
-    list_display = ("event_id", "event_type", "stream_id", "version", "created_at")
+    list_display = (build_column("event_type", "Type", wrap_name), "stream_id", "version", "created_at")
+
+    def get_name(self, row: StoredEvent) -> str:
+        return format_name(row.event_type)
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         return [*super().get_fields(request, obj), "cursors"]
@@ -73,7 +76,7 @@ class LogFilter(NameFilter):
         return queryset.filter(**{self.column: name})
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
-        is_search = bool(request.GET.get(SEARCH_VAR, "").strip())  # A search reads only the entries of one message.
+        is_search = bool(request.GET.get(SEARCH_VAR, "").strip())  # A search is bounded already.
         if self.value() and not is_search:
             newest_id = DeliveryLogEntry.objects.aggregate(newest_id=Max("id", default=0))["newest_id"]
             queryset = queryset.filter(id__gt=newest_id - MAX_FILTERED_ENTRIES)
@@ -129,3 +132,17 @@ class DeliveryLogAdmin(ReadOnlyAdmin):
     def prepare_rows(self, rows: Sequence[Any]) -> None:
         for source in {row.source for row in rows}:
             hide_secrets(source, [row for row in rows if row.source == source], "message_id", "failure_message")
+        super().prepare_rows(rows)
+
+    def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
+        columns = {
+            "source": build_column("source", "Source", format_source),
+            "outcome": build_column("outcome", "Result", format_result),
+        }
+        return [columns.get(getattr(field, "__name__", field), field) for field in super().get_fields(request, obj)]
+
+    def get_name(self, row: DeliveryLogEntry) -> str:
+        return " · ".join(filter(None, [format_name(row.message_type), f"attempt {row.attempt}"]))
+
+    def get_subtitle(self, row: DeliveryLogEntry) -> str:
+        return format_error(row.failure_message or "") or format_result(row.outcome)

@@ -4,9 +4,9 @@ from django.db import models
 from django.db.models import Q
 from django.db.models.functions import Now
 
-from queues.masking.text import mask_text
 from queues.models.fields import timestamps_in_range
 from queues.models.messages import Source
+from queues.models.names import NamedRow
 
 RECOVERY = "recovery"
 """The `source` and `kind` of a `SourcePause` row that pauses the recovery of dead letters, instead of a queue.
@@ -30,7 +30,7 @@ class QueuePauseManager(models.Manager["SourcePause"]):
         return super().get_queryset().exclude(source=RECOVERY)
 
 
-class SourcePause(models.Model):
+class SourcePause(NamedRow):
     """An operator's request that workers stop claiming certain messages.
 
     The target of a pause is a whole source, a message type, a perspective or a destination. Each user who pauses a
@@ -83,9 +83,6 @@ class SourcePause(models.Model):
                 | Q(kind=RECOVERY, source=RECOVERY),
             ),
         ]
-
-    def __str__(self) -> str:
-        return f"pause of {self.get_source_display()} {mask_text(self.value)}".strip()
 
 
 class CircuitState(models.TextChoices):

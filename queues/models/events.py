@@ -13,10 +13,11 @@ from queues.core.hooks import MAX_HOOKED_TYPE_LENGTH
 from queues.core.sources import PERSPECTIVES, Queue
 from queues.models.fields import JSONTextField, timestamps_in_range
 from queues.models.messages import PerspectiveEvent
+from queues.models.names import NamedRow
 from queues.models.streams import StreamBlock
 
 
-class StoredEvent(models.Model):
+class StoredEvent(NamedRow):
     """An event in the append-only event store.
 
     Some columns, such as `commit_sequence` and `origin_service_id`, exist only to match the schema of Whizbang.

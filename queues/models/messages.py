@@ -15,6 +15,7 @@ from django.db.models.functions import Coalesce, Now
 
 from queues.core.outcomes import FailureReason
 from queues.models.fields import JSONTextField, timestamps_in_range
+from queues.models.names import NamedRow
 
 IS_PERIODIC = models.Func("metadata", template="(%(expressions)s ? 'is_periodic')", output_field=models.BooleanField())
 """True for a message that a schedule has sent, and for the dead letter of such a message."""
@@ -33,7 +34,7 @@ class Source(models.TextChoices):
     BROKER = "broker", "Broker"
 
 
-class WorkRow(models.Model):
+class WorkRow(NamedRow):
     """A queued or running message. The row is deleted when the message succeeds or is dead-lettered.
 
     Some columns, such as `partition_number` and `priority`, exist only to match the schema of Whizbang.

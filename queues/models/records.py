@@ -9,9 +9,10 @@ from django.db.models.functions import Now
 
 from queues.conf import conf
 from queues.models.fields import timestamps_in_range
+from queues.models.names import NamedRow
 
 
-class DeliveryLogEntry(models.Model):
+class DeliveryLogEntry(NamedRow):
     """The outcome of one delivery attempt.
 
     The table is append-only and partitioned by month (see `sql/delivery_log.sql`). Its real primary key is

@@ -7,11 +7,13 @@ met. One form serves every condition, so the condition determines which fields a
 from typing import Any
 
 from django import forms
+from django.apps import apps
 from django.contrib import admin, messages
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.urls import reverse
 
 from deadletters.admin.base import AuditedAdmin
+from deadletters.admin.columns import source_name
 from deadletters.admin.forms import OptimisticLockForm
 from deadletters.audit import log
 from deadletters.base import permissions
@@ -38,11 +40,21 @@ KINDS_BY_FIELD = {
 """The fields that only some conditions use, as `{field: the conditions that require it}`."""
 
 
-class AlertRuleForm(OptimisticLockForm):
-    channel = forms.ChoiceField(
-        choices=lambda: [(name, name) for name in alerts_conf().alert_channels],
-        help_text="Channels are defined by the ALERT_CHANNELS setting.",
+def explain_channels() -> str:
+    """Return the instructions for defining a channel, in the stand-alone product or in a host project."""
+    if apps.is_installed("deadletters.standalone.accounts"):
+        return (
+            "To define a channel, set the environment variable DEADLETTERS_ALERT_URL to an Apprise URL, such as"
+            " slack://A/B/C, and restart. DEADLETTERS_ALERT_CHANNELS takes further channels, as name=URL."
+        )
+    return (
+        'To define a channel, add a name and an Apprise URL to the setting DEADLETTERS["ALERT_CHANNELS"], such as'
+        ' {"default": "slack://A/B/C"}, and restart.'
     )
+
+
+class AlertRuleForm(OptimisticLockForm):
+    channel = forms.ChoiceField()
     source = forms.ChoiceField(required=False, help_text="Only the letters, runs and workers of this source.")
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -52,6 +64,11 @@ class AlertRuleForm(OptimisticLockForm):
             self.fields[name].help_text = f"{self.fields[name].help_text} Other conditions ignore it."
         if isinstance(field := self.fields.get("source"), forms.ChoiceField):
             field.choices = get_source_choices(self.instance.source)
+        if isinstance(field := self.fields.get("channel"), forms.ChoiceField):
+            labels = {name: name for name in alerts_conf().alert_channels}
+            if stored := self.instance.channel:  # A rule can still be disabled after its channel has been removed.
+                labels.setdefault(stored, f"{stored} (not defined)")
+            field.choices = list(labels.items()) or [("", "No channel is defined")]
 
     def clean(self) -> None:
         """Require the fields that the chosen condition needs.
@@ -81,7 +98,7 @@ class AlertRuleAdmin(AuditedAdmin):
     has_sources = True
     form = AlertRuleForm
     ordering = ("name", "id")
-    list_display = ("name", "condition", "channel", "source", "message_type", "is_enabled")
+    list_display = ("name", "condition", "channel", source_name, "message_type", "is_enabled")
     help_texts = {
         "name": "A name that identifies this rule, such as “Payments on call”.",
         "kind": "What to notify about. “Incident” suits most teams.",
@@ -92,6 +109,9 @@ class AlertRuleAdmin(AuditedAdmin):
     def condition(self, rule: AlertRule) -> str:
         """Return the label of a rule's condition. An Incident rule shows its `scope`: which incidents it reports."""
         return rule.get_scope_display() if rule.kind == AlertKind.INCIDENT else rule.get_kind_display()
+
+    def get_help_texts(self) -> dict[str, Any]:
+        return super().get_help_texts() | {"channel": explain_channels()}
 
     def get_sources(self, obj: AlertRule) -> list[str] | None:
         return [obj.source] if obj.source else None

@@ -42,3 +42,4 @@ class SocialAccountAdmin(oidc_admin.SocialAccountAdmin):  # type: ignore[misc]  
     """
 
     readonly_fields = ("extra_data",)
+    raw_id_fields = ()

@@ -1,16 +1,18 @@
 """Editing pauses, legal holds and Celery beat schedules in the admin."""
 
 import pytest
+from django.apps.registry import Apps
 from django.core.management import call_command
 from django.urls import reverse
 from django_celery_beat.models import IntervalSchedule, PeriodicTask
 
 from deadletters.audit import log
+from deadletters.contrib.alerts.models import AlertRule
 from deadletters.models import LegalHold, OperatorAction
 from queues.models import SourcePause
 from tests.support.admin_rows import admin_url
 from tests.support.factories import create_letter, create_user
-from tests.support.html import select
+from tests.support.html import get_form_data, get_text, select
 
 pytestmark = pytest.mark.django_db
 
@@ -161,3 +163,27 @@ def test_beat_pages_have_no_inline_code(admin_client, model):
 
         assert response.status_code == 200
         assert not select(response, "style, script:not([src], [type='application/json'])")
+
+
+@pytest.mark.parametrize("is_standalone", [True, False])
+def test_alert_rule_without_a_channel_says_how_to_define_one_in_this_set_up(
+    staff_client, settings, monkeypatch, is_standalone
+):
+    settings.DEADLETTERS = {**settings.DEADLETTERS, "ALERT_CHANNELS": {}}
+    if not is_standalone:
+        monkeypatch.setattr("deadletters.contrib.alerts.admin.apps", Apps(()), raising=False)
+
+    notice = get_text(staff_client.get(admin_url(AlertRule, "add")), "#no-channels")
+
+    assert ("DEADLETTERS_ALERT_URL" in notice) is is_standalone
+    assert ('DEADLETTERS["ALERT_CHANNELS"]' in notice) is not is_standalone
+
+
+def test_rule_whose_channel_is_gone_can_be_disabled(staff_client):
+    url = admin_url(AlertRule, "change", AlertRule.objects.create(name="Old", channel="gone").pk)
+    data = get_form_data(staff_client.get(url), "#alertrule_form")
+    del data["is_enabled"]
+
+    staff_client.post(url, data)
+
+    assert not AlertRule.objects.get(channel="gone").is_enabled

@@ -108,6 +108,18 @@ def test_cleared_fields_become_null(staff_client, group):
     assert (after.owner, after.muted_until) == (None, None)
 
 
+@pytest.mark.parametrize("model", [DeadLetter, FailureGroup])
+@pytest.mark.parametrize(("owner", "is_note"), [("team  a", True), ("team a", True), ("ann", False)])
+def test_comment_is_a_note_unless_a_change_records_it(staff_client, group, model, owner, is_note):
+    model.objects.update(owner="team a")
+    row = model.objects.get()
+
+    save(staff_client, row, get_post_data(staff_client, row, owner=owner, reason="Asked the bank"))
+
+    assert [note.text for note in row.notes.all()] == ["Asked the bank"] * is_note
+    assert OperatorAction.objects.filter(action="triage", reason="Asked the bank").exists() is not is_note
+
+
 def test_unchanged_form_writes_nothing(staff_client, letter, group):
     for row in (letter, group):
         assert save(staff_client, row, get_post_data(staff_client, row, reason="")).status_code == 302

@@ -7,7 +7,7 @@ from django.contrib.auth.models import Group, Permission, User
 from deadletters.base.permissions import GROUPS
 from deadletters.models import OperatorAction
 from tests.support.factories import create_user
-from tests.support.html import get_text, select
+from tests.support.html import get_form_data, get_text, select
 from tests.support.sign_in import TOTP_SECRET, enable_totp
 
 pytestmark = pytest.mark.django_db
@@ -15,6 +15,10 @@ pytestmark = pytest.mark.django_db
 NEW_PASSWORD = {"password1": "correct-horse-7", "password2": "correct-horse-7", "usable_password": "true"}
 
 entries = OperatorAction.objects.order_by("id").values_list("action", "before", "after")
+
+
+def get_leads():
+    return Group.objects.get(name="Deadletters Leads")
 
 
 @pytest.fixture
@@ -64,6 +68,36 @@ def test_new_user_gets_the_chosen_role_and_nothing_else(admin_client):
     assert not user.is_superuser
     assert not user.is_staff
     assert entries.get()[2]["groups"] == role.name
+
+
+def test_new_lead_can_add_legal_holds_and_alert_rules(admin_client, signed_in):
+    admin_client.post("/admin/auth/user/add/", {"username": "lea", "groups": get_leads().pk, **NEW_PASSWORD})
+
+    lead = User.objects.get(username="lea")
+    assert not lead.is_superuser
+    assert entries.get()[2]["is_staff"] == "True"
+    for url in ("/admin/deadletters/legalhold/add/", "/admin/deadletters_alerts/alertrule/add/"):
+        assert signed_in(lead).get(url).status_code == 200
+
+
+def test_change_form_offers_the_roles_and_grants_no_staff_status(admin_client, user):
+    url = f"/admin/auth/user/{user.pk}/change/"
+    page = admin_client.get(url)
+
+    admin_client.post(url, get_form_data(page, "#user_form") | {"groups": get_leads().pk})
+
+    assert len(select(page, ".roles label")) == len(GROUPS)
+    user.refresh_from_db()
+    assert list(user.groups.all()) == [get_leads()]
+    assert not user.is_staff
+
+
+def test_list_shows_roles_and_finds_users_by_them(admin_client, user):
+    create_user("lea", "Leads")
+
+    response = admin_client.get("/admin/auth/user/", {"q": "leads"})
+
+    assert get_text(response, ".field-roles") == "Leads"
 
 
 def test_granting_a_role_needs_the_permission_to_change_users(signed_in):
