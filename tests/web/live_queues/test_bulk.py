@@ -376,8 +376,10 @@ def test_request_and_each_message_are_audited(shop, confirm, finish, action):
 
     finish(confirm(action, f"type={MAIL}"))
 
-    request, *entries = OperatorAction.objects.order_by("pk")
-    assert (request.actor, request.after["action"], request.after["messages"]) == ("olga", action, 2)
+    start, result = OperatorAction.objects.filter(message_id=None).order_by("pk")
+    assert (start.actor, start.after["action"], start.after["selected"]) == ("olga", action, 2)
+    assert (result.actor, result.after["action"], result.after["messages"]) == ("olga", action, 2)
+    entries = OperatorAction.objects.exclude(message_id=None)
     assert {(each.action, each.message_id, each.reason) for each in entries} == {
         (action, pk, "wrong mail") for pk in ids
     }
