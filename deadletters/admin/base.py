@@ -267,7 +267,7 @@ class AuditedAdmin(ReadOnlyAdmin):
     """
 
     form: "type[ModelForm[Any]]" = OptimisticLockForm
-    search_fields: Sequence[str] = ("id",)  # Django shows no search box without a field.
+    search_fields = ("id",)  # Django shows no search box without a field.
     searched_rows = COUNT_CAP
     audit_name = ""
     required_permissions: Sequence[str] = ()

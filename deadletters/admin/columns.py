@@ -60,8 +60,8 @@ def name_letter(message_type: str, subject_type: str | None, subject_id: str | N
 
 def name_letters(letter_ids: Iterable[UUID | None]) -> dict[UUID | None, str]:
     """Return `name_letter` for those of the letters that still exist, in one query."""
-    letters = DeadLetter.objects.filter(pk__in=set(letter_ids) - {None}).annotate(**select_first_subject("pk"))
-    rows = letters.values_list("pk", "message_type", "first_subject_type", "first_subject_id")
+    letters = DeadLetter.objects.filter(pk__in=[letter_id for letter_id in letter_ids if letter_id])
+    rows = letters.values_list("pk", "message_type", *select_first_subject("pk").values())
     return {letter_id: name_letter(*parts) for letter_id, *parts in rows}
 
 

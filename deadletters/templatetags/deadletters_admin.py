@@ -15,7 +15,7 @@ register = template.Library()
 def name_log_entries(context: template.RequestContext, entries: Iterable[LogEntry]) -> list[tuple[LogEntry, str, str]]:
     """Return each entry with the name and URL of its row. A row that is gone keeps the entry's text, without a URL."""
     entries = list(entries)
-    names = {}
+    names: dict[tuple[int | None, str | None], str] = {}
     for content_type in {entry.content_type for entry in entries if entry.content_type}:
         model = content_type.model_class()
         if model is None or not admin.site.is_registered(model):

@@ -228,7 +228,7 @@ def test_broker_crash_loses_no_messages(route):
 
     eventually(lambda: get_inbox_ids() == sent_ids, "all have arrived")
     eventually(lambda: not OutboxMessage.objects.exists(), "the outbox is empty")
-    assert set(DeliveryLogEntry.objects.values_list("outcome", flat=True)) <= {"released", "unconfirmed"}
+    assert set(DeliveryLogEntry.objects.values_list("outcome", flat=True)) <= {"released", "unconfirmed", "success"}
     for process in (publisher, receiver):
         process.send_signal(signal.SIGTERM)
         assert process.wait() == 0

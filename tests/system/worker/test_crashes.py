@@ -84,7 +84,7 @@ def test_messages_in_flight_at_a_crash_are_retried_alone(shop, keeps_journal):
     assert sorted(shop.starts()) == sorted(["m0", "m1", "m2", "m3"] * 2)
     assert sorted(shop.effects()) == ["m1", "m2", "m3"]
     assert get_log(guilty.message_id) == [(1, "worker_lost"), (2, "worker_lost")]
-    assert [get_log(other.message_id) for other in others] == [[(1, "worker_lost")]] * 3
+    assert [get_log(other.message_id) for other in others] == [[(1, "worker_lost"), (2, "success")]] * 3
 
 
 @pytest.mark.slow
@@ -109,8 +109,9 @@ def test_attempts_of_two_killed_processes_are_logged(shop, message_type, keeps_j
     assert shop.drainer().wait() == 0
 
     assert sorted(shop.effects()) == ["a", "b"]
-    assert sorted(DeliveryLogEntry.objects.values_list("message_id", "worker")) == expected
-    assert set(DeliveryLogEntry.objects.values_list("attempt", "outcome")) == {(1, "worker_lost")}
+    failures = DeliveryLogEntry.objects.exclude(outcome="success")
+    assert sorted(failures.values_list("message_id", "worker")) == expected
+    assert set(failures.values_list("attempt", "outcome")) == {(1, "worker_lost")}
 
 
 @pytest.mark.slow

@@ -62,5 +62,6 @@ def test_frozen_drainer_changes_nothing_after_another_has_taken_over(shop, sourc
 
     assert frozen.wait() == 0
     assert shop.effects() == ["gate", "next"]
-    assert list(DeliveryLogEntry.objects.order_by("id").values_list("outcome", flat=True)) == ["worker_lost", "late"]
+    outcomes = DeliveryLogEntry.objects.order_by("id").values_list("outcome", flat=True)
+    assert list(outcomes) == ["worker_lost", "success", "late"]
     assert not DeadLetter.objects.exists()

@@ -103,7 +103,7 @@ def test_messages_that_crashed_together_are_retried_without_using_an_attempt(wor
     crash(work, State.RUNNING, State.RUNNING)
 
     assert work.drain().counts == {"success": 2}
-    assert work.logged() == [(1, "worker_lost")] * 2
+    assert work.logged() == [(1, "worker_lost")] * 2 + [(2, "success")] * 2
 
 
 def test_suspect_that_crashes_alone_is_dead_lettered(inbox, crash):

@@ -124,7 +124,7 @@ def test_recorded_start_is_logged_once_although_the_next_workers_are_killed_afte
     work.drain()
 
     assert [entry for entry in work.logged() if entry[1] != "success"] == [(1, "worker_lost")]
-    entry = DeliveryLogEntry.objects.get()
+    entry = DeliveryLogEntry.objects.get(outcome="worker_lost")
     assert entry.started_at is not None
     assert "may not have started" not in entry.failure_message
 
