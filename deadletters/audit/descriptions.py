@@ -43,7 +43,7 @@ ACTIONS = {
     "bulk_triage": (gettext_lazy("Bulk triage"), gettext_lazy("Applied “%(action)s” to %(amount)s")),
     "bulk_start": (
         gettext_lazy("Start bulk action"),
-        gettext_lazy("Began to apply “%(action)s” to a selection of %(selected)s"),
+        gettext_lazy("Began to apply “%(action)s” to %(selected)s selected messages"),
     ),
     "cancel_recoveries": (gettext_lazy("Cancel recoveries"), gettext_lazy("Cancelled the recoveries of a selection")),
     "hold_restored": (gettext_lazy("Hold after restore"), gettext_lazy("Held %(target)s after a database restore")),

@@ -169,10 +169,7 @@ def bulk_triage(
     note_hold = NoteHold()
     for start in range(0, len(letter_ids), BATCH_ROWS):
         batch = letter_ids[start : start + BATCH_ROWS]
-        is_last_batch = start + BATCH_ROWS >= len(letter_ids)
         with transaction.atomic():
-            if start == 0 and not is_last_batch:  # An error may prevent the last batch, which audits the result.
-                log.record(actor=actor, action="bulk_start", after=request, reason=reason)
             selected = DeadLetter.objects.filter(pk__in=batch)
             forbidden_count = 0 if sources.is_all else selected.exclude(sources.as_filter()).count()
             letters = list(selected.filter(sources.as_filter()).locked().only(*TRIAGE_COLUMNS, *rule.obstacle_columns))
@@ -188,7 +185,7 @@ def bulk_triage(
             batch_cancellations = (change.cancellation for change in changed.values())
             cancellation |= reduce(or_, batch_cancellations, Cancellation())
             all_changes |= changed
-            if is_last_batch:
+            if start + BATCH_ROWS >= len(letter_ids):  # This is the last batch.
                 _record_result(actor, {**request, "letters": len(all_changes)}, cancellation, reason)
         allowed_ids = {letter.pk for letter in allowed}
         unchanged_ids += allowed_ids - changed.keys()

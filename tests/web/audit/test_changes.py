@@ -6,7 +6,7 @@ from deadletters.audit import log
 from deadletters.erasure.services import erase_subject
 from deadletters.letters.services import bulk
 from deadletters.lifecycle.rules import HELD
-from deadletters.models import LegalHold, OperatorAction
+from deadletters.models import LegalHold
 from tests.support.admin_rows import SECRET, admin_url
 from tests.support.factories import create_letter, create_user
 from tests.support.html import get_text, select
@@ -80,7 +80,6 @@ def test_bulk_action_counts_the_letters_that_it_has_changed(page, operator, monk
     bulk.bulk_triage(user=operator, ids=ids, action="hold", description="Selected letters")
 
     assert get_sentences(page)[0] == "olga applied “Hold” to 6 letters"
-    assert OperatorAction.objects.filter(action="bulk_start").exists() is (batch_rows < len(ids))
 
 
 def test_result_of_an_erasure_names_no_table(admin_user):

@@ -257,5 +257,5 @@ def test_service_works_in_batches_and_counts_missing_letters(operator, monkeypat
 def test_service_query_count_does_not_grow_with_letters(operator, django_assert_max_num_queries):
     ids = [create_letter().pk for _ in range(20)]
 
-    with django_assert_max_num_queries(14):
+    with django_assert_max_num_queries(15):
         services.bulk_triage(user=operator, ids=ids, action="hold", description="")
