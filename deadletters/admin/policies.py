@@ -40,6 +40,7 @@ from deadletters.subjects.queries import select_links
 from queues.admin.base import MAX_LINE
 from queues.admin.columns import format_error, format_name
 from queues.core.error_lines import without_module
+from queues.masking.text import mask_subject
 from queues.models import Source, SourcePause
 
 DEPLOY_LABELS = {DeployRetry.OFF: "Not tried", DeployRetry.ON: "Tried once", DeployRetry.NO_BUILD: "No build is named"}
@@ -344,6 +345,7 @@ class LegalHoldAdmin(AuditedAdmin):
         "subject_type": "Such as “order”. Keeps the subject's current and future letters.",
         "subject_id": "Such as “1042”.",
         "reason": "Why the letters must be retained.",
+        "subject": "The hold keeps its current and future letters.",
         "letters": "Not counted: letters whose subject is masked, or that have since moved to another group.",
     }
 
@@ -370,6 +372,10 @@ class LegalHoldAdmin(AuditedAdmin):
     @admin.display(description="hold on")
     def target(self, hold: LegalHold) -> str:
         return str(hold)
+
+    def subject(self, hold: LegalHold) -> str:
+        """Return the whole masked subject, which the title shortens."""
+        return display_name(f"{hold.subject_type} {mask_subject(hold.subject_type or '', hold.subject_id or '')}")
 
     def status(self, hold: LegalHold) -> str:
         return "Lifted" if hold.lifted_at else "In force"
@@ -406,13 +412,12 @@ class LegalHoldAdmin(AuditedAdmin):
         if obj is None:
             return [*super().get_fields(request, obj), "confirm"]
         lift = ("lift",) if self.has_change_permission(request, obj) else ()
-        # The title names the target. A subject's ID is left out, because only the title masks it.
         fields = [name for name in super().get_fields(request, obj) if not name.startswith("subject_")]
         fields = [name for name in fields if getattr(obj, name, "") is not None]
-        return ["letters", *fields, *lift]
+        return [*(["subject"] if obj.subject_id else []), "letters", *fields, *lift]
 
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
-        return ["letters", *super().get_readonly_fields(request, obj)] if obj else []
+        return ["subject", "letters", *super().get_readonly_fields(request, obj)] if obj else []
 
     def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
         return super().has_change_permission(request, obj) and (obj is None or obj.lifted_at is None)

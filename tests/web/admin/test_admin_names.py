@@ -133,6 +133,16 @@ def test_hold_is_found_by_the_exact_id_of_its_subject(admin_client, term):
     assert search(admin_client, LegalHold, term) == [hold.pk]
 
 
+def test_page_of_a_hold_shows_its_whole_subject_unless_that_is_masked(admin_client):
+    subject_id = "-".join([SECRET] * 6)
+    holds = [place_hold(subject_type=subject_type, subject_id=subject_id) for subject_type in ("order", "api_key")]
+
+    shown, masked = (admin_client.get(admin_url(LegalHold, "change", hold.pk)) for hold in holds)
+
+    assert subject_id in get_text(shown, ".field-subject")
+    assert SECRET not in masked.text
+
+
 def test_search_confirms_no_guess_at_a_secret(admin_client):
     error = f"ValueError: refused password={SECRET}"
     place_hold(subject_type="api_key", subject_id=SECRET)
