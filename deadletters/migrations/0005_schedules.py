@@ -53,4 +53,21 @@ class Migration(migrations.Migration):
             model_name="taskcount",
             index=models.Index(fields=["source", "task", "hour"], name="deadletters_task_counts_latest"),
         ),
+        migrations.AlterField(
+            model_name="failuregroup",
+            name="state",
+            field=models.TextField(
+                choices=[
+                    ("new", "New"),
+                    ("ongoing", "Ongoing"),
+                    ("regressed", "Regression"),
+                    ("held", "Held"),
+                    ("fixed", "Resolved in a build"),
+                    ("resolved", "Resolved"),
+                ],
+                db_default="new",
+            ),
+        ),
+        # This view reads a column that reversing the previous migration drops.
+        migrations.RunSQL(migrations.RunSQL.noop, "DROP VIEW IF EXISTS deadletters_letter_holds CASCADE"),
     ]
