@@ -148,7 +148,7 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
         message = _("These groups have the same fingerprint and cannot be separated.")
         raise ValidationError(message, code="not_separable")
 
-    all_snapshots = snapshots.list_snapshots(combined)
+    all_snapshots = snapshots.lock_snapshots(combined)
     removed = next(each for each in all_snapshots if each.alias == alias)
     changed_facts = snapshots.subtract(combined, removed, all_snapshots)
     alias.delete()

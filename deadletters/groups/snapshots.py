@@ -67,7 +67,8 @@ class Snapshot:
 
     def contains(self, other: "Snapshot") -> bool:
         """Return True if the group of `other` had been merged into this group before this merge."""
-        return str(other.alias.pk) in self.data["aliases"]
+        # A snapshot of version 0.8.0 can still list a group that has since been unmerged and merged again.
+        return str(other.alias.pk) in self.data["aliases"] and other.alias.merged_at <= self.alias.merged_at
 
     def apply(self, target: FailureGroup, facts: Sequence[str] = tuple(_FACTS)) -> None:
         """Combine these facts of the merged group with those of `target`, and record the changes. Saves nothing."""
@@ -99,9 +100,13 @@ class Snapshot:
         return bool(current == after)
 
 
-def list_snapshots(group: FailureGroup) -> list[Snapshot]:
-    """Return the snapshots of the groups that users have merged into `group`, oldest merge first."""
-    return [Snapshot(alias) for alias in group.aliases.filter(snapshot__isnull=False).order_by("merged_at")]
+def lock_snapshots(group: FailureGroup) -> list[Snapshot]:
+    """Lock and return the snapshots of the groups that users have merged into `group`, oldest merge first.
+
+    Without the lock, saving a snapshot could write back a text that an erasure has just redacted.
+    """
+    aliases = group.aliases.filter(snapshot__isnull=False).select_for_update()
+    return [Snapshot(alias) for alias in aliases.order_by("merged_at")]
 
 
 def subtract(target: FailureGroup, removed: Snapshot, snapshots: Sequence[Snapshot]) -> set[str]:

@@ -18,6 +18,7 @@ from deadletters.models import DeadLetter, Disposition, FailureGroup, GroupAlias
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter
 from tests.support.grouping import get_letter_group
+from tests.support.locking import run_in_lock_order
 
 pytestmark = pytest.mark.django_db
 
@@ -146,6 +147,37 @@ def test_snapshot_does_not_copy_the_kept_groups_texts(groups, operator):
     merge(operator, *groups[:2])
 
     assert "70011" not in json.dumps(GroupAlias.objects.get(pk=groups[1].pk).snapshot)
+
+
+@pytest.mark.django_db(transaction=True)
+def test_unmerge_does_not_write_back_a_snapshot_that_is_being_erased(groups, operator):
+    change(groups[2], operator, ticket="customer 70011")
+    merge(operator, groups[0], groups[1])
+    merge(operator, groups[0], groups[2])
+
+    def erase():
+        alias = GroupAlias.objects.select_for_update().get(pk=groups[2].pk)
+        alias.snapshot["group"] = alias.snapshot["group"].replace("customer 70011", "customer [erased]")
+        alias.save()
+
+    run_in_lock_order(erase, lambda: unmerge(operator, groups[1]))
+
+    assert "customer 70011" not in json.dumps(GroupAlias.objects.get().snapshot)
+
+
+def test_group_that_version_0_8_left_in_another_snapshot_still_unmerges(groups, operator):
+    first, second, third, fourth = groups
+    merge(operator, second, first)
+    merge(operator, third, second)
+    stale = GroupAlias.objects.get(pk=second.pk).snapshot
+    unmerge(operator, first)
+    GroupAlias.objects.filter(pk=second.pk).update(snapshot=stale)
+    merge(operator, first, third)
+    merge(operator, fourth, first)
+
+    unmerge(operator, first)
+
+    assert set(get_facts()) == {first.pk, fourth.pk}
 
 
 def test_groups_that_version_0_8_merged_still_unmerge(groups, operator):
