@@ -146,14 +146,24 @@ def list_holds(
 
     Nobody can use the result to confirm a guess at a masked ID. A masked `subject` is ignored, and a user who may place
     holds needs the reveal permission to see that a hold on a masked ID covers a letter.
+
+    Each hold has the attribute `is_identifiable`. If it is False, a page may only say that some hold exists, because
+    the hold's own page shows an ID that the letter masks.
     """
-    may_guess = has_permission(user, ADD_LEGAL_HOLD) and not get_allowed_sources(user, REVEAL).is_all
-    condition = Q(pk__in=RawSQL(_HOLD_IDS_SQL, [uuid_array(letter_ids), not may_guess]))  # noqa: S611 - a constant
+    can_reveal = get_allowed_sources(user, REVEAL).is_all
+    may_guess = has_permission(user, ADD_LEGAL_HOLD) and not can_reveal
+    names_subject = Q()
     if subject and mask_subject(*subject) == subject[1]:
         subject_type, subject_id = subject
-        condition |= Q(subject_type=subject_type, subject_id__in=[subject_id, *list_stored_ids(subject_id)])
-    holds = LegalHold.objects.filter(condition, lifted_at=None).order_by("pk")[:MAX_LISTED_HOLDS]
-    return [hold for hold in holds if not (may_guess and has_masked_subject(hold))]
+        names_subject = Q(subject_type=subject_type, subject_id__in=[subject_id, *list_stored_ids(subject_id)])
+    holds = LegalHold.objects.filter(names_subject | _covers(letter_ids, with_secret=not may_guess), lifted_at=None)
+    holds = holds.annotate(is_identifiable=names_subject | _covers(letter_ids, with_secret=can_reveal))
+    return [hold for hold in holds.order_by("pk")[:MAX_LISTED_HOLDS] if not (may_guess and has_masked_subject(hold))]
+
+
+def _covers(letter_ids: Sequence[UUID], *, with_secret: bool) -> Q:
+    """Return the condition that a hold covers any of the letters. `with_secret` includes holds on masked IDs."""
+    return Q(pk__in=RawSQL(_HOLD_IDS_SQL, [uuid_array(letter_ids), with_secret]))  # noqa: S611 - a constant
 
 
 def has_masked_subject(hold: LegalHold) -> bool:

@@ -82,3 +82,18 @@ def test_placing_a_hold_confirms_no_guess_at_a_masked_id(signed_in, page, subjec
     assert select(page.get(letter.get_absolute_url()), NOTICE)
     assert not select(signed_in(clerk).get(letter.get_absolute_url()), NOTICE)
     assert "data-legal-hold" not in page.get(subject_url("api_key", "Quokka-4711")).text
+
+
+@pytest.mark.parametrize(("role", "is_linked"), [("Viewers", False), ("Leads", True)])
+def test_link_to_the_hold_on_a_masked_id_needs_the_reveal_permission(signed_in, role, is_linked):
+    letter = create_letter(payload='{"password": "Quokka-4711"}', subjects=[("person", "Quokka-4711"), ("order", "1")])
+    update_secret_ids([letter.pk])
+    hold = place_hold(subject_type="person", subject_id="Quokka-4711")
+    client = signed_in(create_user("vic", role, is_staff=True))
+
+    for url in (letter.get_absolute_url(), subject_url("order", "1")):
+        response = client.get(url)
+
+        assert select(response, NOTICE)
+        assert (hold.reason in response.text) is is_linked
+        assert get_links(response, f"{NOTICE} a") == [admin_url(LegalHold, "change", hold.pk)] * is_linked
