@@ -120,13 +120,14 @@ class FailureGroupAdmin(TriageAdmin):
         """Return a condition that matches a group by an exact value, or by words of its masked error and task."""
         groups = GroupFingerprint.objects.filter(fingerprint=term).values_list("group_id", flat=True)[:MAX_RELATED_ROWS]
         condition = super().get_search_filter(term) | Q(pk__in=list(groups))
-        if as_uuid(term):
+        words = [lazy.search_index.fold(word.removesuffix(":")) for word in split_words(term)]
+        if as_uuid(term) or not any(words):
             return condition
         # Until a group is indexed, only its title is searched. Both texts count only if the current rules masked them.
-        words = [lazy.search_index.fold(word.removesuffix(":")) for word in split_words(term)]
         has_words = Q(*(Q(search_text__contains=word) | Q(title__icontains=word) for word in words))
         states = [state for state in GroupState if state.label.casefold() == term.casefold()]
         condition |= Q(has_words, rules_version=get_view_version()) | Q(state__in=states)
+        condition |= Q(pk__in=lazy.group_listing.select_merged_with_error(words))
         return condition | self.match_exactly(term, ("message_type", "owner", "ticket"))
 
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from deadletters.groups import services as group_services
+    from deadletters.groups.queries import listing as group_listing
     from deadletters.letters import descriptions, search_index
     from deadletters.letters import services as letter_services
     from deadletters.letters.queries import rows as letter_rows
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 
 _MODULE_BY_NAME = {
     "descriptions": "deadletters.letters.descriptions",
+    "group_listing": "deadletters.groups.queries.listing",
     "group_services": "deadletters.groups.services",
     "letter_rows": "deadletters.letters.queries.rows",
     "letter_services": "deadletters.letters.services",
@@ -41,6 +43,7 @@ _MODULE_BY_NAME = {
 
 __all__ = [
     "descriptions",
+    "group_listing",
     "group_services",
     "letter_rows",
     "letter_services",

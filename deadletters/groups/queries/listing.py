@@ -271,7 +271,7 @@ def _filter_groups(filters: GroupFilter, now: datetime) -> QuerySet[FailureGroup
         # A row prints its title and message as "KeyError: no such order", but they are separate lines of that text.
         has_term = Q(*(Q(search_text__contains=part) for part in term.split(": ", 1)))
         matches = has_term & Q(rules_version=get_view_version()) | Q(pk__in=by_fingerprint)
-        matches |= Q(pk__in=_select_merged_with_error(term))
+        matches |= Q(pk__in=select_merged_with_error([term]))
         # `search_text` has only the type of the group's sample letter. If the term is the exact name of a message type,
         # also match the groups in which any other letter has that type. Skip this for a term that would be masked,
         # because a match would confirm a guess at a secret.
@@ -282,8 +282,8 @@ def _filter_groups(filters: GroupFilter, now: datetime) -> QuerySet[FailureGroup
     return groups
 
 
-def _select_merged_with_error(term: str) -> QuerySet[GroupFingerprint, Any]:
-    """Select the IDs of the merged groups in which the error of any fingerprint contains the folded text `term`.
+def select_merged_with_error(terms: Sequence[str]) -> QuerySet[GroupFingerprint, Any]:
+    """Select the IDs of the merged groups in which the error of any fingerprint contains all the folded `terms`.
 
     A group's own texts describe only one of its errors. This searches the masked copy of each fingerprint's oldest
     letter, which is the most likely to be indexed.
@@ -296,4 +296,5 @@ def _select_merged_with_error(term: str) -> QuerySet[GroupFingerprint, Any]:
     targets = GroupAlias.objects.filter(snapshot__isnull=False).values("group")
     # Passing the IDs as an array keeps PostgreSQL from reading a letter for every fingerprint of every group.
     fingerprints = GroupFingerprint.objects.filter(EqualsAny(F("group"), ArraySubquery(targets)))
-    return fingerprints.alias(text=Subquery(text)).filter(text__contains=term).values("group")
+    has_terms = Q(*(Q(text__contains=term) for term in terms))
+    return fingerprints.alias(text=Subquery(text)).filter(has_terms).values("group")

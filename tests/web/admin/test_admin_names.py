@@ -13,6 +13,7 @@ from django.test.utils import CaptureQueriesContext
 
 from deadletters.contrib.alerts.models import AlertRule
 from deadletters.groups import rollup
+from deadletters.groups.merging import merge_groups
 from deadletters.letters import search_index
 from deadletters.models import DeadLetter, FailureGroup, LegalHold, RecoveryPolicy, SourceLimit, SubjectRule
 from queues.models import DeliveryLogEntry, InboxMessage, SourcePause, StoredEvent
@@ -123,6 +124,19 @@ def test_letter_and_group_are_found_by_each_column(admin_client, letter, term):
 
     assert search(admin_client, FailureGroup, term) == [group.pk]
     assert search(admin_client, DeadLetter, term) == [letter.pk]
+
+
+@pytest.mark.parametrize("term", ["AuthError", "autherror: the key has…", "KeyError"])
+def test_merged_group_is_found_by_each_of_its_errors(admin_client, admin_user, letter, term):
+    merged = get_letter_group(letter)
+    kept = FailureGroup.objects.exclude(pk=merged.pk).get()
+    create_letter(error="OSError: the disk is full")
+    rollup.roll_up()
+    merge_groups(target_id=kept.pk, merged_ids=[merged.pk], user=admin_user)
+    search_index.update_index()
+
+    assert search(admin_client, FailureGroup, term) == [kept.pk]
+    assert search(admin_client, FailureGroup, "…") == []
 
 
 @pytest.mark.parametrize("term", ["42", "order 42", "order:42"])
