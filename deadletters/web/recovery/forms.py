@@ -160,7 +160,8 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
             self.fields[name].widget.attrs["class"] = "counted"
         self.confirmed_count = letter_count
         if letter_count > TYPE_COUNT_ABOVE:
-            self.confirmed_count = run.snapshot_size or letter_count
+            if not self["include_held"].value():  # `snapshot_size` leaves out the held letters.
+                self.confirmed_count = run.snapshot_size or letter_count
             label = _("Type %(count)s to confirm the number of letters") % {"count": self.confirmed_count}
             self.fields["count"] = forms.IntegerField(label=label)
         else:

@@ -310,6 +310,14 @@ def test_very_large_run_requires_typing_its_size(page, run, monkeypatch):
     assert start(page, run, count=3).status_code == 302
 
 
+def test_typed_size_counts_the_held_letters_if_they_are_included(page, monkeypatch):
+    monkeypatch.setattr(forms, "TYPE_COUNT_ABOVE", 2)
+    run = create_run([create_letter(), create_letter(status=Status.HELD), create_letter(status=Status.HELD)])
+
+    assert get_invalid_fields(start(page, run, count=1, include_held="on")) == {"count"}
+    assert start(page, run, count=3, include_held="on").status_code == 302
+
+
 def test_second_submit_conflicts(page, run):
     data = get_form_data(page.get(run.get_absolute_url()), START_FORM)
 
