@@ -163,7 +163,7 @@ class SubjectField(PatternField):
         super().__init__(r"[^:]*:.*", max_length=2 * MAX_NAME + 1, error_messages=errors, **kwargs)
 
     def read_displayed(self, text: str) -> str | None:
-        match = re.fullmatch(r"([^\s:]{2,}) #?(\S+)", text)
+        match = re.fullmatch(r"([^\s:]{2,}) #?([^\s:]+)", text)  # "sales order:1" is already a type and an ID.
         return f"{match[1]}:{match[2]}" if match else None
 
 

@@ -114,6 +114,10 @@ def test_other_words_after_a_filter_stay_text(text, rest):
     assert parse_search(text).q == rest
 
 
+def test_subject_whose_type_has_a_space_is_not_split_again():
+    assert parse_search('subject:"sales order:1"').terms == {"subject": "sales order:1"}
+
+
 def test_printed_subject_and_short_commit_can_be_typed(page):
     commit = "3f9a0c1d" * 5
     create_letter(generation=commit)
