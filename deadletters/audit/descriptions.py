@@ -41,6 +41,10 @@ ACTIONS = {
     "recover": (gettext_lazy("Recover"), gettext_lazy("Sent %(target)s back to its queue")),
     "triage": (gettext_lazy("Triage"), gettext_lazy("Changed %(target)s")),
     "bulk_triage": (gettext_lazy("Bulk triage"), gettext_lazy("Applied “%(action)s” to %(amount)s")),
+    "bulk_triage_start": (
+        gettext_lazy("Start bulk triage"),
+        gettext_lazy("Began to apply “%(action)s” to %(selected)s selected letters"),
+    ),
     "bulk_start": (
         gettext_lazy("Start bulk action"),
         gettext_lazy("Began to apply “%(action)s” to %(selected)s selected messages"),

@@ -148,6 +148,7 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
         message = _("These groups have the same fingerprint and cannot be separated.")
         raise ValidationError(message, code="not_separable")
 
+    original = copy(combined)
     all_snapshots = snapshots.lock_snapshots(combined)
     removed = next(each for each in all_snapshots if each.alias == alias)
     changed_facts = snapshots.subtract(combined, removed, all_snapshots)
@@ -183,7 +184,16 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
     held_letters = DeadLetter.objects.filter(in_group, held_by_group=combined.pk)
     regrouping.transfer_letter_holds(held_letters, group)
     policy_updates.enqueue_group_update(group_id)
-    log.record(actor=actor, action="unmerge_group", group_id=combined.pk, after={"group": str(group_id)}, reason=reason)
+
+    before, after = ChangeSet.compare(original, {name: getattr(combined, name) for name in AUDITED_FIELDS}).as_json()
+    log.record(
+        actor=actor,
+        action="unmerge_group",
+        group_id=combined.pk,
+        before=before,
+        after={"group": str(group_id), **after},
+        reason=reason,
+    )
     return group
 
 

@@ -129,7 +129,8 @@ def bulk_triage(
     """Apply one action to many letters.
 
     A letter is skipped if the action is not possible for it, or if the user's permission does not cover its source.
-    Each batch is its own transaction. The audit log gets one entry for the request, and one for each changed letter.
+    Each batch is its own transaction. The audit log gets one entry for each changed letter, and one for the result.
+    A request of several batches also gets an entry for its start.
 
     Args:
         user: The acting user, who needs the action's permission.
@@ -187,6 +188,8 @@ def bulk_triage(
             all_changes |= changed
             if start + BATCH_ROWS >= len(letter_ids):  # This is the last batch.
                 _record_result(actor, {**request, "letters": len(all_changes)}, cancellation, reason)
+            elif start == 0:  # An error in a later batch would leave the request without any entry.
+                log.record(actor=actor, action="bulk_triage_start", after=request, reason=reason)
         allowed_ids = {letter.pk for letter in allowed}
         unchanged_ids += allowed_ids - changed.keys()
         refused_letters += [letter for letter in letters if letter.pk not in allowed_ids]

@@ -205,7 +205,7 @@ def test_unmerge_restores_group_with_later_letters(operator, groups):
     assert get_letter_group(later) == restored == source
     assert (restored.letters, restored.owner, restored.state) == (2, "olga", "regressed")
     assert (target.letters, get_notes(target), get_notes(restored)) == (1, ["After"], ["Before"])
-    assert OperatorAction.objects.get(action="unmerge_group").after == {"group": str(source.pk)}
+    assert OperatorAction.objects.get(action="unmerge_group").after == {"group": str(source.pk), "owner": None}
 
 
 def test_merge_and_unmerge_release_no_hold(operator, groups):

@@ -1,14 +1,20 @@
 """An audit entry says what has changed, and to what."""
 
+from unittest.mock import Mock
+
 import pytest
+from django.db import OperationalError
 
 from deadletters.audit import log
 from deadletters.erasure.services import erase_subject
+from deadletters.groups import rollup
+from deadletters.groups.merging import merge_groups, unmerge_group
 from deadletters.letters.services import bulk
 from deadletters.lifecycle.rules import HELD
-from deadletters.models import LegalHold
+from deadletters.models import FailureGroup, LegalHold, OperatorAction
 from tests.support.admin_rows import SECRET, admin_url
 from tests.support.factories import create_letter, create_user
+from tests.support.grouping import get_letter_group
 from tests.support.html import get_text, select
 
 pytestmark = pytest.mark.django_db
@@ -80,6 +86,32 @@ def test_bulk_action_counts_the_letters_that_it_has_changed(page, operator, monk
     bulk.bulk_triage(user=operator, ids=ids, action="hold", description="Selected letters")
 
     assert get_sentences(page)[0] == "olga applied “Hold” to 6 letters"
+
+
+def test_interrupted_bulk_action_leaves_an_entry_with_its_selection(page, operator, monkeypatch):
+    monkeypatch.setattr(bulk, "BATCH_ROWS", 3)
+    monkeypatch.setattr(bulk, "find_refused_retries", Mock(side_effect=[set(), OperationalError]))
+    ids = [create_letter().pk for _ in range(8)]
+
+    with pytest.raises(OperationalError):
+        bulk.bulk_triage(user=operator, ids=ids, action="hold", description="Status: Open")
+
+    assert "olga began to apply “Hold” to 8 selected letters" in get_sentences(page)
+    assert OperatorAction.objects.filter(after__scope="Status: Open").exists()
+
+
+def test_unmerge_records_what_the_kept_group_has_lost(operator):
+    letters = [create_letter(error="KeyError: total"), create_letter(error="OSError: full")]
+    rollup.roll_up()
+    kept, merged = map(get_letter_group, letters)
+    FailureGroup.objects.filter(pk=merged.pk).update(owner="bob")
+    merge_groups(target_id=kept.pk, merged_ids=[merged.pk], user=operator)
+
+    unmerge_group(group_id=merged.pk, user=operator)
+
+    entry = OperatorAction.objects.get(action="unmerge_group")
+    assert entry.before == {"owner": "bob"}
+    assert entry.after == {"group": str(merged.pk), "owner": None}
 
 
 def test_result_of_an_erasure_names_no_table(admin_user):

@@ -251,7 +251,8 @@ def test_service_works_in_batches_and_counts_missing_letters(operator, monkeypat
     result = services.bulk_triage(user=operator, ids=ids, action="hold", description="")
 
     assert (result.count, result.skipped) == (5, {"gone": 1})
-    assert OperatorAction.objects.filter(dead_letter_id=None).count() == 1
+    summaries = OperatorAction.objects.filter(dead_letter_id=None).order_by("pk")
+    assert [entry.action for entry in summaries] == ["bulk_triage_start", "bulk_triage"]
 
 
 def test_service_query_count_does_not_grow_with_letters(operator, django_assert_max_num_queries):
