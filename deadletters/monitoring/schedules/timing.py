@@ -1,5 +1,6 @@
 """Describe a beat entry's schedule in a form that can be stored, compared and put into words."""
 
+from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
@@ -14,6 +15,9 @@ from deadletters.recovery.progress import format_exact_duration
 
 MIN_GRACE = timedelta(minutes=10)
 MAX_GRACE = timedelta(hours=1)
+
+_crontab_now: ContextVar[datetime] = ContextVar("crontab_now")
+"""The clock of the cached crontabs. Older versions of Celery skip the rest of an hour unless that hour is today."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -117,7 +121,7 @@ def _load_crontab(expression: str, zone: str) -> schedules.crontab | None:
     """Return Celery's schedule, or None if the zone is unknown or the crontab never matches, such as on 30 February."""
     minute, hour, day_of_month, month_of_year, day_of_week = expression.split(" ")
     try:
-        crontab = schedules.crontab(minute, hour, day_of_week, day_of_month, month_of_year)
+        crontab = schedules.crontab(minute, hour, day_of_week, day_of_month, month_of_year, nowfun=_crontab_now.get)
         crontab.tz = ZoneInfo(zone)
         _get_next_match(crontab, datetime.now(UTC))
     except (ValueError, KeyError, RuntimeError, schedules.ParseException):
@@ -129,6 +133,7 @@ def _get_next_match(crontab: schedules.crontab, after: datetime) -> datetime:
     """Return a crontab's next time. Beat sends nothing while an hour is repeated, so skip the times in such an hour."""
     local = after.astimezone(crontab.tz)
     while True:  # At most once for each minute of the repeated hour.
+        _crontab_now.set(local)
         # Unlike `remaining_estimate`, the delta does not depend on the current time and its UTC offset.
         _start, delta, _now = crontab.remaining_delta(local)
         match: datetime = (local + delta).astimezone(UTC)

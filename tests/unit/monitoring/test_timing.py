@@ -53,6 +53,12 @@ def test_no_time_is_due_before_beat_sends_it_when_the_clocks_change(zone, start,
             assert timing.get_due_time(sent_at + run_minutes * MINUTE) >= next_sent_at
 
 
+def test_due_time_of_an_earlier_day_stays_due():
+    last_success_at = datetime(2026, 5, 4, 23, 1, tzinfo=UTC)
+
+    assert get_timing(minute="0,30", hour=23).get_due_time(last_success_at) == last_success_at + 29 * MINUTE
+
+
 def test_monthly_entry_skips_the_months_that_lack_its_day():
     timing = get_timing(minute=0, hour=4, day_of_month=31)
 
