@@ -12,7 +12,7 @@ import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import datetime, tzinfo
+from datetime import datetime, timedelta, tzinfo
 from functools import partial
 from typing import NamedTuple
 
@@ -51,7 +51,6 @@ REPORT_ATTEMPTS = 360
 
 _DEFINITION = ("task", "message_type", "timing", "is_enabled")
 """The fields of a `Schedule` whose change makes it count from now."""
-_PERIOD_SECONDS = {"days": 86_400, "hours": 3_600, "minutes": 60, "seconds": 1, "microseconds": 1e-6}
 
 
 @dataclass(frozen=True)
@@ -252,7 +251,10 @@ def _read_timing(row: _Row, fixed_zone: tzinfo | None) -> Timing:
     starts_at = max(filter(None, [row.start_time, row.clocked__clocked_time]), default=None)
     build = partial(Timing, starts_at=starts_at.isoformat() if starts_at else "", is_one_off=row.one_off)
     if row.interval__period:
-        return build(seconds=row.interval__every * _PERIOD_SECONDS[row.interval__period])
+        try:  # Beat accepts any argument of `timedelta`, such as "weeks", although the admin offers fewer.
+            return build(seconds=row.interval__every * timedelta(**{row.interval__period: 1}).total_seconds())
+        except TypeError:
+            return build(other="invalid")
     fields = (row.crontab__minute, row.crontab__hour, row.crontab__day_of_month, row.crontab__month_of_year)
     if row.crontab__timezone and (crontab := parse_crontab(*fields, row.crontab__day_of_week)):
         return build(crontab=crontab, zone=str(fixed_zone or row.crontab__timezone))

@@ -6,7 +6,7 @@ from uuid import uuid4
 
 import pytest
 from celery.schedules import crontab
-from django_celery_beat.models import ClockedSchedule, CrontabSchedule, PeriodicTask
+from django_celery_beat.models import ClockedSchedule, CrontabSchedule, IntervalSchedule, PeriodicTask
 
 from deadletters.connectors.celery.heartbeats import save_heartbeat
 from deadletters.connectors.celery.task_counts import add_counts, delete_old_counts, read_latest
@@ -236,6 +236,16 @@ def test_rows_that_beat_does_not_send_are_not_missed():
         "invalid": "not_watched",
         "next week": "not_due",
     }
+
+
+@pytest.mark.parametrize(
+    ("period", "days", "state"), [("weeks", 6, "not_due"), ("weeks", 8, "missed"), ("months", 40, "not_watched")]
+)
+def test_row_can_have_a_period_that_the_admin_does_not_offer(period, days, state):
+    create_row(interval=IntervalSchedule.objects.create(every=1, period=period))
+    entries.update()
+
+    assert get_status(from_now(days=days)).state == state
 
 
 @pytest.mark.parametrize("is_clocked", [True, False])
