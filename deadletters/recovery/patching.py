@@ -11,6 +11,8 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from uuid import UUID
 
+from django.contrib.auth.base_user import AbstractBaseUser
+from django.contrib.auth.models import AnonymousUser
 from django.core.exceptions import ValidationError
 from django.db import DatabaseError, DataError, IntegrityError, transaction
 from django.db.models import F
@@ -66,6 +68,14 @@ class DryRun:
     skipped: Sequence[tuple[str, int]]
     skipped_ids: Sequence[UUID]
     diffs: Sequence[tuple[UUID, Sequence[DiffLine]]]
+
+
+def limit_to_viewer(run: RecoveryRun, user: AbstractBaseUser | AnonymousUser) -> None:
+    """Make the previews of this instance of a run check masked payloads only if `user` may reveal them too.
+
+    The viewer could have edited a guess into a letter. See `edit.find_mismatch`. Do not save the instance.
+    """
+    run.patcher_can_reveal = run.patcher_can_reveal and edit.can_reveal(user, run.sources)
 
 
 def dry_run(run: RecoveryRun, patch: Patch, unsent_ids: Collection[UUID] = ()) -> DryRun:

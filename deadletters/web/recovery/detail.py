@@ -19,6 +19,7 @@ from deadletters.base import permissions
 from deadletters.base.exceptions import error_message
 from deadletters.base.filters.runs import RunPageFilter
 from deadletters.models import RecoveryRun
+from deadletters.recovery import patching
 from deadletters.recovery.queries.notes import get_run_notes
 from deadletters.recovery.queries.runs import count_reasons, get_groups
 from deadletters.web.common.decorators import require_permission
@@ -90,6 +91,7 @@ def _render_forecast(request: HttpRequest, run: RecoveryRun) -> HttpResponse:
     if not run.awaits_start:
         return HttpResponseClientRedirect(run.get_absolute_url())
     form = StartForm(request.GET, letter_count=0, run=run)
+    patching.limit_to_viewer(run, request.user)
     context = {
         "run": run,
         "group": get_groups([run]).get(run.pk),

@@ -76,6 +76,7 @@ def get_review_context(
         # only if the template needs it.
         "unconfirmed_sources": cache(lambda: services.describe_unconfirmed_calls(run)),
     }
+    patching.limit_to_viewer(run, request.user)
     if with_preview or letter_count <= MAX_INLINE_PREVIEW:
         context |= get_preview_context(run) | get_forecast_context(run, form)
     if run.patch and not context.get("dry_run"):

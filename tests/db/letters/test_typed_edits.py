@@ -136,3 +136,17 @@ def test_patch_of_a_masked_payload_confirms_no_guess(request, user, skipped):
     fail(password=password)
 
     assert patch_hint(request.getfixturevalue(user), password) == (skipped, skipped)
+
+
+@pytest.mark.parametrize(("viewer", "skipped"), [("lead", 1), ("editor", 0)])
+def test_review_of_another_users_patch_confirms_no_guess(request, client, editor, lead, viewer, skipped):
+    password = secrets.token_hex(4)
+    letter = fail(password=password, hint="?")
+    edit(letter, get_draft(dead_letter_id=letter.pk, user=editor).text.replace('"?"', f'"{password}"'), editor)
+    run_id = services.prepare(user=lead, scope=ALL_LETTERS)
+    services.set_patch(user=lead, run_id=run_id, patch=Patch('[{"op": "add", "path": "/note", "value": 1}]'))
+    client.force_login(request.getfixturevalue(viewer))
+
+    response = client.get(RecoveryRun.objects.get(pk=run_id).get_absolute_url())
+
+    assert len(response.context["dry_run"].skipped) == skipped
