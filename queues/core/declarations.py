@@ -8,6 +8,7 @@ never leave this module, not even as the context of another exception.
 
 import dataclasses
 import json
+from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Generic, TypeVar, get_args
@@ -39,9 +40,8 @@ class Adapter(Generic[T]):
         self.class_name = getattr(payload_class, "__name__", repr(payload_class))
         try:
             self.adapter = TypeAdapter(payload_class)
-            self.adapter.rebuild(
-                raise_errors=True
-            )  # An undefined annotation would otherwise fail at the first message.
+            # An undefined annotation would otherwise fail at the first message.
+            self.adapter.rebuild(raise_errors=True)
         except Exception as error:  # Pydantic raises several kinds, and runs the class's own hooks.
             raise InvalidDeclaration(
                 f"{self.class_name} cannot be the payload of {name}. Pass a dataclass or a Pydantic model, whose fields"
@@ -50,13 +50,13 @@ class Adapter(Generic[T]):
 
     def dump(self, payload: T) -> bytes:
         """Return the JSON of a payload. Raises `InvalidMessage` unless a handler would get an equal object from it."""
+        raw = self._dump(payload)
+        if raw is None:
+            names = (name for name in _get_fields(payload) or () if self._dump(payload, {name}) is None)
+            path = next((f"payload.{name}" for name in names), "the payload")
+            raise InvalidMessage(f"{path} cannot be converted to JSON. Check its type, and its serializer if any")
         try:
-            raw = self._dump(payload)
             difference = _find_difference(payload, self.load_json(raw))
-        except PydanticSerializationError as error:
-            raise InvalidMessage(
-                f"{self._find_unserializable(payload)} is not JSON: {excerpt(str(error), 300)}"
-            ) from None
         except PayloadMismatch as error:
             raise InvalidMessage(f"the payload does not fit {self.class_name}: {error.problems}") from None
         if difference == "":
@@ -68,16 +68,12 @@ class Adapter(Generic[T]):
             )
         return raw
 
-    def _dump(self, payload: T, include: set[str] | None = None) -> bytes:
-        return self.adapter.dump_json(payload, include=include, by_alias=True, round_trip=True, warnings=False)
-
-    def _find_unserializable(self, payload: T) -> str:
-        for name in _get_fields(payload) or ():
-            try:
-                self._dump(payload, {name})
-            except PydanticSerializationError:
-                return f"payload.{name}"
-        return "the payload"
+    def _dump(self, payload: T, include: set[str] | None = None) -> bytes | None:
+        """Return the JSON of the payload, or of its fields in `include`. Return None if Pydantic cannot dump it."""
+        try:
+            return self.adapter.dump_json(payload, include=include, by_alias=True, round_trip=True, warnings=False)
+        except PydanticSerializationError:
+            return None
 
     def load(self, value: object) -> T:
         """Convert a result of `decode_payload`. Raises `PayloadMismatch`, or what a validator raises by mistake."""
@@ -162,7 +158,9 @@ def _list_items(schema: Schema) -> list[Schema]:
 
 def _get_fields(value: object) -> Mapping[str, object] | None:
     if isinstance(value, BaseModel):
-        return {name: getattr(value, name, None) for name in type(value).model_fields} | (value.model_extra or {})
+        # The names of extra fields are input, so they stay the keys of a dictionary.
+        names = (*type(value).model_fields, *value.__private_attributes__, "model_extra")
+        return {name: getattr(value, name, None) for name in names}
     if dataclasses.is_dataclass(value):
         return {field.name: getattr(value, field.name, None) for field in dataclasses.fields(value)}
     return None
@@ -176,6 +174,8 @@ def _find_difference(sent: object, received: object) -> str | None:
     """
     if isinstance(sent, datetime) and isinstance(received, datetime) and sent.tzinfo and received.tzinfo:
         return "" if sent - received else None
+    if isinstance(received, OrderedDict) and len(received) > 1:  # jsonb would sort the keys.
+        return ""
     members = None if isinstance(sent, _SCALARS) else _pair_members(sent, received)
     if members is None:
         return None if sent == received else ""

@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from collections import OrderedDict
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -9,7 +10,7 @@ from typing import Any, Literal
 from zoneinfo import ZoneInfo
 
 import pytest
-from pydantic import BaseModel, ConfigDict, Field, SecretStr, computed_field, field_validator
+from pydantic import BaseModel, ConfigDict, Field, SecretStr, computed_field, field_serializer, field_validator
 from pydantic_core import PydanticCustomError
 
 from deadletters.common.failures.failure import attribution
@@ -75,6 +76,20 @@ class Payment(BaseModel):
         return note
 
 
+class Report(BaseModel):
+    model_config = ConfigDict(extra="allow")
+
+    columns: OrderedDict[str, int] = OrderedDict()
+    author: str = ""
+    _draft: bool = False
+
+    @field_serializer("author")
+    def dump_author(self, author):
+        if author:
+            raise ValueError(f"{author} is unknown")
+        return author
+
+
 def declare(payload_class):
     declaration = MessageType(NAME, payload_class)
     handles(declaration)(lambda message: message.payload)
@@ -101,6 +116,34 @@ def test_sender_refuses_a_payload_that_would_not_arrive_equal(payload, named):
 
     assert named in str(raised.value)
     assert "hunter2" not in attribution(raised.value).text
+
+
+@pytest.mark.parametrize(
+    ("fields", "named"),
+    [({"author": "hunter2"}, "payload.author"), ({"hunter2": datetime.now(UTC)}, "payload.model_extra[*]")],
+)
+def test_senders_error_quotes_neither_a_serializer_nor_an_unknown_field(fields, named):
+    with pytest.raises(InvalidMessage) as raised:
+        testing.run(declare(Report), Report(**fields))
+
+    assert named in str(raised.value)
+    assert "hunter2" not in str(raised.value)
+    assert raised.value.__context__ is None
+
+
+def test_sender_refuses_an_ordered_dictionary_because_jsonb_sorts_its_keys():
+    with pytest.raises(InvalidMessage, match=r"payload\.columns"):
+        testing.run(declare(Report), Report(columns=OrderedDict(total=1, id=2)))
+
+
+def test_sender_refuses_a_private_attribute_that_would_be_lost():
+    declaration, report = declare(Report), Report(pages=2)
+    assert testing.run(declaration, report) == report
+
+    report._draft = True
+
+    with pytest.raises(InvalidMessage, match=r"payload\._draft"):
+        testing.run(declaration, report)
 
 
 @pytest.mark.parametrize("fold", [0, 1])
