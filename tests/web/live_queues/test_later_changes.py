@@ -138,7 +138,7 @@ def test_run_now_starts_only_the_stopped_messages_that_the_confirmation_counted(
     drain()
 
     assert shop.mailed == {0: 1, 3: 1}
-    assert get_counts(response) == [2, 2]
+    assert get_counts(response) == [2, 2, 2]  # Due, waiting for a worker, and unchanged
 
 
 def test_confirmation_of_run_now_counts_the_messages_that_are_scheduled_for_later(shop, confirm, operator):
