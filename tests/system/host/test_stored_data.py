@@ -1,7 +1,7 @@
-"""The databases of versions 0.7.0 and 0.8.0, and an archive and a spool of 0.8.0, open whole.
+"""The databases of versions 0.7.0 to 0.9.0, and the archives and spools of 0.8.0 and 0.9.0, open whole.
 
-The code of those versions has written the files beside this module. Never edit them. Both databases are the output of
-`pg_dump --no-owner`, for a project with the optional apps, and have the same contents:
+The code of those versions has written the files beside this module. Never edit them. The databases are the output of
+`pg_dump --no-owner`, for a project with the optional apps, and all have these contents:
 
 - Order 1 is recovered. Order 2 is held, with a note. Order 3 is given up, and has the customer 70033.
 - Order 4 is open, with a note. Its subject "document" had the ID `"d" * 600 + "1"`, which the old code has cut.
@@ -12,7 +12,10 @@ Queued: orders 11, 14 and 15 (one stream), 16 (outbox) and 32 (an event), and in
 13 (behind 6), 17 (behind 10), 18 (behind 7) and 33 (behind 31). In 0.8.0, the task `queues.send` has sent 7 and 18.
 
 Order 0 has succeeded, and its message ID `UUID(int=1)` is remembered. The customer has a note and a legal hold.
-Order 99 is erased. The archive has order 98, with a note. The spool has the tasks of orders 21 and 22.
+Order 99 is erased. An archive has order 98, with a note. A spool has the tasks of orders 21 and 22.
+
+Version 0.9.0 has upgraded the database of 0.8.0, and added order 50, which is open and blocks order 51. Its recipient
+is a masked subject, and its group is merged into that of order 6. The schedule "count carts" has succeeded once.
 """
 
 import gzip
@@ -47,6 +50,7 @@ def record(message):
 
 handles("shop.ChargeCard")(record)
 handles("shop.ReserveStock", after_death="hold")(record)
+handles("shop.ShipOrder")(record)
 handles("carts.ClearOld")(record)
 projects("totals", "shop.OrderPlaced", independent_streams=True)(record)
 """
@@ -81,8 +85,10 @@ def read_handled(host):
     return [order for (order,) in host.query("SELECT order_id FROM handled ORDER BY position")]
 
 
-@pytest.mark.parametrize("version", ["0.7.0", "0.8.0"])
-def test_every_letter_opens_and_every_queued_message_runs_after_the_upgrade(stored_host):
+@pytest.mark.parametrize(
+    ("version", "letter_count", "later_orders"), [("0.7.0", 12, []), ("0.8.0", 12, []), ("0.9.0", 13, [50, 51])]
+)
+def test_every_letter_opens_and_every_queued_message_runs_after_the_upgrade(stored_host, letter_count, later_orders):
     before = [set(stored_host.query(query)) for query in CONTENTS]
 
     stored_host.manage("migrate")
@@ -97,7 +103,7 @@ assert not send("shop.ChargeCard", {{"order": 0}}, message_id=UUID(int=1)).is_ne
 for _pass in range(2):  # The outbox sends to the inbox.
     call_command("queues", "drain", "all", "--until-empty")
 """)
-    assert len(pages) == 12
+    assert len(pages) == letter_count
     assert sum("Refunded by hand" in page for page in pages) == 1
     handled = read_handled(stored_host)
     assert sorted(handled) == [11, 12, 14, 15, 16, 17, 18, 32]
@@ -107,21 +113,50 @@ for _pass in range(2):  # The outbox sends to the inbox.
         from django.core.management import call_command
         from deadletters.models import DeadLetter
 
-        for letter in DeadLetter.objects.filter(message_type__in=["shop.ReserveStock", "shop.OrderPlaced"]):
+        blocking_types = ["shop.ReserveStock", "shop.OrderPlaced", "shop.ShipOrder"]
+        for letter in DeadLetter.objects.filter(message_type__in=blocking_types):
             call_command("dead_letters", "recover", str(letter.pk))
         call_command("queues", "drain", "all", "--until-empty")
     """)
 
     unblocked = read_handled(stored_host)[len(handled) :]
     assert [order for order in unblocked if order < 30] == [6, 13]
-    assert [order for order in unblocked if order > 30] == [31, 33]
+    assert [order for order in unblocked if 30 < order < 50] == [31, 33]
+    assert [order for order in unblocked if order >= 50] == later_orders
     assert stored_host.query("SELECT FROM wh_inbox UNION SELECT FROM wh_outbox") == []
 
 
-@pytest.mark.parametrize("version", ["0.8.0"])
-def test_archive_and_unsent_spool_become_letters(stored_host, tmp_path):
+@pytest.mark.parametrize("version", ["0.9.0"])
+def test_schedule_masked_subject_and_merge_are_kept(stored_host):
+    stored_host.manage("migrate")
+
+    schedules, subjects = stored_host.evaluate("""
+        from django.contrib.auth.models import User
+        from deadletters.groups.merging import unmerge_group
+        from deadletters.models import GroupAlias
+
+        client = sign_in()
+        unmerge_group(group_id=GroupAlias.objects.get().pk, user=User.objects.get(username="root"))
+        result = [client.get(f"/dead-letters/{path}/").text for path in ("queues/schedules", "subjects")]
+    """)
+
+    assert "count carts" in schedules
+    assert stored_host.query("SELECT succeeded FROM deadletters_task_counts WHERE task = 'carts.Count'") == [(1,)]
+    assert "recipient" in subjects
+    assert "lena@example.com" not in subjects
+    assert stored_host.query("SELECT secret_id FROM deadletters_subjects WHERE type = 'recipient'") == [
+        ("lena@example.com",)
+    ]
+    assert stored_host.query(
+        "SELECT letters FROM deadletters_failure_groups WHERE message_type = 'shop.ShipOrder'"
+    ) == [(1,)]
+
+
+@pytest.mark.parametrize(("version", "archived_type"), [("0.8.0", "shop.ChargeCard"), ("0.9.0", "shop.ShipOrder")])
+def test_archive_and_unsent_spool_become_letters(stored_host, tmp_path, version, archived_type):
     (tmp_path / "unsent").mkdir()
-    subprocess.run(["tar", "--no-same-owner", "-xf", DATA / "0.8.0-spool.tar.gz"], cwd=tmp_path / "unsent", check=True)
+    spool = DATA / f"{version}-spool.tar.gz"
+    subprocess.run(["tar", "--no-same-owner", "-xf", spool], cwd=tmp_path / "unsent", check=True)
     stored_host.manage("migrate")
     old_ids = [letter_id for (letter_id,) in stored_host.query("SELECT dead_letter_id FROM wh_dead_letters")]
 
@@ -132,7 +167,7 @@ from deadletters.connectors.registry import get_connector
 
 shutil.copytree("unsent", get_connector("celery").capture.spool.directory)
 call_command("dead_letters", "import", "celery")
-call_command("dead_letters", "unarchive", {str(DATA / "0.8.0-archive.jsonl.gz")!r})
+call_command("dead_letters", "unarchive", {str(DATA / f"{version}-archive.jsonl.gz")!r})
 {OPEN_LETTERS}""")
 
     new_letters = stored_host.query(
@@ -140,7 +175,7 @@ call_command("dead_letters", "unarchive", {str(DATA / "0.8.0-archive.jsonl.gz")!
         [old_ids],
     )
     assert new_letters == [
-        ("shop.ChargeCard", RecoveryStatus.PERMANENTLY_FAILED),
+        (archived_type, RecoveryStatus.PERMANENTLY_FAILED),
         ("shop.tasks.ship", RecoveryStatus.PENDING),
         ("shop.tasks.ship", RecoveryStatus.PENDING),
     ]
