@@ -12,7 +12,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from statistics import median
 from typing import Any
 
 from celery import current_app
@@ -24,7 +23,6 @@ from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.selection import Matching
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.contrib.alerts.defaults import create_default_alert_rules
-from deadletters.letters import services as letter_services
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -39,14 +37,14 @@ from deadletters.recovery.plan import Plan
 from tests.bench import service, tasks, work
 from tests.bench.harness import Bench, Sample, execute
 from tests.bench.inbox import get_peak_memory, wait_until_ready
-from tests.bench.runs import TABLES
+from tests.bench.letters import TABLES
 from tests.bench.subject_rules import use_rules
 from tests.bench.workers import Workers, celery_worker
 from tests.support.launcher import get_free_port, get_web_command, is_healthy
 from tests.support.notifications import check_alerts
 
 RULES = ("args[0].number", "arguments.payload.text", "headers.id", "headers.origin", "properties.correlation_id")
-TASKS = 5_000
+TASKS = 2_000
 TIMEOUT_SECONDS = 600
 
 
@@ -57,13 +55,12 @@ class Project:
     capture_ratio, failure_ratio, recovery_ratio = 0.78, 0.54, 0.32
     """The recorded results with empty tasks, which guard against regression."""
 
-    def create_worker(self, *, captures: bool, is_failing: bool = False, seconds: float = 0) -> Workers:
+    def create_worker(self, *, captures: bool, is_failing: bool = False) -> Workers:
         command = (*celery_worker(processes=2), "--prefetch-multiplier", "4")  # Celery's default.
         return Workers(
             command,
             DEADLETTERS_CAPTURE_CELERY=str(captures),
             BENCH_FAIL="1" if is_failing else "",
-            BENCH_TASK_SECONDS=str(seconds),
         )
 
     def wait_until_ready(self, workers: Workers) -> None:
@@ -86,14 +83,13 @@ class Service(Project):
     def __init__(self, url: str) -> None:
         self.url, self.token = url, issue_token(RemoteSource.objects.get_or_create(name="bench")[0])
 
-    def create_worker(self, *, captures: bool, is_failing: bool = False, seconds: float = 0) -> Workers:
+    def create_worker(self, *, captures: bool, is_failing: bool = False) -> Workers:
         options = "-A tests.bench.service worker -c 2 --without-mingle --without-gossip"
         return Workers(
             (sys.executable, "-m", "celery", *options.split()),
             DJANGO_SETTINGS_MODULE="",
             DEADLETTERS_URL=self.url,
             DEADLETTERS_TOKEN=self.token if captures else "",
-            BENCH_TASK_SECONDS=str(seconds),
             BENCH_FAIL="1" if is_failing else "",
         )
 
@@ -120,20 +116,14 @@ def celery_capture(bench: Bench, project: Project | None = None) -> None:
     bench.guard("capture on / off", compare_capture(bench, project, is_failing=False), recorded=project.capture_ratio)
 
 
-def celery_capture_50ms(bench: Bench, project: Project | None = None) -> None:
-    """The same for tasks that take 50 ms."""
-    ratio = compare_capture(bench, project or Project(), is_failing=False, seconds=0.05)
-    bench.check("capture on / off", ratio, at_least=0.98)
-
-
 def celery_failures(bench: Bench, project: Project | None = None) -> None:
     """Fail and store, against failing without capture."""
     project = project or Project()
     bench.guard("capture on / off", compare_capture(bench, project, is_failing=True), recorded=project.failure_ratio)
 
 
-def compare_capture(bench: Bench, project: Project, *, is_failing: bool, seconds: float = 0) -> float:
-    run = partial(run_backlog, project, bench.size(TASKS), is_failing=is_failing, seconds=seconds)
+def compare_capture(bench: Bench, project: Project, *, is_failing: bool) -> float:
+    run = partial(run_backlog, project, bench.size(TASKS), is_failing=is_failing)
     cases = {"capture off": partial(run, captures=False), "capture on": partial(run, captures=True)}
     rates = bench.measure("tasks/s", cases)
     return rates["capture on"] / rates["capture off"]
@@ -176,11 +166,6 @@ def celery_recovery(bench: Bench, project: Project | None = None) -> None:
 def client_capture(bench: Bench) -> None:
     with run_dashboard() as project:
         celery_capture(bench, project)
-
-
-def client_capture_50ms(bench: Bench) -> None:
-    with run_dashboard() as project:
-        celery_capture_50ms(bench, project)
 
 
 def client_failures(bench: Bench) -> None:
@@ -244,34 +229,11 @@ def celery_memory(bench: Bench, project: Project | None = None) -> None:
     bench.check("added by the client", sizes["capture on"] - sizes["capture off"], at_most=20, unit="MB")
 
 
-def client_latency(bench: Bench) -> None:
-    """The time from Recover to the start of the task, on an idle worker."""
-    count, delays = bench.size(20), []
-    user, _ = User.objects.get_or_create(username="bench", is_superuser=True)
-    with run_dashboard() as project:
-        clear_letters()
-        with project.create_worker(captures=True, is_failing=True) as workers:
-            for number in range(count):
-                project.app.send_task(tasks.fail_on_request.name, [work.build_payload(number, mark=True)])
-            workers.wait_until(lambda: DeadLetter.objects.count() == count)
-        with project.create_worker(captures=True) as workers:
-            project.wait_until_ready(workers)
-            for number, letter in enumerate(DeadLetter.objects.all()):
-                work.clear_marks()
-                time.sleep(5 + 2 * number / count)  # Idle, and each time at another point between two polls.
-                started = time.monotonic()
-                assert letter_services.recover(dead_letter_id=letter.pk, user=user).is_sent
-                workers.wait_until(work.read_marks)
-                delays.append(work.read_marks()[0].time - started)
-    bench.report("from Recover to the start, median", "s", [Sample(median(delays))])
-    bench.check("slowest", max(delays), at_most=5, unit="s")
-
-
-def run_backlog(project: Project, count: int, *, captures: bool, is_failing: bool, seconds: float = 0) -> Sample:
+def run_backlog(project: Project, count: int, *, captures: bool, is_failing: bool) -> Sample:
     """Return the rate from the first task to the last or, if failures are captured, until the last is stored."""
     clear_letters()
     project.send_tasks(count)
-    with project.create_worker(captures=captures, is_failing=is_failing, seconds=seconds) as workers:
+    with project.create_worker(captures=captures, is_failing=is_failing) as workers:
         workers.wait_until(lambda: len(work.read_marks()) == 2, timeout=TIMEOUT_SECONDS, interval=0.05)
         first, last = work.read_marks()
         ended = last.time

@@ -86,25 +86,6 @@ if "BENCH_MAX_CONNECTIONS" in os.environ:  # Further types would slow down the p
         handles(message_type)(brief)
 
 
-@handles("bench.minute")
-def minute(message):
-    work.noop(message.payload)
-    time.sleep(60)
-
-
-@handles("bench.hang", time_limit=30)
-def hang(message):
-    work.noop(message.payload)
-    time.sleep(3600)
-
-
-@handles("bench.time_out")
-def time_out(message):
-    work.noop(message.payload)
-    time.sleep(30)
-    raise TimeoutError("The dependency did not answer.")
-
-
 @handles("bench.call_dependency", max_attempts=2)
 def call_dependency(message):
     work.call_dependency(message.payload)

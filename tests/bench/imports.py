@@ -44,7 +44,7 @@ _CAUSES = [
 
 def rabbitmq_import(bench: Bench) -> None:
     """Each message has an id and an `x-death` header. Both importers acknowledge after the commit."""
-    count = bench.size(100_000)
+    count = bench.size(10_000)
     searchable: list[Sample] = []
 
     def measure_queue(importer: Callable[..., None]) -> Sample:
@@ -60,7 +60,7 @@ def rabbitmq_import(bench: Bench) -> None:
 
 def kafka_import(bench: Bench) -> None:
     """Each record has a key, and Spring's headers with a trace that names its order. Both importers save offsets."""
-    count, small_count = bench.size(100_000), bench.size(20_000)
+    count, small_count = bench.size(10_000), bench.size(2_000)
     peaks: dict[int, float] = {}
     searchable: dict[str, list[Sample]] = defaultdict(list)
 

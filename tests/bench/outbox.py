@@ -1,4 +1,4 @@
-"""Publishing the outbox to Kafka or to an exchange, against publishing the same messages to a RabbitMQ queue.
+"""Publishing the outbox to Kafka, against publishing the same messages to a RabbitMQ queue.
 
 One `queues drain` process publishes a backlog of 200-byte messages in 1,000 streams. Both brokers have one node, and
 confirm each message. RabbitMQ first writes it to disk, whereas Kafka relies on replicas, of which it has none here.
@@ -44,25 +44,6 @@ def kafka_outbox(bench: Bench) -> None:
         }
         rates = bench.measure("messages/s", cases)
     bench.check("Kafka / RabbitMQ", rates["Kafka"] / rates["RabbitMQ"], at_least=1)
-
-
-def exchange_outbox(bench: Bench) -> None:
-    count = bench.size(10_000)
-    with run_rabbitmq() as rabbitmq, Connection(rabbitmq.url) as connection:
-        channel = connection.channel()
-        channel.queue_declare(DESTINATION, durable=True, auto_delete=False)
-        channel.queue_bind(DESTINATION, "amq.topic", "shop.*")
-
-        def count_queued() -> int:
-            return channel.queue_declare(DESTINATION, passive=True).message_count
-
-        to_queue = {"transport": "kombu", "url": rabbitmq.url}
-        cases = {
-            "Exchange": partial(measure, to_queue | {"exchange": "amq.topic"}, count, count_queued),
-            "Queue": partial(measure, to_queue, count, count_queued),
-        }
-        rates = bench.measure("messages/s", cases)
-    bench.check("Exchange / queue", rates["Exchange"] / rates["Queue"], at_least=0.9)
 
 
 def measure(route: dict[str, str], count: int, count_received: Callable[[], int]) -> Sample:

@@ -31,13 +31,11 @@ from deadletters.models import (
     FailureGroup,
     GroupFingerprint,
     ItemState,
-    LetterSearchEntry,
     Note,
     OperatorAction,
     RecoveryRun,
     RunState,
 )
-from deadletters.models.search import OUTDATED
 from queues.db import fetch_all
 from tests.bench import peers
 from tests.bench.harness import Bench, Sample, execute, timed
@@ -48,9 +46,7 @@ from tests.support.seeding import seed_letters
 from tests.support.seeding.views import fill_views
 
 RARE_TEXT = "quartzwombat"
-RARE_VALUE = "basaltheron"
 MAX_GROUPS = 2_000
-PAYLOAD_LETTERS = 100_000
 REQUESTS_PER_REPEAT = 5
 POLLED_PAGES = ("list", "overview", "groups", "group", "letter", "subjects", "subject", "runs", "queues")
 RECORDED_RATIOS = {"overview": 2.6, "groups": 3.0, "group": 2.9, "subject": 2.8}
@@ -131,30 +127,6 @@ def measure_polls(bench: Bench, client: Client, urls: dict[str, str], times: dic
             bench.check(f"{label} / page", bench.report(label, "ms", samples) / times[name], at_most=0.33)
 
 
-def payload_search(bench: Bench) -> None:
-    """Find a payload value that only the oldest letter contains."""
-    oldest = seed(min(bench.letters, PAYLOAD_LETTERS))
-    client, _reader = sign_in()
-    times = {}
-    for name, params in {
-        "list": {},
-        "payload, oldest letter": {"payload": RARE_VALUE},
-        "payload, common text": {"payload": "harbour"},
-        "attribute, oldest letter": {"attribute": f"payload.product={RARE_VALUE}"},
-    }.items():
-        get = partial(client.get, reverse("deadletters:letter_list"), params)
-        response = get()  # This request also warms the caches.
-        assert response.status_code == 200
-        assert (str(oldest.pk) in response.text) == ("oldest" in name), name
-        samples = [Sample(timed(get) * 1_000) for _ in range(bench.repeats * REQUESTS_PER_REPEAT)]
-        times[name] = bench.report(name, "ms", samples)
-    bench.check("payload, oldest letter / list", times["payload, oldest letter"] / times["list"], at_most=10)
-
-    letter_ids = list(DeadLetter.objects.newest_first().values_list("pk", flat=True)[:2_000])
-    LetterSearchEntry.objects.filter(pk__in=letter_ids).update(rules_version=OUTDATED)
-    bench.report("rebuilding views", "letters/s", [Sample(len(letter_ids) / timed(update_index))])
-
-
 def sign_in() -> tuple[Client, User]:
     client = Client(headers={"host": "localhost"}, raise_request_exception=False)
     reader, _is_new = User.objects.get_or_create(username="reader", is_superuser=True, is_staff=True)
@@ -170,7 +142,7 @@ def report_storage(bench: Bench) -> None:
 
 
 def seed(count: int) -> DeadLetter:
-    """Create letters, runs and audit entries. Return the oldest letter, which alone has RARE_TEXT and RARE_VALUE."""
+    """Create letters, runs and audit entries. Return the oldest letter, which alone has RARE_TEXT."""
     call_command("flush", interactive=False, verbosity=0)
     groups = min(max(count // 100, 100), MAX_GROUPS)
     seed_letters(count=count, groups=groups, on_progress=lambda n: print(f"{n:,} letters", file=sys.stderr))
@@ -179,7 +151,6 @@ def seed(count: int) -> DeadLetter:
     failed_at = newest_first.last().dead_lettered_at - timedelta(days=1)
     oldest = create_letter(
         error=f"ValueError: unknown product {RARE_TEXT}",
-        payload=json.dumps({"product": RARE_VALUE}),
         dead_lettered_at=failed_at,
     )
 

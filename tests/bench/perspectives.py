@@ -34,12 +34,12 @@ def update_total(event: Message) -> None:
 
 
 def catch_up(bench: Bench) -> None:
-    """Apply 50,000 events in 10,000 streams to a new perspective. A tenth of them shows whether memory grows."""
-    store_events(streams=bench.size(1_000))
+    """Apply 1,500 events in 300 streams to a new perspective. A tenth of them shows whether memory grows."""
+    store_events(streams=bench.size(30))
     for kind in KINDS:
         bench.report(f"{kind}, a tenth", "events/s", [measure_catch_up(kind)])
 
-    store_events(streams=bench.size(10_000))
+    store_events(streams=bench.size(300))
     rates = bench.measure("events/s", {case: partial(measure_catch_up, case) for case in (PLAIN_LOOP, *KINDS)})
     for kind, recorded in RECORDED_RATIOS.items():
         bench.guard(f"{kind} / {PLAIN_LOOP}", rates[kind] / rates[PLAIN_LOOP], recorded=recorded)

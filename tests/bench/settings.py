@@ -1,6 +1,5 @@
 """The stand-alone settings, with the benchmarks' app. `harness.temporary_project` sets BENCH_DIR."""
 
-import json
 import os
 from pathlib import Path
 
@@ -17,13 +16,8 @@ if "BENCH_MAX_CONNECTIONS" in os.environ:
     QUEUES["MAX_CONNECTIONS"] = int(os.environ["BENCH_MAX_CONNECTIONS"])
 LOG_LEVEL = os.environ.get("BENCH_LOG_LEVEL", "WARNING")
 LOGGING = {**standalone.LOGGING, "root": {"handlers": ["console"], "level": LOG_LEVEL}}
-DEADLETTERS = dict(standalone.DEADLETTERS)
-if "BENCH_ALERT_URL" in os.environ:
-    DEADLETTERS |= {"BASE_URL": "http://localhost", "ALERT_CHANNELS": {"bench": os.environ["BENCH_ALERT_URL"]}}
 if "BENCH_DELAYED" in os.environ:
     CELERY_DB_REUSE_MAX = 1_000_000  # Like a handler, a plain task keeps its database connection.
-if "BENCH_CONNECTORS" in os.environ:
-    DEADLETTERS["CONNECTORS"] = json.loads(os.environ["BENCH_CONNECTORS"])
 if django.VERSION >= (6, 0):
     # Django would print two lines for each task. Neither plain handlers nor the peer print any.
     LOGGING["loggers"] = {**LOGGING["loggers"], "django.tasks": {"level": LOG_LEVEL}}

@@ -9,7 +9,7 @@ from deadletters.letters.services import bulk_triage
 from deadletters.management.subcommands.base import SystemUser
 from deadletters.models import DeadLetter, RecoveryStatus
 from tests.bench.harness import Bench, Sample, timed
-from tests.bench.runs import create_letters
+from tests.bench.letters import create_letters
 
 
 def give_up(bench: Bench) -> None:

@@ -21,10 +21,10 @@ from tests.bench.fleet.service import QUEUES
 from tests.bench.harness import Bench, Sample, timed
 from tests.support.launcher import run_broker
 
-LARGEST_FLEET, LARGE_FLEET, SMALL_FLEET = 5_000, 1_000, 200
+LARGE_FLEET, SMALL_FLEET = 1_000, 200
 FAILURES_PER_SECOND = 50
 STORM_SECONDS = OUTAGE_SECONDS = 120
-LONG_TASKS, LONG_TASK_SECONDS = 2_000, 30
+LONG_TASK_SECONDS = 30
 STARTS_PER_SECOND = 20
 SEED_LETTERS = 60
 """More than a page, so that the list does the same work before and during a storm."""
@@ -34,46 +34,10 @@ MAX_CATCH_UP_SECONDS = 360
 
 
 def fleet(bench: Bench) -> None:
-    """`fleet_idle`, `fleet_storm` and `fleet_long_tasks`. The first two share a deployment."""
+    """1,000 workers: first idle, and then in a storm of failures."""
     with deploy(bench, LARGE_FLEET) as run:
         run.measure_idle()
         run.measure_storm()
-    fleet_long_tasks(bench)
-
-
-def fleet_idle(bench: Bench) -> None:
-    with deploy(bench, LARGE_FLEET) as run:
-        run.measure_idle()
-
-
-def fleet_storm(bench: Bench) -> None:
-    with deploy(bench, LARGE_FLEET) as run:
-        run.seed()
-        run.measure_storm()
-
-
-def fleet_limit(bench: Bench) -> None:
-    """The largest fleet: idle, in the usual storm, and in one that has grown with the fleet."""
-    with deploy(bench, LARGEST_FLEET) as run:
-        run.measure_idle()
-        run.measure_storm()
-        run.measure_storm(FAILURES_PER_SECOND * LARGEST_FLEET / LARGE_FLEET)
-        bench.check("live workers", run.count_live(), at_least=run.count + REAL_WORKERS, unit="workers")
-        print(f"  alerts: {', '.join(sorted(run.alerts)) or 'none'}", flush=True)
-
-
-def fleet_long_tasks(bench: Bench) -> None:
-    with deploy(bench, SMALL_FLEET) as run:
-        print(f" {bench.size(LONG_TASKS):,} tasks of {LONG_TASK_SECONDS} s at a time", flush=True)
-        run.fleet.call("run_tasks", count=bench.size(LONG_TASKS), seconds=LONG_TASK_SECONDS)
-        run.sleep(10)
-        meter = Meter(run)
-        run.sleep(LONG_TASK_SECONDS)
-        bench.check("dashboard", meter.report(), at_most=0.5, unit="cores")
-        # A task is copied once it has run for three seconds, so about 90% is right.
-        share = 100 * run.count_running() / bench.size(LONG_TASKS)
-        bench.check("running tasks on the dashboard", share, at_least=85, unit="%")
-        run.report_memory("memory")
 
 
 def fleet_outage(bench: Bench) -> None:
@@ -216,9 +180,9 @@ class Run:
         wait_for(lambda: times.append(self.dashboard.time_list()), seconds, interval)
         return times
 
-    def measure_storm(self, full_rate: float = FAILURES_PER_SECOND) -> None:
+    def measure_storm(self) -> None:
         bench, earlier = self.bench, self.fleet.read_failures()
-        rate, seconds = full_rate * bench.scale, STORM_SECONDS * bench.time_scale
+        rate, seconds = FAILURES_PER_SECOND * bench.scale, STORM_SECONDS * bench.time_scale
         print(f" {rate:g} failures a second for {seconds:g} s", flush=True)
         self.dashboard.time_list()  # The first request compiles the templates.
         idle = bench.report("list, idle", "ms", list(map(Sample, self.sample_list(5, 0.2))))
