@@ -137,25 +137,6 @@ def show_dead_letter(page: Page) -> Locator:
     return page.locator("#selected [data-row]").nth(1)
 
 
-def show_order(page: Page) -> Locator:
-    page.goto("/")
-    page.get_by_role("searchbox", name="Search").fill("order 87285")
-    page.keyboard.press("Enter")
-    expect(page.locator("#subject-status")).to_contain_text("Needs attention.")
-    return page.locator(".frame")
-
-
-def show_recovered_order(page: Page) -> Locator:
-    """Continue on the page of `show_order`. This comes last, because the other pictures count the order as open."""
-    page.get_by_label("New note").fill("The customer called. The rates are correct again.")
-    page.get_by_role("button", name="Add note").click()
-    expect(page.locator("#timeline")).to_contain_text("The customer called")
-    page.get_by_role("button", name="Recover", exact=True).click()
-    expect(page.locator("#subject-status")).to_contain_text("Recovered.")
-    page.reload()
-    return page.locator(".frame")
-
-
 PICTURES = {
     "overview.png": show_overview,
     "group.png": show_group,
@@ -167,8 +148,6 @@ PICTURES = {
     "schedules.png": show_schedules,
     "messages.png": show_messages,
     "dead-letter.png": show_dead_letter,
-    "order.png": show_order,
-    "recovered.png": show_recovered_order,
 }
 """Each function opens a page, and returns the element below which its picture ends. They run in this order."""
 
