@@ -572,7 +572,8 @@ def _recover(
         )
         for letter_id in letter_ids[:recovered_count]
     )
-    execute("DELETE FROM wh_inbox WHERE dead_letter_id = ANY (%s)", [letter_ids[:recovered_count]])
+    message_ids = [letters[letter_id].source_id for letter_id in letter_ids[:recovered_count]]
+    execute("SELECT queues_record_wh_inbox(%s, '[]')", [message_ids])
     execute("SELECT deadletters_settle_recovered(%s, p_now => %s)", [letter_ids[:recovered_count], finished_at])
     # The remaining messages fail again. A letter's `source_id` is the ID of its message.
     for letter_id, order in zip(letter_ids[recovered_count:], orders[recovered_count:], strict=True):

@@ -30,7 +30,7 @@ from deadletters.standalone.demo.history import (
     create_history,
 )
 from deadletters.web.overview.backlog import get_backlog
-from queues.models import DeliveryLogEntry, InboxMessage
+from queues.models import DeliveryLogEntry, InboxMessage, Stream
 from tests.support.draining import drain
 from tests.support.html import select
 
@@ -63,6 +63,13 @@ def test_history_spans_a_week(operator, settings, client) -> None:
     assert set(RecoveryItem.objects.values_list("state", flat=True)) == {ItemState.RECOVERED, ItemState.FAILED_AGAIN}
     assert InboxMessage.objects.filter(message_type__startswith="shop.").count() == RETRYING.count
     assert create_history() == 0
+
+
+def test_only_unresolved_letters_block_streams() -> None:
+    create_history()
+
+    blocking = DeadLetter.objects.filter(pk__in=Stream.objects.values("held_by"))
+    assert set(blocking.values_list("recovery_status", flat=True)) == {RecoveryStatus.PENDING, RecoveryStatus.HELD}
 
 
 def test_hourly_counts_agree_with_the_letters() -> None:
