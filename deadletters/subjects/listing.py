@@ -200,13 +200,12 @@ def find_exact(filters: SubjectFilter) -> list[SubjectRow]:
     if not filters.q or filters.after:
         return []
     known_types = {filters.type} if filters.type else {name for name in _list_types() if len(name) < TYPE_PREFIX}
-    interpretations = _list_interpretations(filters)
     # A new subject type appears only in `SubjectDelta`, until the periodic job has updated `SubjectCount`.
-    deltas = SubjectDelta.objects.filter(subject_id__in=[subject_id for _word, subject_id in interpretations])
-    known_types.update(deltas.values_list("subject_type", flat=True).distinct()[:MAX_TYPES])
+    # Selecting those by the ID would do more work for a correct guess at a masked one.
+    known_types.update(SubjectDelta.objects.values_list("subject_type", flat=True).distinct()[:MAX_TYPES])
     # A subject can be looked up only by type and ID together, so pair each ID with every type that it could have.
     candidates: dict[tuple[str, str], bool] = {}  # {(type, ID): whether a queued message is about that subject}
-    for word, subject_id in interpretations:
+    for word, subject_id in _list_interpretations(filters):
         queued_types = list_queued_types(subject_id)
         # `word` is the type in the search term, or "" for any type. `name` is a type to try.
         for name in sorted(known_types.union(queued_types, [word]) - {""}):
