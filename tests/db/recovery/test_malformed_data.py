@@ -43,7 +43,7 @@ def test_missing_selected_letters_are_reported(shop, operator, sql):
 
     run_id = services.prepare(user=operator, scope=Letters(ids=ids))
 
-    assert runs.get_run(run_id).snapshot_size == 4
+    assert runs.get_run(run_id).snapshot_size == 3  # The letters that it will send
     assert item_counts(run_id) == {"waiting": 3, "skipped": 1}
     assert reason_counts(run_id) == {"gone": 1}
 

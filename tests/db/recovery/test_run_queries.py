@@ -125,11 +125,7 @@ def test_reasons_are_counted():
 
     assert runs.count_reasons(run.pk) == [
         ("skipped", ItemReason.CHANGED.label, 2),
-        (
-            "skipped",
-            "an operator has held the letter or its group, so nothing is recovered automatically until it is released",
-            1,
-        ),
+        ("skipped", "the letter or its group was held", 1),
     ]
 
 

@@ -82,7 +82,11 @@ def test_shared_view_is_masked_for_other_users(page, operator, signed_in, viewer
         response = signed_in(viewer).get(url)
         assert response.status_code == 200
         assert find_leak(response.text) is None
-    assert get_form_data(page.get(view_url))["query"] == [query]
+    data = get_form_data(page.get(view_url))
+    assert MARK in data.get("search", data.get("query"))[0]
+    if "search" in data:
+        page.post(get_url("saved_view_update"), data | {"name": "Renamed"})
+        assert SavedView.objects.values_list("name", "query").get() == ("Renamed", query)
 
 
 def test_shared_view_keeps_its_other_terms(operator, signed_in, viewer):

@@ -13,6 +13,7 @@ from deadletters.schedule import RECOVERY_SCHEDULE
 from queues.workers.schedule import create_database_entries
 from tests.support.grouping import get_letter_group
 from tests.support.html import get_text, select, select_one
+from tests.support.queued import create_worker
 from tests.support.scheduling import create_grouped_letter
 
 pytestmark = pytest.mark.django_db
@@ -80,6 +81,7 @@ def test_letter_of_a_muted_group_is_called_muted(page, letter):
 
 
 def test_sent_letter_is_being_recovered(page, operator, letter):
+    create_worker(metadata={"types": [letter.message_type], "sources": ["wh_inbox"]})
     services.recover(dead_letter_id=letter.pk, user=operator)
 
     assert read_status(page, letter)[0] == "Being recovered."

@@ -226,7 +226,7 @@ def test_stale_action_shows_what_changed_and_can_be_repeated(page, operator, gro
     conflict = page.post(get_url("group_triage", group), data)
 
     assert conflict.status_code == 409
-    assert [get_text(value) for value in select(conflict, ".conflict ins")] == ["None", "PAY-1"]
+    assert [get_text(value) for value in select(conflict, ".conflict ins")] == ["Ongoing", "PAY-1"]
     assert FailureGroup.objects.get().runbook is None
     page.post(get_url("group_triage", group), get_action_data(conflict, "links"))
     assert FailureGroup.objects.values_list("ticket", "runbook").get() == ("PAY-1", "wiki")
