@@ -40,14 +40,17 @@ CHANGED_TABLES = {
     "deadletters_failure_groups": "SELECT to_jsonb(g) - 'upgraded_at' FROM deadletters_failure_groups g",
     "deadletters_group_fingerprints": "SELECT to_jsonb(f) - 'is_revised' FROM deadletters_group_fingerprints f",
     "deadletters_notes": "SELECT id, dead_letter_id, text FROM deadletters_notes",
+    "deadletters_recovery_runs": "SELECT to_jsonb(r) - 'patcher_can_reveal' FROM deadletters_recovery_runs r",
     "deadletters_source_workers": "SELECT id, worker_id, last_seen_at FROM deadletters_source_workers",
     "deadletters_subject_settings": "SELECT id, subject_types FROM deadletters_subject_settings",
     "deadletters_subjects": "SELECT to_jsonb(s) - 'secret_id' FROM deadletters_subjects s",
+    "deadletters_task_counts": "SELECT to_jsonb(c) - 'duration_ms' - 'timed_attempts' FROM deadletters_task_counts c",
+    "deadletters_task_deliveries": "SELECT to_jsonb(d) - 'task' FROM deadletters_task_deliveries d",
     "delivery_log": "SELECT message_id, logged_at, outcome FROM delivery_log",
-    "django_content_type": "SELECT id, model FROM django_content_type",
+    "django_content_type": "SELECT id, model FROM django_content_type WHERE model <> 'schedule'",
     "wh_dead_letters": "SELECT to_jsonb(l) - 'hold_reason' FROM wh_dead_letters l",
 }
-SCHEDULE_TABLES = "^(django_migrations|django_celery_beat_.*|queues_due_work)$"
+SCHEDULE_TABLES = "^(django_migrations|django_celery_beat_.*|queues_due_work|deadletters_schedules)$"
 
 
 def read_contents(host):
