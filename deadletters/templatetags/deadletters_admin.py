@@ -1,12 +1,18 @@
-"""Template tags for the Django admin."""
+"""Template tags for the Django admin.
+
+Django imports every tag library, even in a project without the admin, so this one must load no admin class or model.
+"""
+
+from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 from django import template
 from django.contrib import admin
-from django.contrib.admin.models import LogEntry
 
-from queues.admin.base import ReadOnlyAdmin
+if TYPE_CHECKING:
+    from django.contrib.admin.models import LogEntry
 
 register = template.Library()
 
@@ -14,6 +20,8 @@ register = template.Library()
 @register.simple_tag(takes_context=True)
 def name_log_entries(context: template.RequestContext, entries: Iterable[LogEntry]) -> list[tuple[LogEntry, str, str]]:
     """Return each entry with the name and URL of its row. A row that is gone keeps the entry's text, without a URL."""
+    from queues.admin.base import ReadOnlyAdmin
+
     entries = list(entries)
     names: dict[tuple[int | None, str | None], str] = {}
     for content_type in {entry.content_type for entry in entries if entry.content_type}:
