@@ -350,10 +350,12 @@ def list_obstacles(run_id: UUID, *, with_warnings: bool, with_calls: bool) -> li
                        CASE WHEN %(with_warnings)s AND deadletters_may_have_warnings(l) THEN (
                             SELECT true FROM deadletters_get_warnings(l.dead_letter_id)
                              WHERE warning_class <> 'notice' LIMIT 1) END AS has_warnings,
-                       CASE WHEN i.stream_id IS NOT NULL THEN (
-                            SELECT id FROM deadletters_blocking_letter(l) AS id) END AS blocker_id,
+                       blocker.id AS blocker_id,
                        CASE WHEN %(with_calls)s THEN i.call_id END AS call_id
-                  FROM items i LEFT JOIN wh_dead_letters l USING (dead_letter_id) OFFSET 0) letters
+                  FROM items i LEFT JOIN wh_dead_letters l USING (dead_letter_id)
+                  -- A subquery would get a copy of the whole row, with its payload.
+                  LEFT JOIN LATERAL deadletters_blocking_letter(l) AS blocker(id) ON i.stream_id IS NOT NULL
+                OFFSET 0) letters
          WHERE num_nonnulls(rejection, has_warnings, blocker_id, call_id) > 0
     """  # noqa: S608 - built from constants
     return [Obstacles(*row) for row in query_items(sql, run_id, with_warnings=with_warnings, with_calls=with_calls)]
