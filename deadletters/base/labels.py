@@ -177,6 +177,7 @@ _OTHER_CODES = {
     gettext_noop("retry at"),
     gettext_noop("scheduled for"),
     gettext_noop("scope"),
+    gettext_noop("selected"),
     gettext_noop("shared"),
     gettext_noop("stream id"),
     gettext_noop("subject type"),

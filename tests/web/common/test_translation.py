@@ -45,7 +45,7 @@ DATA = (
     *("Handle shop manually", "Recover shop.PlaceOrder", "dead letters: recover due letters"),
     *(SECRET, "no such order", "called the bank", "chargeback", "the city", "endless loop", "it was right"),
     *("erasure request", "night shift", "night", "day", "deploying", "refunded"),
-    *("shop.PlaceOrder", "shop.Paused", "by.Hand", "ValueError", "order_id", "orders?"),
+    *(r"shop\.\w+", "by.Hand", "ValueError", "order_id", "orders?"),
     *("root", "olga", "lea", "vera", "bank", "shop", "totals", "tenant", "headers", "host-a", "city", "Bonn"),
     *("billing", "retired", "removed", "no longer needed", "order_totals", "customer_balances"),
     *(f"(?<=“){policy['name']}(?=”)" for policy in DEFAULT_POLICIES),
