@@ -31,7 +31,7 @@ def test_order_is_found_annotated_and_recovered(open_page, script):
     expect(page.locator("#subject-header .subject")).to_have_count(3)
 
     page.get_by_label("New note").fill("refunded")
-    page.get_by_role("button", name="Add note").click()
+    page.get_by_role("button", name="Note only").click()
     expect(page.locator("#notes .text")).to_have_text("refunded")
 
     page.get_by_role("button", name="Recover 3 letters").click()

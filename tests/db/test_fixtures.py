@@ -149,7 +149,7 @@ def test_source_limit_stays_with_its_group_in_the_documented_dump(dump):
 
     call_command("loaddata", path)
 
-    assert str(SourceLimit.objects.get()) == "Billing"
+    assert Group.objects.get(pk=SourceLimit.objects.get().auth_group_id).name == "Billing"
 
 
 def test_renumbered_content_types_are_refused_with_the_remedy(dump):

@@ -32,14 +32,14 @@ def read_output(host):
 
 
 def migrate_and_deliver(host, remedy):
-    """Run `migrate`, wait for a message to succeed, and check that the worker has logged `remedy` once."""
+    """Run `migrate`, wait for a message to succeed, and check that each process has logged `remedy` once."""
     host.manage("migrate")
     host.evaluate("from queues import send; send('shop.Order', 1)")
     queued = "SELECT 1 FROM wh_inbox WHERE message_type = 'shop.Order'"
     eventually(lambda: not host.query(queued), "the message is handled")
 
     output = read_output(host)
-    assert output.count(remedy) == 1
+    assert output.count(remedy) == len(host.processes)
     assert "does not exist" not in output
 
 
@@ -49,6 +49,7 @@ def test_celery_worker_runs_only_the_tasks_of_the_project_until_an_old_database_
     old_host.start_worker_and_beat()
     old_host.evaluate(SEND_TASKS)
     eventually(lambda: "pong" in read_output(old_host), "the project's own task has run")
+    eventually(lambda: read_output(old_host).count("upgrade-from-0.6.0.sql") == 2, "the worker and beat wait")
 
     old_host.run_upgrade_file()
     migrate_and_deliver(old_host, "upgrade-from-0.6.0.sql")
